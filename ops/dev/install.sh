@@ -39,7 +39,10 @@ LC_ALL=C
 parts=("$ROOT"/extension/sql/*.sql)
 put_sql "coldfront--$version.sql" "${parts[@]}"
 for update in "$ROOT"/extension/upgrade/*.sql; do
-    put_sql "coldfront--$(basename "$update")" "$update" "${parts[@]}"
+    # An update to a released version ends with the frozen script of that version.
+    target=("$ROOT/extension/releases/coldfront--${update##*--}")
+    [ "${update##*--}" != "$version.sql" ] || target=("${parts[@]}")
+    put_sql "coldfront--$(basename "$update")" "$update" "${target[@]}"
 done
 for release in "$ROOT"/extension/releases/*.sql; do
     put_sql "$(basename "$release")" "$release"
