@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import re
 import shutil
 import sys
 from dataclasses import dataclass
@@ -28,14 +27,7 @@ _numbers = itertools.count(1)
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "coldfront: needs the extension to be built and installed")
-
-
-def pytest_runtest_logreport(report):
-    """For tests/lib/run.py, which runs the failed ones again; behind the @ stands the group."""
-    listed = os.environ.get("COLDFRONT_FAILED_TESTS")
-    if listed and report.failed and "PYTEST_XDIST_WORKER" not in os.environ:
-        with open(listed, "a") as file:
-            print(re.sub(r"@group-[\w-]+$", "", report.nodeid), file=file)
+    config.addinivalue_line("markers", "privileged: needs a privilege of the operating system, which cannot be installed; it may skip in CI")
 
 
 def pytest_collection_modifyitems(config, items):

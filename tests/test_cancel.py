@@ -18,7 +18,7 @@ import pytest
 
 import lake
 from probe import (
-    Running, create, describe, fails, fill, insert_in_engine, left_over, limit, new_objects, nothing_staged,
+    Running, create, describe, fails, fill, in_time, insert_in_engine, left_over, limit, new_objects, nothing_staged,
     wait_for_engine, waits_for,
 )  # fmt: skip
 from stack import free_port, wait_until
@@ -85,7 +85,7 @@ def contents(db: psycopg.Connection) -> list[tuple]:
 
 def in_time(running: Running, told: float) -> None:
     took = running.ended - told
-    assert took < limit(2), f"it ended {took:.2f} s after it was told to"
+    in_time(took, 2, "the cancellation")
 
 
 def goes_on(db: psycopg.Connection) -> None:

@@ -18,7 +18,7 @@ import psycopg
 import pytest
 
 from probe import (
-    Running, create, describe, drop, engine, engines_of, fails, fill, insert_in_engine, is_gone,
+    Running, create, describe, drop, engine, engines_of, fails, fill, in_time, insert_in_engine, is_gone,
     kill_engine, left_over, limit, new_objects, nothing_staged, postmaster, wait_for_engine, waits_for, within,
 )  # fmt: skip
 from stack import wait_until
@@ -97,7 +97,7 @@ def next_statement_works(db: psycopg.Connection, since: float) -> None:
     db.rollback()
     assert db.execute("SELECT count(*) FROM k.a").fetchone() == (3,)
     took = time.monotonic() - since
-    assert took < limit(2), f"the next statement was done {took:.2f} s after the kill"
+    in_time(took, 2, "the first statement after the kill")
 
 
 def lose(stack, running: Running, within_s: float = 2.0) -> None:
@@ -105,7 +105,7 @@ def lose(stack, running: Running, within_s: float = 2.0) -> None:
     killed = kill_engine(stack)
     is_lost(running.fails(LOST))
     took = running.ended - killed
-    assert took < limit(within_s), f"the statement noticed after {took:.2f} s"
+    in_time(took, within_s, "noticing the kill")
     next_statement_works(running.connection, max(killed, running.ended))
 
 
@@ -322,7 +322,7 @@ def test_an_idle_session_that_writes_next(pg, db, watcher):
     try:
         killed = kill_engine(pg)
         db.execute("INSERT INTO k.fresh VALUES (1)")
-        assert time.monotonic() - killed < limit(2)
+        in_time(time.monotonic() - killed, 2, "the first statement after the kill")
         assert watcher.execute("SELECT count(*) FROM k.fresh").fetchone() == (1,)
     finally:
         drop(pg, "k", "fresh")

@@ -325,6 +325,7 @@ def test_a_computation_that_does_not_fit_in_memory(pg, db):
     assert "memory limit of" in error.diag.message_primary and "coldfront.engine_memory_limit_mb" in error.diag.message_hint, describe(error)
 
 
+@pytest.mark.privileged
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
 def test_the_disk_of_the_spill_directory_is_full(pg, gates, db):
     """A tiny file system under it, which is full before the configured limit is reached."""

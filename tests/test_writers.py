@@ -10,6 +10,8 @@ from collections import Counter
 import psycopg
 import pytest
 
+from probe import in_time
+
 pytestmark = pytest.mark.coldfront
 
 WRITERS = 8
@@ -94,7 +96,7 @@ def test_a_second_writer_waits_and_lock_timeout_applies(stack, table):
         began = time.monotonic()
         with pytest.raises(psycopg.errors.LockNotAvailable):
             second.execute(f"INSERT INTO {table} VALUES (2, 0, 0)")
-        assert time.monotonic() - began < 2
+        in_time(time.monotonic() - began, 2, "the statement")
         assert second.execute(f"SELECT count(*) FROM {table}").fetchone() == (0,)
         first.commit()
         second.execute(f"INSERT INTO {table} VALUES (2, 0, 0)")

@@ -1,19 +1,24 @@
 #!/usr/bin/env bash
-# Installs what only tests need: peers that ColdFront is tried with.
+# Installs the programs that only tests need. It fails if one cannot be installed, because `make test` does not allow skips.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"
 # shellcheck source=ops/dev/packages.sh
 source "$ROOT/ops/dev/packages.sh"
-command -v pgbouncer >/dev/null || install_packages pgbouncer
 
-# Tests of what follows are skipped where it cannot be had.
-command -v prometheus >/dev/null || (install_packages prometheus) || say "no Prometheus"
+wanted=()
+for program in pgbouncer prometheus sqlsmith openssl npm; do
+    command -v $program >/dev/null || wanted+=("$program")
+done
+command -v systemd-analyze >/dev/null || wanted+=(systemd)
+command -v javac >/dev/null || wanted+=(default-jdk-headless)
+[ -e /usr/share/java/postgresql.jar ] || wanted+=(libpostgresql-jdbc-java)
+install_packages "${wanted[@]}"
 
 # The build for PostgreSQL 18.
 add_pgvector() {
     local from=$LOCAL/pgvector
-    (conda_packages "$from" 'pgvector=0.8.1=*_1' --no-deps) || return 0
+    conda_packages "$from" 'pgvector=0.8.1=*_1' --no-deps
     cp "$from"/share/extension/vector* "$("$PG_HOME/bin/pg_config" --sharedir)/extension/"
     cp "$from/lib/vector.so" "$("$PG_HOME/bin/pg_config" --pkglibdir)/"
 }
@@ -25,4 +30,4 @@ add_azurite() {
     say "azurite $AZURITE"
     npm install --silent --no-audit --no-fund --prefix "$LOCAL/azurite.new" "azurite@$AZURITE" && mv "$LOCAL/azurite.new" "$LOCAL/azurite-$AZURITE"
 }
-[ -d "$LOCAL/azurite-$AZURITE" ] || add_azurite || say "no azurite"
+[ -d "$LOCAL/azurite-$AZURITE" ] || add_azurite || die "could not install azurite"

@@ -71,7 +71,8 @@ class Running:
 
     def join(self, timeout_s: float = 30.0) -> "Running":
         self._thread.join(limit(timeout_s))
-        assert not self._thread.is_alive(), f"still running after {timeout_s:g} s: {self.sql}"
+        if self._thread.is_alive():
+            raise TimeoutError(f"still running after {timeout_s:g} s: {self.sql}")
         return self
 
     def fails(self, *states: str, timeout_s: float = 30.0) -> psycopg.Error:
@@ -117,8 +118,12 @@ def waits_for(watcher: psycopg.Connection, pid: int, kind: str | tuple[str, ...]
 def within(seconds: float, what: str) -> Iterator[None]:
     began = time.monotonic()
     yield
-    took = time.monotonic() - began
-    assert took < limit(seconds), f"{what} took {took:.2f} s, more than {seconds:g} s (load {os.getloadavg()[0]:.1f})"
+    in_time(time.monotonic() - began, seconds, what)
+
+
+def in_time(took: float, seconds: float, what: str) -> None:
+    if took >= limit(seconds):
+        raise TimeoutError(f"{what} took {took:.2f} s, more than {seconds:g} s (load {os.getloadavg()[0]:.1f})")
 
 
 def postmaster(stack: Stack) -> psutil.Process:

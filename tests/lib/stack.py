@@ -41,6 +41,10 @@ class StackError(RuntimeError):
     """Something did not start or stop; the message carries the end of its log."""
 
 
+class WaitExpired(StackError):
+    """The condition of `wait_until` did not become true in time."""
+
+
 def patience(seconds: float) -> float:
     """A time limit that is meant for a machine with nothing else to do, longer where others have its cores."""
     return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
@@ -61,7 +65,8 @@ def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 60
         except Exception as error:  # a server that is still starting answers in many ways
             last = error
         if time.monotonic() - began > patience(timeout_s):
-            raise StackError(f"gave up after {time.monotonic() - began:.0f} s waiting for {what}; last state: {last!r}{log_tail(tail)}")
+            expired = WaitExpired(f"gave up after {time.monotonic() - began:.0f} s waiting for {what}; last state: {last!r}{log_tail(tail)}")
+            raise expired from (last if isinstance(last, Exception) else None)
         time.sleep(pause)
         pause = min(pause * 1.5, 0.25)
 

@@ -1,0 +1,67 @@
+"""The pytest plugin of run.py. It records whether each failure was a timeout, and turns skips into failures."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import traceback
+from pathlib import Path
+
+import psutil
+import psycopg
+import pytest
+from stack import WaitExpired
+
+HARNESS = Path(__file__).resolve().parent
+TIMEOUTS = (TimeoutError, subprocess.TimeoutExpired, psutil.TimeoutExpired, psycopg.errors.ConnectionTimeout)
+
+
+def is_timeout(error: BaseException) -> bool:
+    # A cleanup can time out while a failed assertion is propagating.
+    earlier = error
+    while earlier is not None:
+        if isinstance(earlier, AssertionError | pytest.fail.Exception):
+            return False
+        earlier = earlier.__cause__ or earlier.__context__
+    if isinstance(error, WaitExpired):
+        # The harness waits for processes. A test that waits for a value in vain has seen a wrong one.
+        caller = traceback.extract_tb(error.__traceback__)[-2]
+        return Path(caller.filename).resolve().parent == HARNESS
+    if isinstance(error, psycopg.errors.QueryCanceled | psycopg.errors.LockNotAvailable):
+        return re.search("due to (statement|lock) timeout", str(error)) is not None
+    return isinstance(error, TIMEOUTS)
+
+
+def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
+    if report.skipped and not hasattr(report, "wasxfail"):
+        report.outcome = "failed"
+        report.longrepr = f"This run does not allow skips; ops/dev/test-tools.sh installs the test dependencies. {report.longrepr[2]}"
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item, call):
+    report = yield
+    report.timed_out = call.excinfo is not None and is_timeout(call.excinfo.value)
+    if not item.get_closest_marker("privileged"):
+        fail_if_skipped(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report():
+    report = yield
+    fail_if_skipped(report)
+    return report
+
+
+def pytest_runtest_logreport(report):
+    if report.failed and "PYTEST_XDIST_WORKER" not in os.environ:
+        # xdist appends the name of the test's group. The report of a crashed worker has no `timed_out`.
+        failure = [re.sub(r"@group-[\w-]+$", "", report.nodeid), getattr(report, "timed_out", False)]
+        with open(os.environ["COLDFRONT_FAILED_TESTS"], "a") as file:
+            print(json.dumps(failure), file=file)
+
+
+pytest_collectreport = pytest_runtest_logreport
