@@ -109,6 +109,11 @@ pub fn plan(head: &Loaded, policy: &Policy, now_ms: i64) -> Plan {
         metadata.properties().get("history.expire.max-ref-age-ms").and_then(|value| value.parse().ok());
     let mut keep: HashSet<i64> = policy.pins.iter().copied().chain(metadata.current_snapshot_id()).collect();
     let mut plan = Plan::default();
+    let main_age_ms = match head.refs.get(MAIN_BRANCH).map(|main| &main.retention) {
+        Some(SnapshotRetention::Branch { max_snapshot_age_ms: Some(age_ms), .. }) => *age_ms,
+        _ => default_age_ms,
+    };
+    keep.extend(replaced_since(metadata, now_ms.saturating_sub(main_age_ms)));
     let main_missing = !head.refs.contains_key(MAIN_BRANCH);
     if let (true, Some(current)) = (main_missing, metadata.current_snapshot_id()) {
         keep_branch(metadata, current, policy.snapshots_min, default_age_ms, now_ms, &mut keep);
@@ -142,6 +147,17 @@ pub fn plan(head: &Loaded, policy: &Policy, now_ms: i64) -> Plan {
     plan.snapshots = snapshots.into_iter().map(|s| s.snapshot_id()).take(SNAPSHOTS_PER_COMMIT).collect();
     plan.refs.sort();
     plan
+}
+
+/// Snapshots that stopped being the table's current one after `since_ms`. Counting from a snapshot's creation alone would expire
+/// the state before a DELETE at once if the table had been idle. The snapshot log covers rollbacks, and the ancestry covers
+/// catalogs that keep no log.
+fn replaced_since(metadata: &TableMetadata, since_ms: i64) -> impl Iterator<Item = i64> {
+    let logged = metadata.history().windows(2).filter(move |pair| pair[1].timestamp_ms > since_ms);
+    let ancestry =
+        std::iter::successors(metadata.current_snapshot(), |s| metadata.snapshot_by_id(s.parent_snapshot_id()?));
+    let recent = ancestry.take_while(move |snapshot| snapshot.timestamp_ms() > since_ms);
+    logged.map(|pair| pair[0].snapshot_id).chain(recent.filter_map(|snapshot| snapshot.parent_snapshot_id()))
 }
 
 fn keep_branch(
