@@ -30,11 +30,15 @@ pub unsafe fn refuse_ahead(
     if !xact::is_on_standby() {
         return refuse_copy(table, foreign_table, delta);
     }
+    // The embedded catalog is replayed together with the delta.
+    if embedded::is_used() {
+        return Ok(());
+    }
     let Some((by, _)) = drain::last_of(table, sqlfn::rows_now, &drain::known_as())? else { return Ok(()) };
-    // SAFETY: the caller's promise.
-    match unsafe { pg_sys::XidInMVCCSnapshot(pg_sys::TransactionId::from(by as u32), snapshot) } {
-        true => Err(joint::out_of_reach("This standby has yet to replay that.")),
-        false => Ok(()),
+    // SAFETY: the snapshot is an MVCC snapshot.
+    match unsafe { joint::sees_drain(table, by, snapshot) }? {
+        true => Ok(()),
+        false => Err(joint::out_of_reach("This standby has yet to replay that.")),
     }
 }
 

@@ -1,15 +1,15 @@
 //! Which rows of the files a snapshot sees changed or gone, asked one by one: for a scan that knows where its rows stand, and that
 //! need not tell the engine all of them for the few that it looks for.
 
-use pgrx::{IntoDatum, PgList, pg_sys};
+use pgrx::{IntoDatum, pg_sys};
 
-use super::{FILE, POSITION, overlay};
-use crate::fdw::rowid;
+use super::{FILE, INDEX_COLUMNS, POSITION, overlay};
+use crate::{fdw::rowid, pg::index};
 
 /// Belongs to one statement, whose end closes the delta, also after an error.
 pub struct Gone {
     delta: pg_sys::Relation,
-    index: pg_sys::Oid,
+    index: Option<pg_sys::Oid>,
     snapshot: pg_sys::Snapshot,
     /// The delta names no row of the files, so that none has to be looked for.
     is_empty: bool,
@@ -22,9 +22,9 @@ impl Gone {
         // SAFETY: the relation stays open until `close`.
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let index = PgList::<pg_sys::Oid>::from_pg(pg_sys::RelationGetIndexList(delta)).get_oid(0);
+            let index = index::valid_unique(delta, &INDEX_COLUMNS);
             let is_empty = !overlay::names_rows_of_files(delta);
-            Self { delta, index: index.unwrap_or(pg_sys::InvalidOid), snapshot, is_empty }
+            Self { delta, index, snapshot, is_empty }
         }
     }
 
@@ -50,8 +50,11 @@ impl Gone {
                     let is_equal = pg_sys::BTEqualStrategyNumber as u16;
                     pg_sys::ScanKeyInit(key, column, is_equal, equals, value.unwrap_or(pg_sys::Datum::null()));
                 }
+                // `ScanKeyInit` assumes the C collation, but the index is ordered by that of the database.
+                keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
+                let (index, has_index) = (self.index.unwrap_or(pg_sys::InvalidOid), self.index.is_some());
                 let scan =
-                    pg_sys::systable_beginscan(self.delta, self.index, true, self.snapshot, 2, keys.as_mut_ptr());
+                    pg_sys::systable_beginscan(self.delta, index, has_index, self.snapshot, 2, keys.as_mut_ptr());
                 let is_there = !pg_sys::systable_getnext(scan).is_null();
                 pg_sys::systable_endscan(scan);
                 is_there

@@ -63,6 +63,8 @@ const SCHEMA: &str = "coldfront_delta";
 const OWN_COLUMNS: usize = 3;
 const FILE: usize = 1;
 const POSITION: usize = 2;
+/// Columns of a delta's unique index.
+const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 
 /// Asks for shared memory, and lets commits wait for drains. Runs once, at load.
 pub fn init() {

@@ -2,13 +2,13 @@
 //! answers as a whole, the rows of the delta. Both travel to it with the query.
 
 use coldfront_common::{pick::WITH_PLACE, quote};
-use pgrx::{PgList, pg_sys};
+use pgrx::pg_sys;
 
-use super::{FILE, OWN_COLUMNS, POSITION, read};
+use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, read};
 use crate::{
     error::Result,
     fdw::{RowBatches, targets},
-    pg::interrupts,
+    pg::{index, interrupts},
 };
 
 /// What the engine has been sent for one query, as inputs of these numbers.
@@ -99,8 +99,7 @@ pub fn is_identity(attribute: i32) -> bool {
 pub unsafe fn names_rows_of_files(delta: pg_sys::Relation) -> bool {
     // SAFETY: the caller's promise; the index is open as long as it is measured.
     unsafe {
-        let list = PgList::<pg_sys::Oid>::from_pg(pg_sys::RelationGetIndexList(delta));
-        list.iter_oid().any(|index| {
+        index::valid_unique(delta, &INDEX_COLUMNS).is_none_or(|index| {
             let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
             let pages = pg_sys::RelationGetNumberOfBlocksInFork(index, pg_sys::ForkNumber::MAIN_FORKNUM);
             pg_sys::index_close(index, pg_sys::NoLock as i32);

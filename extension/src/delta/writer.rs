@@ -6,9 +6,9 @@
 use std::cell::RefCell;
 
 use coldfront_common::{quote, sqlstate};
-use pgrx::{PgList, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
+use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
-use super::{Amount, FILE, OWN_COLUMNS, POSITION, places};
+use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, places};
 use crate::{
     error::{Error, Result},
     fdw::rowid::{self, Place},
@@ -177,14 +177,8 @@ impl Writer {
             let old = &raw mut (*self.held).tts_tid;
             pg_sys::simple_table_tuple_update(self.delta, old, self.slot, std::ptr::null_mut(), &raw mut entries);
             if entries != pg_sys::TU_UpdateIndexes::TU_None && !*(*self.held).tts_isnull.add(FILE) {
-                let mut values = [*(*self.held).tts_values.add(POSITION), *(*self.held).tts_values.add(FILE)];
-                let list = PgList::<pg_sys::Oid>::from_pg(pg_sys::RelationGetIndexList(self.delta));
-                index::insert(
-                    self.delta,
-                    list.get_oid(0).unwrap_or(pg_sys::InvalidOid),
-                    &mut values,
-                    &raw mut (*self.slot).tts_tid,
-                );
+                let mut values = INDEX_COLUMNS.map(|at| *(*self.held).tts_values.add(at));
+                index::insert(self.delta, &INDEX_COLUMNS, &mut values, &raw mut (*self.slot).tts_tid);
             }
         }
     }
@@ -203,7 +197,12 @@ impl Writer {
             Place::File(file, position) => {
                 // SAFETY: the relation is open.
                 let statements = unsafe { Statements::of((*self.delta).rd_id) }?;
-                if let Some(at) = statements.claim(-sequence::next(self.numbers), &file, position)? {
+                // SAFETY: only a ctid, which is a copy, leaves the context. It is deleted so that memory does not grow with each row.
+                let claimed = unsafe {
+                    PgMemoryContexts::new("coldfront tombstone")
+                        .switch_to(|_| statements.claim(self.tombstone(&file, position)))
+                };
+                if let Some(at) = claimed? {
                     // SAFETY: this transaction has just inserted it.
                     unsafe { self.fetch(at) };
                     return Ok(Found::Same);
@@ -216,6 +215,21 @@ impl Writer {
         };
         // SAFETY: the caller's promise.
         unsafe { self.lock(at, found, estate) }
+    }
+
+    /// A value of the delta's row type that marks a row of the files as deleted. Unlike an INSERT that omits the user's columns, it
+    /// does not present NULL to their domains, which a delta restored from a dump of release 0.2.0 still has.
+    fn tombstone(&self, file: &str, position: i64) -> DatumWithOid<'static> {
+        let own = [(-sequence::next(self.numbers)).into_datum(), file.into_datum(), position.into_datum()];
+        // SAFETY: the delta is open, both arrays have an entry for each of its attributes, and the first ones have these types.
+        unsafe {
+            let descriptor = (*self.delta).rd_att;
+            let mut values: Vec<_> = own.into_iter().flatten().collect();
+            values.resize((*descriptor).natts as usize, pg_sys::Datum::null());
+            let mut nulls: Vec<_> = (0..values.len()).map(|at| at >= OWN_COLUMNS).collect();
+            let tuple = pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), nulls.as_mut_ptr());
+            DatumWithOid::new(pg_sys::Datum::from((*tuple).t_data), (*descriptor).tdtypeid)
+        }
     }
 
     /// # Safety
@@ -318,15 +332,17 @@ impl Statements {
         let (schema, name) = catalog::schema_and_name(delta);
         let table = format!("{}.{}", quote::ident(&schema), quote::ident(&name));
         let claim = format!(
-            "INSERT INTO {table} (rowid, filename, file_row_number) VALUES ($1, $2, $3) \
+            "INSERT INTO {table} SELECT ($1).* \
              ON CONFLICT (file_row_number, filename) WHERE filename IS NOT NULL DO NOTHING RETURNING ctid"
         );
         let find = format!("SELECT ctid FROM {table} WHERE filename = $1 AND file_row_number = $2");
         let (int8, text) = (pg_sys::INT8OID, pg_sys::TEXTOID);
+        // SAFETY: a catalog look-up of a relation that the caller has open.
+        let row_type = unsafe { pg_sys::get_rel_type_id(delta) };
         let made = privilege::as_bootstrap_superuser(|| {
             Spi::connect_mut(|client| {
                 Ok::<_, pgrx::spi::Error>(Self {
-                    claim: client.prepare_mut(claim.as_str(), &[int8.into(), text.into(), int8.into()])?.keep(),
+                    claim: client.prepare_mut(claim.as_str(), &[row_type.into()])?.keep(),
                     find: client.prepare_mut(find.as_str(), &[text.into(), int8.into()])?.keep(),
                 })
             })
@@ -337,8 +353,8 @@ impl Statements {
     }
 
     /// Adds a row that says that a row of the files is gone; none if there is one about that row already.
-    fn claim(&self, number: i64, file: &str, position: i64) -> Result<Option<pg_sys::ItemPointerData>> {
-        run(&self.claim, &[number.into(), file.into(), position.into()])
+    fn claim(&self, tombstone: DatumWithOid<'_>) -> Result<Option<pg_sys::ItemPointerData>> {
+        run(&self.claim, &[tombstone])
     }
 
     /// The row about a row of the files, as everybody sees it now.

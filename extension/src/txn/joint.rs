@@ -137,7 +137,7 @@ pub fn note(table: &TableRef, change: Change) -> Result<()> {
                 pg_sys::CatalogTupleInsert(relation, form(relation, table, DRAINED, Change::Drained { by }));
                 pg_sys::CatalogTupleInsert(relation, form(relation, table, ordinal, Change::Rows { before }));
                 let standing = form(relation, table, ordinal + 1, Change::Drain { before, by });
-                insert_committed(relation, standing, table)?;
+                insert_committed(relation, standing, table);
                 pg_sys::CatalogTupleDelete(relation, &raw mut (*standing).t_self);
             }
             Change::Drained { .. } => pg_sys::CatalogTupleInsert(relation, form(relation, table, DRAINED, change)),
@@ -168,14 +168,13 @@ unsafe fn form(relation: pg_sys::Relation, table: &TableRef, ordinal: i64, chang
 }
 
 /// Inserts a row that counts as committed at once and stays when the transaction fails, as COPY … FREEZE does.
-unsafe fn insert_committed(relation: pg_sys::Relation, tuple: pg_sys::HeapTuple, table: &TableRef) -> Result<()> {
+unsafe fn insert_committed(relation: pg_sys::Relation, tuple: pg_sys::HeapTuple, table: &TableRef) {
     // SAFETY: the tuple has the relation's type; its one index is on the first column.
     unsafe {
         let command = pg_sys::GetCurrentCommandId(true);
         pg_sys::heap_insert(relation, tuple, command, pg_sys::HEAP_INSERT_FROZEN as i32, std::ptr::null_mut());
         let mut values = [table.to_string().into_datum().unwrap_or(pg_sys::Datum::null())];
-        index::insert(relation, self::relation(INDEX)?, &mut values, &raw mut (*tuple).t_self);
-        Ok(())
+        index::insert(relation, &[TABLE], &mut values, &raw mut (*tuple).t_self);
     }
 }
 
@@ -191,6 +190,26 @@ pub fn known_drains(table: &TableRef) -> Result<Vec<i64>> {
         _ => None,
     };
     Ok(noted(table)?.iter().filter_map(by).collect())
+}
+
+/// Whether a snapshot sees the drain that the lake attributes to transaction `by`. That number may come from another cluster, if
+/// the database was restored from a dump, so the drain's row decides if there is one.
+///
+/// # Safety
+/// `snapshot` is an MVCC snapshot.
+pub unsafe fn sees_drain(table: &TableRef, by: i64, snapshot: pg_sys::Snapshot) -> Result<bool> {
+    let row = noted(table)?.into_iter().find(|row| row.change == Change::Drained { by });
+    // SAFETY: the snapshot is an MVCC snapshot.
+    unsafe {
+        if let Some(row) = row {
+            return Ok(!row.is_missed_by(snapshot));
+        }
+        // Ids of 32 bits are comparable only within half of their range.
+        let next = pg_sys::ReadNextFullTransactionId().value;
+        let xmin = next - u64::from((next as u32).wrapping_sub((*snapshot).xmin.into_inner()));
+        let by = by as u64;
+        Ok(by < xmin || (by < next && !pg_sys::XidInMVCCSnapshot(pg_sys::TransactionId::from(by as u32), snapshot)))
+    }
 }
 
 /// Forgets the drains of a table that is dropped.
