@@ -3,11 +3,12 @@
 //!
 //! A process of its own visits each database with a second one, which ends when it has done what is due: a session that stayed
 //! would keep DROP DATABASE waiting. However quickly drains fail, visits begin [`PAUSE`] apart, and ever later.
+//! Databases wait in a queue when there are more of them than free worker slots.
 
 #![allow(unsafe_code)]
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -63,8 +64,15 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     let mut visits: HashMap<pg_sys::Oid, Visit> = HashMap::new();
     let mut last = Instant::now();
     let mut is_urgent = false;
+    let mut queue: VecDeque<pg_sys::Oid> = VecDeque::new();
+    // No visit could start since the last round began.
+    let mut is_stalled = false;
     // The latch is also set when a visit begins or ends.
-    while BackgroundWorker::wait_latch(Some(if is_urgent { left(last).min(PAUSE / 10) } else { left(last) })) {
+    while BackgroundWorker::wait_latch(Some(if is_urgent || !queue.is_empty() {
+        left(last).min(PAUSE / 10)
+    } else {
+        left(last)
+    })) {
         follow_settings();
         let urgent = gathered::urgent();
         for (_, calm) in visits.iter_mut().filter(|(database, _)| !urgent.contains(database)) {
@@ -76,21 +84,33 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
             last = Instant::now();
         }
         let is_due = is_urgent || (is_time && gucs::drain_every().is_some());
-        if !is_due {
+        if !is_due && queue.is_empty() {
             continue;
         }
         let databases = BackgroundWorker::transaction(databases);
         gathered::keep(&databases);
+        queue.retain(|database| databases.contains(database));
+        if is_time && !queue.is_empty() && is_stalled {
+            pgrx::warning!("coldfront: no process is left for a drain; raise max_worker_processes");
+        }
         for database in databases {
             let is_due = match visits.get(&database) {
                 Some(visit) if visit.is_there() => false,
                 Some(visit) if !is_time => urgent.contains(&database) && visit.began.elapsed() >= visit.pause,
                 _ => is_time || urgent.contains(&database),
             };
-            if is_due && let Some(process) = visit(database) {
-                let pause = visits.get(&database).map_or(PAUSE, |last| (last.pause * 2).min(PAUSE_MAX));
-                visits.insert(database, Visit { process, began: Instant::now(), pause });
+            if is_due && !queue.contains(&database) {
+                queue.push_back(database);
             }
+        }
+        is_stalled |= is_time;
+        while let Some(&database) = queue.front()
+            && let Some(process) = visit(database)
+        {
+            queue.pop_front();
+            is_stalled = false;
+            let pause = visits.get(&database).map_or(PAUSE, |last| (last.pause * 2).min(PAUSE_MAX));
+            visits.insert(database, Visit { process, began: Instant::now(), pause });
         }
     }
 }
@@ -103,7 +123,7 @@ fn follow_settings() {
 }
 
 fn visit(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
-    let process = BackgroundWorkerBuilder::new("coldfront drain")
+    BackgroundWorkerBuilder::new("coldfront drain")
         .set_library("coldfront")
         .set_function("coldfront_drain_main")
         .set_type("coldfront drain")
@@ -111,11 +131,8 @@ fn visit(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
         .set_argument(Some(pg_sys::Datum::from(database)))
         // SAFETY: a plain read.
         .set_notify_pid(unsafe { pg_sys::MyProcPid })
-        .load_dynamic();
-    if process.is_err() {
-        pgrx::warning!("coldfront: no process is left for a drain; raise max_worker_processes");
-    }
-    process.ok()
+        .load_dynamic()
+        .ok()
 }
 
 /// Time until the next visits.
