@@ -3,5 +3,6 @@
 
 pub mod config;
 pub mod error;
+pub mod history;
 pub mod percent;
 pub mod token;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coldfront_catalog::config::{self, Config};
 use coldfront_catalog::error::message;
+use coldfront_catalog::history::{self, Link};
 use coldfront_catalog::percent;
 use coldfront_common::frame::{CatalogAuth, Lake};
 use coldfront_common::redact;
@@ -79,16 +80,29 @@ pub struct TablePlace {
 /// How a commit is recognised in a table that is read back.
 #[derive(Debug, Clone)]
 pub enum Trace {
-    /// The table has this snapshot.
-    Added(i64),
+    /// The table has this snapshot, which was built on `parent`.
+    Added { id: i64, parent: Option<i64> },
     /// The table has none of these snapshots.
     Gone(Vec<i64>),
 }
 
 impl Trace {
+    /// Whether the table would show the commit if it had been applied.
+    fn would_show_in(&self, metadata: &TableMetadata) -> bool {
+        let Self::Added { parent, .. } = self else { return true };
+        let links = metadata.snapshots().map(|s| Link {
+            id: s.snapshot_id(),
+            parent: s.parent_snapshot_id(),
+            sequence_number: s.sequence_number(),
+        });
+        history::is_complete(links, metadata.current_snapshot_id(), *parent)
+    }
+
     fn is_in(&self, metadata: &TableMetadata) -> bool {
         match self {
-            Self::Added(id) => metadata.snapshot_by_id(*id).is_some(),
+            Self::Added { id, .. } => {
+                metadata.snapshots().any(|s| s.snapshot_id() == *id || s.parent_snapshot_id() == Some(*id))
+            }
             Self::Gone(ids) => ids.iter().all(|id| metadata.snapshot_by_id(*id).is_none()),
         }
     }
@@ -329,7 +343,10 @@ impl Catalog {
                     Ok(now) if trace.is_in(&now.metadata) => return Ok(now),
                     // The table has moved on, so no copy that is still under way can be applied.
                     Ok(now) if is_conflict && requirements.iter().any(|wanted| fails(wanted, &now)) => {
-                        return Err(LakeError::Conflict { what });
+                        return Err(match doubt {
+                            Some(cause) if !trace.would_show_in(&now.metadata) => LakeError::InDoubt { what, cause },
+                            _ => LakeError::Conflict { what },
+                        });
                     }
                     Ok(_) => {
                         tracing::info!(table = %what, cause = ?doubt, "sending a commit again whose answer was lost");

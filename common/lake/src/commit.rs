@@ -357,7 +357,7 @@ impl<'a> Draft<'a> {
                 TableUpdate::AddSnapshot { snapshot },
                 TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.to_owned(), reference },
             ],
-            trace: Trace::Added(self.snapshot_id),
+            trace: Trace::Added { id: self.snapshot_id, parent },
             written,
         })
     }

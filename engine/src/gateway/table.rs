@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use coldfront_catalog::history::{self, Link};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -53,6 +54,13 @@ pub struct TableMetadata {
 impl TableMetadata {
     pub fn snapshot(&self, id: i64) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| snapshot.id == id)
+    }
+
+    /// Whether every snapshot between `base` and the current one is listed.
+    pub fn has_history_since(&self, base: Option<i64>) -> bool {
+        let links =
+            self.snapshots.iter().map(|s| Link { id: s.id, parent: s.parent, sequence_number: s.sequence_number });
+        history::is_complete(links, self.current_snapshot_id, base)
     }
 
     pub fn current_snapshot(&self) -> Option<&Snapshot> {

@@ -4,7 +4,7 @@
 //! transaction is complete and holds none of the transaction's snapshots. A gap (snapshots were expired meanwhile)
 //! gives no verdict, because what was committed must never be removed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use super::attribution::is_below;
 use super::journal::{Base, Entries};
@@ -59,17 +59,8 @@ fn trace(base: &Base, objects: &BTreeSet<String>, metadata: &TableMetadata) -> V
     if metadata.table_uuid != base.uuid {
         return Verdict::Untraceable(format!("{name} was dropped and created again"));
     }
-    let parents: HashMap<i64, Option<i64>> = metadata.snapshots.iter().map(|s| (s.id, s.parent)).collect();
-    let mut at = metadata.current_snapshot_id;
-    // The history cannot be longer than the number of snapshots; a cycle would be a broken catalog.
-    for _ in 0..=parents.len() {
-        if at == base.snapshot {
-            return Verdict::NotCommitted;
-        }
-        match at.and_then(|id| parents.get(&id)) {
-            Some(parent) => at = *parent,
-            None => break,
-        }
+    if metadata.has_history_since(base.snapshot) {
+        return Verdict::NotCommitted;
     }
     Verdict::Untraceable(format!("the history of {name} does not reach back to the transaction"))
 }
@@ -82,6 +73,8 @@ fn is_ours(manifest_list: &str, objects: &BTreeSet<String>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
     use crate::gateway::client::Snapshot;
 

@@ -20,7 +20,7 @@ const BEFORE: &str =
 const AFTER: &str = r#"{"metadata":{"table-uuid":"u","location":"l","current-snapshot-id":77,
     "snapshots":[{"snapshot-id":5},{"snapshot-id":77}]}}"#;
 const OVERTAKEN: &str = r#"{"metadata":{"table-uuid":"u","location":"l","current-snapshot-id":6,
-    "snapshots":[{"snapshot-id":5},{"snapshot-id":6}]}}"#;
+    "snapshots":[{"snapshot-id":5},{"snapshot-id":6,"parent-snapshot-id":5}]}}"#;
 const CONFLICT: &str = r#"{"error":{"message":"stale","type":"CommitFailedException","code":409}}"#;
 
 /// A catalog whose answers to the commits, in order, and to reading the table are given. The last ones repeat.

@@ -45,10 +45,21 @@ impl Change {
     /// Whether a table shows that this was applied to it; None if this leaves nothing behind that could be recognised.
     pub fn is_in(&self, table: Option<&TableMetadata>) -> Option<bool> {
         if let Some(id) = self.table.new_snapshots.last() {
-            return Some(table.is_some_and(|t| t.snapshot(*id).is_some()));
+            return Some(table.is_some_and(|t| t.snapshots.iter().any(|s| s.id == *id || s.parent == Some(*id))));
         }
         let uuid = self.table.uuid.as_ref().filter(|_| self.table.creates)?;
         Some(table.is_some_and(|t| t.table_uuid == *uuid))
+    }
+
+    /// Whether a table that has moved on would still show this change if it had been applied.
+    pub fn would_show_in(&self, table: &TableMetadata) -> bool {
+        match self.guard {
+            Some(Guard::At(base)) => table.has_history_since(base),
+            Some(Guard::Missing) => {
+                self.table.uuid.as_ref().is_some_and(|uuid| *uuid != table.table_uuid) || table.has_history_since(None)
+            }
+            None => false,
+        }
     }
 
     /// Whether there are files that only this commit makes part of the table.

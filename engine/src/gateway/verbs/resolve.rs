@@ -43,7 +43,7 @@ enum Trace {
     },
     /// Some hold it and some do not, which the protocol rules out.
     Torn,
-    /// It would leave no trace that can be recognised.
+    /// It would leave no trace that can be recognised, or the history in which it would be has a gap.
     Traceless,
     Unreadable,
 }
@@ -167,7 +167,7 @@ fn status(answer: &Answer) -> Option<StatusCode> {
 }
 
 async fn trace(entry: &Entry, path: &str, changes: &[Change]) -> Trace {
-    let (mut applied, mut absent, mut moved_on) = (None, false, false);
+    let (mut applied, mut absent, mut moved_on, mut has_gap) = (None, false, false, false);
     for change in changes {
         // Spares the request where there is nothing to recognise.
         if change.is_in(None).is_none() {
@@ -183,6 +183,9 @@ async fn trace(entry: &Entry, path: &str, changes: &[Change]) -> Trace {
         };
         match change.is_in(table.as_ref()) {
             Some(true) => applied = bytes,
+            Some(false) if table.as_ref().is_some_and(|t| change.is_stale(Some(t)) && !change.would_show_in(t)) => {
+                has_gap = true;
+            }
             Some(false) => {
                 absent = true;
                 moved_on |= change.is_stale(table.as_ref());
@@ -193,8 +196,8 @@ async fn trace(entry: &Entry, path: &str, changes: &[Change]) -> Trace {
     match (applied, absent) {
         (Some(table), false) => Trace::Applied(table),
         (Some(_), true) => Trace::Torn,
-        (None, true) => Trace::Absent { moved_on },
-        (None, false) => Trace::Traceless,
+        (None, true) if !has_gap => Trace::Absent { moved_on },
+        (None, _) => Trace::Traceless,
     }
 }
 
