@@ -61,7 +61,7 @@ pub type Pinned = HashMap<TableRef, Arc<TableMetadata>>;
 pub struct Picked {
     pub source: Source,
     pub files: u64,
-    /// Those of them that [`source::without_ids`] has to be asked about before.
+    /// Those of them that [`source::incomplete_files`] has to be asked about before.
     pub unproven: Vec<String>,
     pub metadata: Arc<TableMetadata>,
 }

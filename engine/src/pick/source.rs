@@ -2,7 +2,7 @@
 
 use coldfront_common::pick::WITH_PLACE;
 use coldfront_common::quote::{ident, literal};
-use iceberg::spec::{PrimitiveType, TableMetadata, Type};
+use iceberg::spec::{PrimitiveType, TableMetadata, Transform, Type};
 
 use super::content::Chosen;
 
@@ -64,11 +64,21 @@ pub fn of(metadata: &TableMetadata, chosen: &Chosen<'_>, sql: &str) -> Option<So
         list(&chosen.files),
         columns.join(", ")
     );
+    // DuckDB reports a local file without its scheme, but delete files and deltas name it exactly as the manifest does.
+    let has_scheme = chosen.files.iter().any(|path| path.starts_with("file:"));
+    let rows = match has_scheme {
+        true if fields.iter().any(|field| field.name.eq_ignore_ascii_case("file_index")) => return None,
+        true => format!(
+            "(SELECT *, [{}][CAST(file_index AS BIGINT) + 1] AS filename, file_row_number FROM {files})",
+            list(&chosen.files)
+        ),
+        false => format!("({WITH_PLACE}{files})"),
+    };
     if chosen.deletes.is_empty() {
-        return Some(Source { sql: files, shows_place: false });
+        return Some(Source { sql: if has_scheme { rows } else { files }, shows_place: has_scheme });
     }
     let sql = format!(
-        "(SELECT t.* FROM ({WITH_PLACE}{files}) AS t \
+        "(SELECT t.* FROM {rows} AS t \
          ANTI JOIN read_parquet([{}], hive_partitioning = false) AS d \
          ON t.file_row_number = d.pos AND t.filename = d.file_path)",
         list(&chosen.deletes)
@@ -76,10 +86,17 @@ pub fn of(metadata: &TableMetadata, chosen: &Chosen<'_>, sql: &str) -> Option<So
     Some(Source { sql, shows_place: true })
 }
 
-/// Has a row if one of these files lacks the ids by which columns are found: another program's, which have names alone.
-pub fn without_ids(files: &[String]) -> String {
+/// Returns a row if one of these files cannot be read without its table: it has columns without field ids, or it omits the source
+/// column of an identity partition, whose value is then only in the manifest (table specification, "Column Projection").
+pub fn incomplete_files(metadata: &TableMetadata, files: &[String]) -> String {
     let files = files.iter().map(|path| literal(path)).collect::<Vec<_>>().join(", ");
-    format!("SELECT 1 FROM parquet_schema([{files}]) WHERE field_id IS NULL AND coalesce(num_children, 0) = 0 LIMIT 1")
+    let fields = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
+    let sources = fields.filter(|field| field.transform == Transform::Identity).map(|field| field.source_id);
+    let mut conditions = vec!["bool_or(field_id IS NULL AND coalesce(num_children, 0) = 0)".to_owned()];
+    for id in sources.filter(|id| metadata.current_schema().field_by_id(*id).is_some()) {
+        conditions.push(format!("bool_and(field_id IS DISTINCT FROM {id})"));
+    }
+    format!("SELECT 1 FROM parquet_schema([{files}]) GROUP BY file_name HAVING {} LIMIT 1", conditions.join(" OR "))
 }
 
 fn duckdb_type(kind: &PrimitiveType) -> Option<String> {

@@ -1,6 +1,7 @@
 //! Queries that are answered from files which the engine has chosen: see [`crate::pick`].
 
 use coldfront_common::pick::Pick;
+use iceberg::spec::TableMetadata;
 
 use super::request::Request;
 use super::scopes::Transaction;
@@ -30,11 +31,12 @@ impl Transaction {
             .and_then(|(picker, catalog)| picker.pick(catalog, (pick, sql), place, &self.pinned));
         if let Some(picked) = picked {
             let text = picked.source.between(before, after);
-            let open = |connection: &mut SessionConnection| match connection.have_ids(picked.unproven) {
-                Ok(true) => connection.stream_table_files(&text).map(Some),
-                Ok(false) => Ok(None),
-                Err(error) => Err(error),
-            };
+            let open =
+                |connection: &mut SessionConnection| match connection.are_complete(&picked.metadata, picked.unproven) {
+                    Ok(true) => connection.stream_table_files(&text).map(Some),
+                    Ok(false) => Ok(None),
+                    Err(error) => Err(error),
+                };
             match self.call(request, open) {
                 Ok(None) => {}
                 Ok(Some(live)) => {
@@ -65,12 +67,12 @@ impl Transaction {
 }
 
 impl SessionConnection {
-    /// Whether all of these data files name their columns by field ids.
-    fn have_ids(&mut self, files: Vec<String>) -> Result<bool, Error> {
+    /// Whether all of these data files can be read without their table.
+    fn are_complete(&mut self, metadata: &TableMetadata, files: Vec<String>) -> Result<bool, Error> {
         if files.is_empty() {
             return Ok(true);
         }
-        let mut lacking = self.stream_table_files(&source::without_ids(&files))?;
+        let mut lacking = self.stream_table_files(&source::incomplete_files(metadata, &files))?;
         while let Some(chunk) = lacking.next_chunk()? {
             if chunk.num_rows() > 0 {
                 return Ok(false);

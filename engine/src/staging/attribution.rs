@@ -145,7 +145,7 @@ fn directory(location: &str) -> String {
 
 /// DuckDB writes local paths without their scheme.
 fn bare(path: &str) -> &str {
-    path.strip_prefix("file://").unwrap_or(path)
+    path.strip_prefix("file://").or_else(|| path.strip_prefix("file:")).unwrap_or(path)
 }
 
 #[cfg(test)]

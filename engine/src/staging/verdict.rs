@@ -67,7 +67,8 @@ fn trace(base: &Base, objects: &BTreeSet<String>, metadata: &TableMetadata) -> V
 
 /// Manifest lists are compared without their scheme, which catalogs and DuckDB may spell differently.
 fn is_ours(manifest_list: &str, objects: &BTreeSet<String>) -> bool {
-    let bare = |path: &str| path.split_once("://").map_or(path, |(_, rest)| rest).to_owned();
+    let bare =
+        |path: &str| path.split_once("://").map_or(path.trim_start_matches("file:"), |(_, rest)| rest).to_owned();
     objects.contains(manifest_list) || objects.iter().any(|object| bare(object) == bare(manifest_list))
 }
 
