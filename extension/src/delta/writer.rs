@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use coldfront_common::{quote, sqlstate};
 use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
-use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, places};
+use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, places};
 use crate::{
     error::{Error, Result},
     fdw::rowid::{self, Place},

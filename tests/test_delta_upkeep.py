@@ -1,0 +1,119 @@
+"""The write path wal under routine administration: REINDEX, dumps, standbys, many databases and snapshot expiry."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+from bare import Bare
+from compact import Compactor
+from conftest import SCRATCH
+from probe import create, fails
+from stack import wait_until
+
+pytestmark = pytest.mark.coldfront
+DAY_MS = 86_400_000
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with Bare(SCRATCH / f"upkeep-{os.getpid()}", **{"fsync": "off", "coldfront.drain_ms": "0"}) as made:
+        yield made
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect() as connection:
+        yield connection
+
+
+@pytest.mark.parametrize("name", ["base_types", "as_released"])
+def test_domains_that_refuse_null(db, name):
+    db.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
+    db.execute("CREATE DOMAIN required AS int NOT NULL; CREATE DOMAIN code AS char(4) CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS code")
+    db.execute("CREATE TABLE d (x required, c nested) USING iceberg")
+    delta = f'coldfront_delta."{name}.d"'
+    if name == "as_released":
+        db.execute(f"ALTER TABLE {delta} ALTER x TYPE required, ALTER c TYPE nested")
+    db.execute("INSERT INTO d VALUES (1, 'a'), (2, 'b'), (3, 'c'); SELECT coldfront.drain('d')")
+    assert db.execute("DELETE FROM d WHERE x = 1").rowcount == 1
+    assert db.execute("UPDATE d SET c = 'z' WHERE x = 2").rowcount == 1
+    assert db.execute("SELECT x FROM d WHERE x = 3 FOR UPDATE").fetchall() == [(3,)]
+    fails(db, "UPDATE d SET x = NULL", "23502")
+    if name == "base_types":
+        # A dump restores the delta with COPY, which checks domains.
+        with db.cursor().copy(f"COPY {delta} TO STDOUT") as copy:
+            dumped = b"".join(bytes(block) for block in copy)
+        db.execute(f"DELETE FROM {delta}")
+        with db.cursor().copy(f"COPY {delta} FROM STDIN") as copy:
+            copy.write(dumped)
+    for _ in range(2):
+        assert db.execute("SELECT * FROM d ORDER BY x").fetchall() == [(2, "z   "), (3, "c   ")]
+        db.execute("SELECT coldfront.drain('d')")
+
+
+@pytest.mark.parametrize(
+    ("t", "blocker"),
+    [("unbuilt", "BEGIN; INSERT INTO unbuilt VALUES (0)"), ("unvalidated", "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")],
+)
+def test_an_interrupted_reindex(bare, db, t, blocker):
+    db.execute(f"CREATE TABLE {t} USING iceberg AS SELECT g AS id, '' AS v FROM generate_series(1, 200) AS g")
+    db.execute(f"SELECT coldfront.drain('{t}')")
+    db.execute(f"DELETE FROM {t} WHERE id = 1")
+    reindex = f'REINDEX TABLE CONCURRENTLY coldfront_delta."public.{t}"'
+    with bare.connect() as other:
+        other.execute(blocker)
+        db.execute("SET lock_timeout = '200ms'")
+        fails(db, reindex, "55P03")
+        other.execute("ROLLBACK")
+    db.execute("RESET lock_timeout")
+    db.execute(reindex)
+    # Wide rows move to other pages, and so need new index entries.
+    for letter in "xy":
+        assert db.execute(f"UPDATE {t} SET v = repeat('{letter}', 1000)").rowcount == 199
+    assert db.execute(f"SELECT id FROM {t} WHERE id = 1").fetchall() == []
+    assert db.execute(f"DELETE FROM {t} WHERE id = 2").rowcount == 1
+    db.execute(f"SELECT coldfront.drain('{t}')")
+    assert db.execute(f"SELECT count(*), min(left(v, 1)) FROM {t}").fetchone() == (198, "y")
+
+
+def test_deleted_rows_are_found_under_a_linguistic_collation(bare, db):
+    """File names contain partition values, which the database's collation orders differently from their bytes."""
+    db.execute("CREATE DATABASE icu TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")
+    with bare.connect(dbname="icu") as icu:
+        icu.execute("CREATE EXTENSION coldfront; SET search_path = public")
+        icu.execute("CREATE TABLE t (id int, p text) USING iceberg WITH (partition_by = 'p')")
+        icu.execute("INSERT INTO t SELECT 1, unnest('{a,B,c,D,e,F}'::text[]); SELECT coldfront.drain('t')")
+        icu.execute("DELETE FROM t")
+        assert icu.execute("SELECT * FROM t WHERE id = 1 AND md5(p) <> random()::text").fetchall() == []
+
+
+def test_expiry_keeps_the_state_before_a_delete_from_an_idle_table(bare, db, tmp_path):
+    def metadata_file():
+        return Path(db.execute("SELECT metadata_location FROM coldfront_catalog.iceberg_tables WHERE table_name = 'idle'").fetchone()[0])
+
+    create(db, "public", "idle", "id bigint")
+    for statement in ("INSERT INTO idle VALUES (1)", "INSERT INTO idle VALUES (2)", "DELETE FROM idle"):
+        db.execute(statement)
+    metadata = json.loads(metadata_file().read_text())
+    ids = [entry["snapshot-id"] for entry in metadata["snapshot-log"]]
+    for entry in metadata["snapshots"] + metadata["snapshot-log"]:
+        if entry["snapshot-id"] in ids[:2]:
+            entry["timestamp-ms"] -= 30 * DAY_MS
+    metadata_file().write_text(json.dumps(metadata))
+    Compactor(bare, tmp_path).run("public.idle", "expire")
+    assert {entry["snapshot-id"] for entry in json.loads(metadata_file().read_text())["snapshots"]} == set(ids[1:])
+    assert db.execute(f"SELECT * FROM duckdb.query('SELECT * FROM ice.public.idle AT (VERSION => {ids[1]})')").rowcount == 2
+
+
+def test_more_databases_than_worker_slots():
+    settings = {"fsync": "off", "coldfront.drain_ms": "500", "max_worker_processes": "4"}
+    with Bare(SCRATCH / f"slots-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        for number in range(4):
+            db.execute(f"CREATE DATABASE d{number}")
+        with bare.connect(dbname="d3") as last:
+            last.execute("CREATE EXTENSION coldfront; SET search_path = public")
+            last.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
+            wait_until("a timed drain", lambda: last.execute('TABLE coldfront_delta."public.t"').rowcount == 0)
