@@ -3,9 +3,9 @@
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo test twin torture torture-compactor torture-delta torture-embedded torture-mesh crowd histories fuzz bench model lint
-QUERIES = $(filter tpch tpcds clickbench,$(WHAT))
+SUITES = $(filter tpch tpcds clickbench,$(WHAT))
 BENCHES = $(filter compact archive turns,$(WHAT))
-BENCH = .local/venv/bin/python tests/bench/$(if $(QUERIES),queries.py $(QUERIES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))
+BENCH = .local/venv/bin/python tests/bench/$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))
 export PROFILE COLDFRONT_CACHE MODE DIR
 
 help: ## this list
@@ -52,8 +52,9 @@ torture-mesh: install ## kill and stop things while three servers write one tabl
 	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## many writers on three servers, each of whom has to have a turn; SECONDS=
 	@.local/venv/bin/python tests/torture_mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## random statements on cold tables and on a heap; STATEMENTS= SEED= MODE=tiered|decoupled|wal KEY=
-	@.local/venv/bin/python tests/fuzz/fuzz.py --statements $(or $(STATEMENTS),2000) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
+fuzz: install ## random statements and queries on cold tables and on a heap; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY=
+	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
+	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
 bench: ## side-by-side ratios against heap, postgres_fdw and a plain server; WHAT=writes|scan|point|compact|archive|turns|tpch|tpcds|clickbench
 	@PROFILE=release $(MAKE) install && $(BENCH)
 model: deps ## check the protocol of several servers in all orders of events, for minutes

@@ -1,6 +1,8 @@
 """Random statements on a relation with cold rows and on its heap twin, which have to say the same.
 
-    fuzz.py [--statements N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
+    fuzz.py [--statements N] [--queries N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
+
+This file runs the statements, and queries.py runs the queries (see README.md). Both run unless only one of the counts is given.
 
 Two sessions, one whose search_path has a relation `t` with cold rows and one where `t` is partitioned by month and nothing more,
 run the same statements: queries of all shapes, INSERT, UPDATE, DELETE, MERGE, COPY, transactions at both isolation levels with
@@ -17,6 +19,7 @@ import argparse
 import os
 import random
 import sys
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +31,7 @@ from archive import bound  # noqa: E402
 from leave import leave  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 
+import queries  # noqa: E402
 from grammar import MADE, Grammar  # noqa: E402
 from tables import MODES, partitioned  # noqa: E402
 
@@ -227,14 +231,28 @@ class Fuzz:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--statements", type=int, default=2000, help="for each mode, and for each type of key of a tiered table")
+    parser.add_argument("--statements", type=int, help="for each mode, and for each type of key of a tiered table")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(0, 2**31))
     parser.add_argument("--mode", choices=list(MODES), help="all of them if left out")
     parser.add_argument("--key", choices=KEYS, help="type of the partition column; if left out, all for a tiered table")
     parser.add_argument("--verbose", action="store_true")
+    queries.add_arguments(parser)
     arguments = parser.parse_args()
+    if arguments.statements is None and arguments.queries is None and not arguments.replay:
+        arguments.statements, arguments.queries = 0 if arguments.source else 2000, 6000
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     print(f"fuzz: seed {arguments.seed}", flush=True)
+    line, differing = run_statements(arguments) if arguments.statements else (f"seed {arguments.seed}", 0)
+    if not arguments.queries and not arguments.replay:
+        print(f"fuzz: {line}, {differing} differed")
+        return 1 if differing else 0
+    counts = queries.run(arguments) + Counter(differed=differing)
+    print(f"fuzz: {line}, {queries.summary(counts)}")
+    return 1 if counts["differed"] or counts["crashes"] else 0
+
+
+def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
+    """Returns the counts for the last line, and the number of differences."""
     ran = differing = failing = 0
     refusals: dict[str, str] = {}
     failed: dict[str, str] = {}
@@ -258,8 +276,7 @@ def main() -> int:
         print(f"refused: {message}\n    {sql[:160]}")
     for message, sql in sorted(failed.items()):
         print(f"failed on both sides: {message}\n    {sql[:160]}")
-    print(f"fuzz: {ran} statements, seed {arguments.seed}, {failing} failed on both sides, {len(refusals)} kinds refused, {differing} differed")
-    return 1 if differing else 0
+    return f"{ran} statements, seed {arguments.seed}, {failing} failed on both sides, {len(refusals)} kinds refused", differing
 
 
 if __name__ == "__main__":
