@@ -146,7 +146,23 @@ fn parse(pattern: &str) -> Option<Vec<Vec<Piece>>> {
 
 /// Whether both find the pattern in the same texts. The engine has to be told that `.` is a newline, too.
 pub fn matches_alike(pattern: &str) -> bool {
-    parse(pattern).is_some()
+    parse(pattern).is_some_and(|branches| has_anchors_at_ends(&branches, true, true))
+}
+
+/// Whether `^` and `$` occur only at the start and at the end of a match. The engine rewrites simple patterns to LIKE, and
+/// ignores an anchor in any other position.
+fn has_anchors_at_ends(branches: &[Vec<Piece>], at_start: bool, at_end: bool) -> bool {
+    branches.iter().all(|pieces| {
+        pieces.iter().enumerate().all(|(at, piece)| {
+            let (at_start, at_end) = (at_start && at == 0, at_end && at + 1 == pieces.len());
+            match &piece.atom {
+                Atom::Characters(_) => true,
+                Atom::Start => at_start,
+                Atom::End => at_end,
+                Atom::Group { branches, .. } => has_anchors_at_ends(branches, at_start, at_end),
+            }
+        })
+    })
 }
 
 /// What a pattern is made of, without the bounds of its groups.
@@ -271,6 +287,10 @@ mod tests {
         for pattern in [
             "",
             "a*?",
+            "a$b",
+            "a^b",
+            "$a",
+            "(?:a$)b",
             "a**",
             "(?i)a",
             "(?=a)",
