@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::inputs::ConnectionInputs;
+use super::optimizers;
 use super::settings::{self, Limits};
 use crate::duckdb::{Database, Error};
 use crate::staging::{Attribution, LOG_STORAGE};
@@ -27,6 +28,7 @@ impl Blank {
             connection.execute(&format!("LOAD {name}"))?;
         }
         connection.execute(&settings::instance_sql())?;
+        connection.execute(&optimizers::selection_sql())?;
         let attribution = Arc::new(Attribution::default());
         database.register_log(LOG_STORAGE, attribution.clone())?;
         connection.execute(&Attribution::enable_sql())?;

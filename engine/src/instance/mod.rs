@@ -9,6 +9,7 @@ pub mod attach;
 mod blank;
 mod inputs;
 mod obstacle;
+mod optimizers;
 mod pool;
 pub mod settings;
 mod stats;
