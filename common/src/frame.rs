@@ -62,6 +62,8 @@ pub enum Kind {
     Undo = 15,
     /// JSON [`Deltas`], for the metrics. Answer: `Done`.
     Deltas = 16,
+    /// JSON [`FallbackCause`], for the metrics. It is never answered.
+    Fallback = 32,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -101,6 +103,7 @@ impl TryFrom<u8> for Kind {
             Settle,
             Undo,
             Deltas,
+            Fallback,
             Ready,
             Kind::Error,
             Schema,
@@ -334,12 +337,49 @@ pub struct Query {
     pub shortcut: Option<Shortcut>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pick: Option<Pick>,
-    /// The answer comes before the first row is there, so that both sides can work.
     #[serde(default)]
-    pub ahead: bool,
+    pub delivery: Delivery,
     /// Read snapshots that are no longer needed.
     #[serde(default)]
     pub release: Vec<u64>,
+}
+
+/// When the engine responds to a [`Query`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Delivery {
+    /// It responds before the first row is ready, so that both sides can work at the same time.
+    Ahead,
+    /// It responds when the first rows are ready.
+    #[default]
+    Streamed,
+    /// It responds likewise, but the first `Fetch` waits for as many rows as fit in a buffer. An error in these rows is
+    /// reported before any row, while the client can still run the query in another way.
+    Buffered,
+}
+
+/// Why PostgreSQL executed a query that was planned for pushdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FallbackCause {
+    /// The engine could not bind or plan the query.
+    Bind,
+    /// The engine raised a data error.
+    Data,
+    /// A parameter could not be evaluated, or the engine cannot represent its value.
+    Parameter,
+    /// The heap rows that the query needs are too many, or the engine cannot represent one of their values.
+    HeapRows,
+}
+
+impl FallbackCause {
+    /// The name in metrics and in EXPLAIN.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Bind => "bind",
+            Self::Data => "data",
+            Self::Parameter => "parameter",
+            Self::HeapRows => "heap_rows",
+        }
+    }
 }
 
 /// A cheaper statement for the same rows, where a condition of the data allows it.

@@ -2,6 +2,8 @@
 //!
 //! A new metric is a constant here and a line in the list of its kind.
 
+use coldfront_common::frame::FallbackCause;
+
 /// Labels: `method`, `route`, `status`.
 pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";
 /// Labels: `method`, `route`.
@@ -19,6 +21,8 @@ pub const SESSIONS: &str = "coldfront_engine_sessions";
 pub const STATEMENTS_TOTAL: &str = "coldfront_engine_statements_total";
 /// Label: `kind`.
 pub const STATEMENT_SECONDS: &str = "coldfront_engine_statement_seconds";
+/// Label: `cause`.
+pub const PUSHDOWN_FALLBACKS_TOTAL: &str = "coldfront_engine_pushdown_fallbacks_total";
 pub const ROWS_SENT_TOTAL: &str = "coldfront_engine_rows_sent_total";
 pub const SENT_BYTES_TOTAL: &str = "coldfront_engine_sent_bytes_total";
 pub const ROWS_RECEIVED_TOTAL: &str = "coldfront_engine_rows_received_total";
@@ -44,6 +48,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (GATEWAY_TOKEN_REQUESTS_TOTAL, "Access tokens asked of an OAuth2 endpoint"),
     (GATEWAY_COMMITS_TOTAL, "Iceberg commits that passed the gateway, by outcome"),
     (STATEMENTS_TOTAL, "Statements ended"),
+    (PUSHDOWN_FALLBACKS_TOTAL, "Queries that were planned for pushdown and then executed by PostgreSQL, by cause"),
     (ROWS_SENT_TOTAL, "Rows sent to PostgreSQL"),
     (SENT_BYTES_TOTAL, "Bytes of Arrow sent to PostgreSQL"),
     (ROWS_RECEIVED_TOTAL, "Rows received from PostgreSQL"),
@@ -66,6 +71,10 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "refused")]),
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "not_sent")]),
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "unknown")]),
+    (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::Bind.label())]),
+    (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::Data.label())]),
+    (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::Parameter.label())]),
+    (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::HeapRows.label())]),
     (ROWS_SENT_TOTAL, &[]),
     (SENT_BYTES_TOTAL, &[]),
     (ROWS_RECEIVED_TOTAL, &[]),

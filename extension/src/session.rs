@@ -275,7 +275,7 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
             sql: "SELECT 1".into(),
             shortcut: Some(shortcut),
             pick: None,
-            ahead: false,
+            delivery: frame::Delivery::Streamed,
             release: s.take_released(),
         };
         s.connection()?.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)?;

@@ -19,6 +19,8 @@ use crate::spill::{Block, Spill, SpillError, SpillFile};
 const BATCH_AGE: Duration = Duration::from_millis(20);
 /// What a parked stream holds in memory before it goes to disk, in bytes.
 const PARKED_BYTES: usize = 4 * 1024 * 1024;
+/// How many bytes a buffering stream computes before it delivers its first batch.
+const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 /// A stream whose last chunk took longer than this is not read ahead: the pull could hold up another request.
 const READ_AHEAD_CHUNK: Duration = Duration::from_millis(5);
 
@@ -56,6 +58,8 @@ pub struct Stream {
     failure: Option<StreamError>,
     /// What is told at the end.
     pub end: End,
+    /// The next fetch fills a buffer first, and reports an error in it instead of the rows that precede the error.
+    pub is_buffering: bool,
 }
 
 enum Ready {
@@ -82,6 +86,7 @@ impl Stream {
             file: None,
             failure: None,
             end: End::default(),
+            is_buffering: false,
         };
         Ok((stream, schema))
     }
@@ -173,6 +178,12 @@ impl Stream {
 
     /// The next batch message, or how the stream ended.
     pub fn fetch(&mut self) -> Result<Result<Vec<u8>, End>, StreamError> {
+        if std::mem::take(&mut self.is_buffering) {
+            while self.ready_bytes < BUFFERED_BYTES && self.is_live() {
+                self.pull();
+            }
+            self.failure.take().map_or(Ok(()), Err)?;
+        }
         while self.ready.is_empty() && self.is_live() {
             self.pull();
         }

@@ -99,6 +99,7 @@ impl Worker {
             match job.frame.kind {
                 Kind::Places => verbs::places(self, &job.frame),
                 Kind::Settle => verbs::settle(self, &job.frame),
+                Kind::Fallback => verbs::fallback(self, &job.frame),
                 _ => verbs::close_stream(self, &job.frame),
             }
             return;

@@ -200,7 +200,7 @@ impl Client {
         let stream = self.next_stream;
         self.next_stream += 1;
         let (sql, release) = (sql.into(), Vec::new());
-        let query = Query { stream, scope, sql, shortcut: None, pick: None, ahead: false, release };
+        let query = Query { stream, scope, sql, shortcut: None, pick: None, delivery: Default::default(), release };
         (stream, self.send(Kind::Query, &query))
     }
 

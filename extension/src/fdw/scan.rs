@@ -9,7 +9,7 @@ use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use coldfront_common::{
     allocator,
-    frame::{End, Kind, Query, Scope, Shortcut},
+    frame::{Delivery, End, Kind, Query, Scope, Shortcut},
     sqlstate,
 };
 use pgrx::{PgMemoryContexts, pg_sys};
@@ -361,7 +361,8 @@ impl Scan {
             s.tell_places(scope, &sql)?;
             let stream = s.new_stream();
             let release = s.take_released();
-            let request = Query { stream, scope, sql, shortcut, pick, ahead: self.plan.is_half, release };
+            let delivery = if self.plan.is_half { Delivery::Ahead } else { Delivery::Streamed };
+            let request = Query { stream, scope, sql, shortcut, pick, delivery, release };
             let call =
                 |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
             let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };

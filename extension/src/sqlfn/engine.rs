@@ -331,7 +331,15 @@ pub fn read_batches(
         let stream = s.new_stream();
         s.tell_places(scope, sql)?;
         let release = s.take_released();
-        let request = Query { stream, scope, sql: sql.to_owned(), shortcut: None, pick: None, ahead: false, release };
+        let request = Query {
+            stream,
+            scope,
+            sql: sql.to_owned(),
+            shortcut: None,
+            pick: None,
+            delivery: Default::default(),
+            release,
+        };
         let call = |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
         let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
         if let Scope::Read(snapshot) = scope {

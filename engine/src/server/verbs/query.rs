@@ -1,6 +1,6 @@
 //! `Query` opens a result stream, `Fetch` takes its next batch.
 
-use coldfront_common::frame::{End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
+use coldfront_common::frame::{Delivery, End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
 use coldfront_common::{lake_names, sqlstate};
 
 use super::{json, make_ready, parse};
@@ -51,7 +51,7 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<An
         };
         let sql = shortcut.unwrap_or(&sql);
         let live = match query.scope {
-            _ if query.ahead => connection.stream_ahead(sql),
+            _ if query.delivery == Delivery::Ahead => connection.stream_ahead(sql),
             Scope::Read(_) => connection.stream_query(sql),
             Scope::Write => connection.stream(sql),
         };
@@ -72,6 +72,7 @@ fn answer(
 ) -> Result<Answer, Failure> {
     let (mut stream, schema) = Stream::new(query.scope, live).map_err(|e| stream_failure(worker, request, &e))?;
     note(&mut stream.end);
+    stream.is_buffering = query.delivery == Delivery::Buffered;
     worker.streams.add(query.stream, stream, &mut worker.scopes);
     Ok(Answer::Frame(Kind::Schema, schema))
 }

@@ -11,7 +11,7 @@ use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use coldfront_common::{
     allocator,
-    frame::{End, Kind, Query, Scope},
+    frame::{Delivery, End, Kind, Query, Scope},
     sqlstate,
 };
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
@@ -203,8 +203,8 @@ impl Scan {
             s.tell_places(scope, &sql)?;
             let stream = s.new_stream();
             let release = s.take_released();
-            let ahead = self.answer.is_half;
-            let request = Query { stream, scope, sql, shortcut: None, pick: None, ahead, release };
+            let delivery = if self.answer.is_half { Delivery::Ahead } else { Delivery::Streamed };
+            let request = Query { stream, scope, sql, shortcut: None, pick: None, delivery, release };
             let call =
                 |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
             let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
