@@ -1,0 +1,141 @@
+"""Writes the archives of this directory with the programs of a release.
+
+    COLDFRONT_PG_HOME=/checkout/of/the/release/.local/pg18 .local/venv/bin/python tests/data/generate.py VERSION [embedded] [stack] [mesh]
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tarfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+
+import psycopg
+import stored
+from archive import Archiver, make
+from bare import Bare
+from mesh import Mesh
+from probe import create
+from stack import LOCAL, Postgres, Stack, wait_until
+
+# A recycled WAL segment keeps its old content, which compresses badly.
+SETTINGS = {**stored.SETTINGS, "wal_recycle": "off", "autovacuum": "off"}
+COLUMNS = "id bigint, ts timestamptz, v text, d double precision, n numeric(12,3), b bytea, j jsonb, u uuid"
+
+
+def insert(first: int, last: int) -> str:
+    return (
+        "INSERT INTO {} SELECT i, timestamptz '2024-01-20 00:00+00' + i * interval '3 hours', nullif('größe ' || i % 9, 'größe 0'),"
+        " CASE i % 7 WHEN 0 THEN 'NaN' ELSE sqrt(i) END, i / 7.0, int4send(i), jsonb_build_array(i, null), md5(i::text)::uuid"
+        f" FROM generate_series({first}, {last}) AS i"
+    )
+
+
+def update_and_delete(db: psycopg.Connection, relation: str, remainder: int) -> None:
+    stored.change(db, relation, f"UPDATE {{}} SET v = 'changed {remainder}' WHERE id % 20 = {remainder}", f"DELETE FROM {{}} WHERE id % 30 = {remainder + 1}")
+
+
+def decoupled_tables(db: psycopg.Connection, version: str) -> None:
+    assert db.execute("SELECT coldfront._library_version()").fetchone() == (version,), "COLDFRONT_PG_HOME has a different release"
+    db.execute("CREATE SCHEMA kept")
+    create(db, "kept", "direct", COLUMNS, ["month(ts)"])
+    db.execute(f"CREATE TABLE kept.undrained ({COLUMNS}) USING iceberg")
+    for relation in ("kept.direct", "kept.undrained"):
+        db.execute(f"CREATE TABLE {relation}_was ({COLUMNS})")
+        stored.change(db, relation, insert(1, 200))
+        db.execute("SELECT coldfront.drain('kept.undrained')")
+        update_and_delete(db, relation, 1)
+    db.execute("SELECT coldfront.drain('kept.undrained')")
+
+
+def tiered_table(db: psycopg.Connection, archiver: Archiver, table: str) -> str:
+    make(db, "kept", table, [-4, -3, 0])
+    db.execute(f"UPDATE kept.{table} SET d = d + 0")  # The lake does not keep the sign of zero.
+    db.execute(f"CREATE TABLE kept.{table}_was AS TABLE kept.{table}")
+    archiver.call("register", "--table", f"kept.{table}", "--hot-period", "1 month", "--premake", "0")
+    return f"kept.{table}"
+
+
+def store_token(db: psycopg.Connection) -> None:
+    db.execute("CREATE TABLE kept.token AS SELECT coldfront.last_watermark() AS token")
+
+
+def single_server(server: Bare | Stack, version: str) -> None:
+    archiver = Archiver(server, server.dir)
+    with server.connect() as db:
+        decoupled_tables(db, version)
+        db.execute("CREATE ROLE app LOGIN; CREATE ROLE keeper LOGIN; SELECT coldfront.grant_maintenance('keeper')")
+        archiver.run(tiered_table(db, archiver, "events"))
+        update_and_delete(db, "kept.events", 1)
+        archiver.pause_at("exported", "run", "--table", tiered_table(db, archiver, "unfinished")).kill()
+        update_and_delete(db, "kept.unfinished", 1)
+        db.execute("SELECT coldfront.grant_app_access('app'); GRANT EXECUTE ON FUNCTION coldfront.archive_status() TO app")
+        db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('kept', 'direct')")
+
+        db.execute("SELECT coldfront.set_write_path('kept', 'events', 'wal')")
+        stored.change(db, "kept.events", "INSERT INTO {0} SELECT id + 200, ts, v, d, n FROM {0} WHERE id <= 40")
+        stored.change(db, "kept.undrained", insert(201, 240))
+        for relation in ("kept.events", "kept.undrained"):
+            update_and_delete(db, relation, 5)
+        store_token(db)
+
+
+def stop(*servers: Postgres) -> None:
+    """Stops the servers with an almost empty WAL."""
+    for server in servers:
+        with server.connect() as db:
+            (switched,) = db.execute("SELECT pg_switch_wal()").fetchone()
+            released = "SELECT pg_log_standby_snapshot() IS NOT NULL AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE restart_lsn <= %s)"
+            wait_until("the slots to advance", lambda db=db, sql=released, lsn=switched: db.execute(sql, [lsn]).fetchone()[0])
+            db.execute("CHECKPOINT")
+    for server in servers:
+        server.stop()
+
+
+def pack(directory: Path, kind: str, version: str) -> None:
+    def without_logs(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        # The numbered .log files are part of the database of SeaweedFS.
+        path = Path(member.name)
+        return None if path.suffix == ".log" and not path.stem.isdigit() else member
+
+    with tarfile.open(stored.archive(kind, version), "w:xz", preset=9) as archive:
+        archive.add(directory, kind, filter=without_logs)
+
+
+def embedded(version: str) -> None:
+    with stored.fixed_directory(version) as directory, Bare(directory / "embedded", **SETTINGS) as bare:
+        single_server(bare, version)
+        stop(bare.pg)
+        pack(bare.dir, "embedded", version)
+
+
+def stack(version: str) -> None:
+    with Stack(LOCAL / f"tests/generate-{os.getpid()}", SETTINGS) as made:
+        single_server(made, version)
+        stop(made.pg)
+        made.weed.stop()
+        pack(made.dir, "stack", version)
+
+
+def mesh(version: str) -> None:
+    with Mesh(LOCAL / f"tests/generate-{os.getpid()}", 2, **SETTINGS) as made:
+        with made.connect(0) as first, made.connect(1) as second:
+            decoupled_tables(first, version)
+            update_and_delete(first, "kept.direct", 5)  # Other servers accept a token of the write path lake.
+            store_token(first)
+            wait_until("the second server to have the tables", lambda: second.execute('TABLE kept.direct; TABLE coldfront_delta."kept.undrained"'))
+            stored.change(first, "kept.undrained", insert(201, 220))
+            second.execute(insert(221, 240).format("kept.undrained"))
+            first.execute(insert(221, 240).format("kept.undrained_was"))
+        stop(*made.servers)
+        made.stack.weed.stop()
+        pack(made.stack.dir, "mesh", version)
+
+
+if __name__ == "__main__":
+    os.umask(0o022)
+    KINDS = {"embedded": embedded, "stack": stack, "mesh": mesh}
+    for name in sys.argv[2:] or KINDS:
+        KINDS[name](sys.argv[1])
