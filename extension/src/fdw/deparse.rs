@@ -6,11 +6,18 @@ use coldfront_common::{quote, types::ColumnType};
 use pgrx::{PgList, is_a, pg_sys};
 
 use super::{
+    expressions::may_raise,
     literal,
     ship::{self, Condition},
     template::{Piece, Template, UNPRUNED},
 };
-use crate::pg::{catalog, collation, io};
+use crate::pg::{
+    catalog, collation, io,
+    node::{self, Step},
+};
+
+/// The most operands of AND and OR in one condition. The engine's planning time grows with the square of their number.
+pub const OPERANDS_MAX: usize = 200;
 
 impl Operand {
     /// `char(n)` compares without its padding.
@@ -61,8 +68,16 @@ impl Deparser {
     /// `node` is an expression of the planner's tree for `root`.
     pub unsafe fn clause(&mut self, node: *mut pg_sys::Node) -> Option<Template> {
         let known = self.values.len();
-        // SAFETY: the caller's promise.
-        let out = unsafe { self.boolean(node) };
+        // SAFETY: `node` is a valid expression, and so are the values that were taken from it.
+        let out = unsafe {
+            if is_too_large(node) {
+                return None;
+            }
+            // The scan evaluates all values before it starts, whereas PostgreSQL stops at the operand that decides.
+            let is_guard = is_a(node, pg_sys::NodeTag::T_BoolExpr);
+            self.boolean(node)
+                .filter(|_| !is_guard || !self.values[known..].iter().any(|value| may_raise(value.cast())))
+        };
         if out.is_none() {
             self.values.truncate(known);
         }
@@ -93,16 +108,11 @@ impl Deparser {
             }
             if is_a(node, pg_sys::NodeTag::T_BooleanTest) {
                 let test = node.cast::<pg_sys::BooleanTest>();
-                let arg = self.boolean((*test).arg.cast())?;
-                let suffix = match (*test).booltesttype {
-                    pg_sys::BoolTestType::IS_TRUE => "IS TRUE",
-                    pg_sys::BoolTestType::IS_NOT_TRUE => "IS NOT TRUE",
-                    pg_sys::BoolTestType::IS_FALSE => "IS FALSE",
-                    pg_sys::BoolTestType::IS_NOT_FALSE => "IS NOT FALSE",
-                    pg_sys::BoolTestType::IS_UNKNOWN => "IS NULL",
-                    _ => "IS NOT NULL",
-                };
-                return Some(wrap("(", arg, &format!(" {suffix})")));
+                // The engine simplifies some combinations of conditions as if NULL were the same as false.
+                if is_a((*test).arg.cast(), pg_sys::NodeTag::T_BoolExpr) {
+                    return None;
+                }
+                return Some(boolean_test((*test).booltesttype, &self.boolean((*test).arg.cast())?));
             }
             if is_a(node, pg_sys::NodeTag::T_ScalarArrayOpExpr) {
                 return self.any_of(node.cast());
@@ -327,6 +337,38 @@ impl Deparser {
             Some((quote::ident(&catalog::column_name(self.relation, (*var).varattno)), ty))
         }
     }
+}
+
+/// Whether a condition is too long or too deeply nested for the engine's planner. Its subqueries are not counted.
+///
+/// # Safety
+/// `condition` is a valid expression tree.
+pub unsafe fn is_too_large(condition: *mut pg_sys::Node) -> bool {
+    let mut operands = 0;
+    // SAFETY: the cast follows a check of the tag, and a BoolExpr has at least one argument.
+    unsafe {
+        node::walk(condition, &mut |found, _| match (*found).type_ {
+            pg_sys::NodeTag::T_Query => Step::Past,
+            pg_sys::NodeTag::T_BoolExpr => {
+                operands += (*(*found.cast::<pg_sys::BoolExpr>()).args).length as usize;
+                if operands > OPERANDS_MAX { Step::Found } else { Step::Into }
+            }
+            _ => Step::Into,
+        }) || node::is_deep(condition)
+    }
+}
+
+/// `IS [NOT] TRUE`, `FALSE` or `UNKNOWN`. Below OR, the engine's own IS NOT TRUE prunes row groups that hold only NULLs.
+pub fn boolean_test(test: pg_sys::BoolTestType::Type, tested: &Template) -> Template {
+    let pattern = match test {
+        pg_sys::BoolTestType::IS_TRUE => "coalesce({}, FALSE)",
+        pg_sys::BoolTestType::IS_NOT_TRUE => "(NOT coalesce({}, FALSE))",
+        pg_sys::BoolTestType::IS_FALSE => "(NOT coalesce({}, TRUE))",
+        pg_sys::BoolTestType::IS_NOT_FALSE => "coalesce({}, TRUE)",
+        pg_sys::BoolTestType::IS_UNKNOWN => "({} IS NULL)",
+        _ => "({} IS NOT NULL)",
+    };
+    Template::format(pattern, &[tested])
 }
 
 /// Types that [`literal::render`] can render whatever the value.

@@ -19,7 +19,7 @@ pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::Exp
     // that comes with the next row, after the SQL text was made.
     unsafe {
         let evaluate = (*state).evalfunc.expect("an initialised expression has an evaluator");
-        let datum = evaluate(state, econtext, &raw mut is_null);
+        let datum = pg_sys::ffi::pg_guard_ffi_boundary(|| evaluate(state, econtext, &raw mut is_null));
         (datum, is_null)
     }
 }
@@ -29,8 +29,7 @@ pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::Exp
 /// # Safety
 /// `node` is a running base scan, and `row` has its type.
 pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the conditions were initialised with the node; what they leave behind goes with the next row. The boundary turns
-    // an ERROR into an unwinding panic.
+    // SAFETY: the conditions were initialised with the node; what they leave behind goes with the next row.
     unsafe {
         let conditions = (*node).fdw_recheck_quals;
         if conditions.is_null() {
@@ -40,8 +39,7 @@ pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg
         (*econtext).ecxt_scantuple = row;
         let mut memory = PgMemoryContexts::For((*econtext).ecxt_per_tuple_memory);
         memory.reset();
-        let (holds, is_null) =
-            memory.switch_to(|_| pg_sys::ffi::pg_guard_ffi_boundary(|| evaluate(conditions, econtext)));
+        let (holds, is_null) = memory.switch_to(|_| evaluate(conditions, econtext));
         !is_null && holds.value() != 0
     }
 }
@@ -56,6 +54,37 @@ pub unsafe fn comes_from_nodes(expression: *mut pg_sys::Node) -> bool {
         node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {
             Some(param) if (*param).paramkind == pg_sys::ParamKind::PARAM_EXEC => Step::Found,
             _ => Step::Into,
+        })
+    }
+}
+
+/// Whether the evaluation of an expression without columns can raise an error. The value of such an expression must not be
+/// required in advance if OR or CASE could keep PostgreSQL from evaluating it.
+///
+/// # Safety
+/// `expression` is a valid expression tree.
+pub unsafe fn may_raise(expression: *mut pg_sys::Node) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: each cast follows a check of the node's tag.
+    unsafe {
+        node::walk(expression, &mut |found, _| {
+            let is_safe = match (*found).type_ {
+                Tag::T_Const | Tag::T_Param | Tag::T_RelabelType | Tag::T_SQLValueFunction => true,
+                Tag::T_List | Tag::T_RangeTblFunction | Tag::T_ArrayExpr | Tag::T_NullTest | Tag::T_CoalesceExpr => {
+                    true
+                }
+                Tag::T_FuncExpr => matches!(
+                    (*found.cast::<pg_sys::FuncExpr>()).funcid.to_u32(),
+                    pg_sys::F_NOW
+                        | pg_sys::F_INT4_INT2
+                        | pg_sys::F_INT8_INT2
+                        | pg_sys::F_INT8_INT4
+                        | pg_sys::F_NUMERIC_INT4
+                        | pg_sys::F_UNNEST_ANYARRAY
+                ),
+                _ => false,
+            };
+            if is_safe { Step::Into } else { Step::Found }
         })
     }
 }

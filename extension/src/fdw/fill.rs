@@ -17,6 +17,11 @@ use crate::{
     txn::joint::Version,
 };
 
+/// The engine rejects a larger LIMIT, and no table has so many rows.
+pub const LIMIT_MAX: i64 = 1 << 62;
+/// A longer list is sent as one literal, because the engine binds and optimizes each element of a list separately.
+pub const LIST_MAX: usize = 1000;
+
 /// What the statement reads for a table.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
@@ -73,6 +78,14 @@ pub unsafe fn fill(
                 };
                 sql.push_str(&list(&elements, *ty)?);
             }
+            Piece::Limit { count, offset } => {
+                let number = |n: usize| {
+                    // SAFETY: the expression was initialized for this context, and its type is bigint.
+                    let (datum, null) = unsafe { evaluate(values[n], econtext) };
+                    (!null).then(|| datum.value() as i64)
+                };
+                sql.push_str(&limit(number(*count), offset.and_then(number))?);
+            }
             Piece::Zone(name) => sql.push_str(&quote::literal(&zone::text(name.as_deref()))),
             Piece::Source { .. } | Piece::Rows { .. } | Piece::Heap { .. } | Piece::When { .. } => {
                 unreachable!("a statement for several tables is filled by its own scan")
@@ -100,10 +113,26 @@ pub unsafe fn fill(
     Ok(sql)
 }
 
+/// The LIMIT clause that returns the rows of a LIMIT together with those that its OFFSET skips.
+pub fn limit(count: Option<i64>, offset: Option<i64>) -> Result<String> {
+    match (count, offset.unwrap_or(0)) {
+        (_, ..0) => Err(Error::value("2201X", "OFFSET must not be negative")),
+        (Some(..0), _) => Err(Error::value("2201W", "LIMIT must not be negative")),
+        (Some(count), offset) if count.saturating_add(offset) < LIMIT_MAX => Ok(format!(" LIMIT {}", count + offset)),
+        _ => Ok(String::new()),
+    }
+}
+
 /// `(a, b, NULL)`; an empty list is a sub-select without rows, because the engine has no `()`.
 pub fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
     if elements.is_empty() {
         return Ok(format!("(SELECT CAST(NULL AS {}) WHERE FALSE)", ty.storage_type()));
+    }
+    if elements.len() > LIST_MAX
+        // SAFETY: the elements have the type that the planner chose.
+        && let Some(query) = unsafe { literal::as_rows(ty, elements) }
+    {
+        return Ok(format!("({query})"));
     }
     let mut items = Vec::with_capacity(elements.len());
     for element in elements {

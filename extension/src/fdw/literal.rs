@@ -48,21 +48,11 @@ pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
             }
             ColumnType::Text => io::with_text(datum, quote::literal),
             ColumnType::Bpchar => io::with_text(datum, |text| quote::literal(text.trim_end_matches(' '))),
-            ColumnType::Uuid => {
-                let hex: String = io::uuid_bytes(datum).iter().map(|byte| format!("{byte:02x}")).collect();
-                format!("CAST({} AS UUID)", quote::literal(&hex))
-            }
+            ColumnType::Uuid => format!("CAST({} AS UUID)", quote::literal(&uuid(datum))),
             ColumnType::Bytea => io::with_varlena(datum, quote::blob),
-            ColumnType::Date => {
-                let days = match datum.value() as i32 {
-                    i32::MAX => DAYS_AFTER_ALL,
-                    i32::MIN => DAYS_BEFORE_ALL,
-                    days => i64::from(days) + i64::from(EPOCH_DAYS),
-                };
-                format!("(DATE '1970-01-01' + ({days}))")
-            }
-            ColumnType::Timestamp => timestamp(datum.value() as i64, "make_timestamp"),
-            ColumnType::Timestamptz => timestamp(datum.value() as i64, "make_timestamptz"),
+            ColumnType::Date => format!("(DATE '1970-01-01' + ({}))", unix_days(datum)),
+            ColumnType::Timestamp => format!("make_timestamp(CAST({} AS BIGINT))", unix_micros(datum)),
+            ColumnType::Timestamptz => format!("make_timestamptz(CAST({} AS BIGINT))", unix_micros(datum)),
             ColumnType::Time
             | ColumnType::Json
             | ColumnType::Jsonb
@@ -73,6 +63,33 @@ pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
             ColumnType::AsText { type_oid } => quote::literal(&io::output_stored(datum, type_oid.into())),
         })
     }
+}
+
+/// A query with one row for each value, which holds all values in one literal. Returns `None` for other types.
+///
+/// # Safety
+/// Each datum is a valid value of the PostgreSQL type that `ty` stands for.
+pub unsafe fn as_rows(ty: ColumnType, values: &[Option<Datum>]) -> Option<String> {
+    // SAFETY: each arm reads the datum as the type that it matches.
+    let (element, value, encode): (_, _, fn(Datum) -> serde_json::Value) = unsafe {
+        match ty {
+            ColumnType::Int2 => ("INTEGER", "v", |datum| (datum.value() as i16).into()),
+            ColumnType::Int4 => ("INTEGER", "v", |datum| (datum.value() as i32).into()),
+            ColumnType::Int8 => ("BIGINT", "v", |datum| (datum.value() as i64).into()),
+            ColumnType::Text => ("VARCHAR", "v", |datum| io::with_text(datum, |text| text.into())),
+            ColumnType::Bpchar => {
+                ("VARCHAR", "v", |datum| io::with_text(datum, |text| text.trim_end_matches(' ').into()))
+            }
+            ColumnType::Uuid => ("VARCHAR", "CAST(v AS UUID)", |datum| uuid(datum).into()),
+            ColumnType::Date => ("INTEGER", "DATE '1970-01-01' + v", |datum| unix_days(datum).into()),
+            ColumnType::Timestamp => ("BIGINT", "make_timestamp(v)", |datum| unix_micros(datum).into()),
+            ColumnType::Timestamptz => ("BIGINT", "make_timestamptz(v)", |datum| unix_micros(datum).into()),
+            _ => return None,
+        }
+    };
+    let json: serde_json::Value = values.iter().map(|value| value.map(encode)).collect();
+    let json = quote::literal(&json.to_string());
+    Some(format!("SELECT {value} FROM (SELECT unnest(from_json_strict({json}, '[\"{element}\"]')) AS v)"))
 }
 
 /// Whether [`render`] gives a date or moment itself, and not one that compares like it.
@@ -99,12 +116,24 @@ fn integer(value: i64) -> String {
     if value < 0 { format!("({value})") } else { value.to_string() }
 }
 
-/// A moment after the last one the lake can hold compares like infinity.
-fn timestamp(micros: i64, function: &str) -> String {
-    let unix = match micros {
+unsafe fn uuid(datum: Datum) -> String {
+    // SAFETY: both callers pass a value of type uuid.
+    unsafe { io::uuid_bytes(datum) }.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unix_days(date: Datum) -> i64 {
+    match date.value() as i32 {
+        i32::MAX => DAYS_AFTER_ALL,
+        i32::MIN => DAYS_BEFORE_ALL,
+        days => i64::from(days) + i64::from(EPOCH_DAYS),
+    }
+}
+
+/// A timestamp after the last one that the lake can hold compares like infinity.
+fn unix_micros(timestamp: Datum) -> i64 {
+    match timestamp.value() as i64 {
         i64::MIN => MICROS_BEFORE_ALL,
         i64::MAX => MICROS_AFTER_ALL,
         micros => micros.checked_add(EPOCH_MICROS).unwrap_or(MICROS_AFTER_ALL),
-    };
-    format!("{function}(CAST({unix} AS BIGINT))")
+    }
 }

@@ -36,7 +36,7 @@ pub use expressions::meets_conditions;
 pub use modify_plan::targets;
 pub use row_batches::RowBatches;
 pub use row_sender::RowSender;
-pub use whole::{init, other_plan::take_demanded as take_demanded_plan};
+pub use whole::init;
 
 use pgrx::{PgBox, pg_guard, pg_sys};
 

@@ -24,8 +24,7 @@ pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Nod
         if (*either).boolop != pg_sys::BoolExprType::OR_EXPR || (*arms).length as usize <= PAIRS_MAX {
             return None;
         }
-        let arms: Option<Vec<_>> = node::members::<pg_sys::Node>(arms).into_iter().map(|arm| equalities(arm)).collect();
-        let arms = arms?;
+        let arms: Vec<_> = node::members::<pg_sys::Node>(arms).into_iter().map(|arm| equalities(arm)).collect();
         let lists: Vec<_> = arms[0].iter().filter_map(|first| list(*first, &arms)).collect();
         (!lists.is_empty()).then_some(lists)
     }
@@ -34,13 +33,9 @@ pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Nod
 /// `column = constant` in an AND: the comparison and its two sides.
 type Equality = (*mut pg_sys::OpExpr, *mut pg_sys::Node, *mut pg_sys::Const);
 
-unsafe fn equalities(arm: *mut pg_sys::Node) -> Option<Vec<Equality>> {
+unsafe fn equalities(arm: *mut pg_sys::Node) -> Vec<Equality> {
     // SAFETY: tags are checked before the casts.
     unsafe {
-        let both: *mut pg_sys::BoolExpr = node::cast(arm, pg_sys::NodeTag::T_BoolExpr)?;
-        if (*both).boolop != pg_sys::BoolExprType::AND_EXPR {
-            return None;
-        }
         let equality = |part: *mut pg_sys::Node| {
             let comparison: *mut pg_sys::OpExpr = node::cast(part, pg_sys::NodeTag::T_OpExpr)?;
             let [left, right] = node::members::<pg_sys::Node>((*comparison).args)[..] else { return None };
@@ -48,7 +43,7 @@ unsafe fn equalities(arm: *mut pg_sys::Node) -> Option<Vec<Equality>> {
             let is_equality = pg_sys::get_oprrest((*comparison).opno) == pg_sys::Oid::from(pg_sys::F_EQSEL);
             (is_equality && !(*value).constisnull).then_some((comparison, left, value))
         };
-        Some(node::members::<pg_sys::Node>((*both).args).into_iter().filter_map(equality).collect())
+        node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(arm.cast())).into_iter().filter_map(equality).collect()
     }
 }
 
@@ -67,6 +62,9 @@ unsafe fn list(first: Equality, arms: &[Vec<Equality>]) -> Option<*mut pg_sys::N
             arms.iter().map(|arm| arm.iter().find(same).map(|found| (*found.2).constvalue)).collect();
         let mut values = values?;
         let element = (*like).consttype;
+        if pg_sys::get_array_type(element) == pg_sys::InvalidOid {
+            return None;
+        }
         let (mut length, mut by_value, mut align) = (0i16, false, 0 as std::ffi::c_char);
         pg_sys::get_typlenbyvalalign(element, &raw mut length, &raw mut by_value, &raw mut align);
         let array = pg_sys::construct_array(

@@ -6,7 +6,7 @@ use coldfront_common::{frame::TableStats, ident::TableRef, quote, types::ColumnT
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use super::{
-    deparse::Deparser,
+    deparse::{Deparser, OPERANDS_MAX},
     expressions::comes_from_nodes,
     kept::KeptPlan,
     keys::{self, PlannedKey},
@@ -122,6 +122,10 @@ pub unsafe extern "C-unwind" fn rel_size(
                 is_gated = true;
                 continue;
             }
+            if remote.len() >= OPERANDS_MAX {
+                local.push(info);
+                continue;
+            }
             if let Some(lists) = pairs::lists((*info).clause.cast()) {
                 remote.extend(lists.into_iter().filter_map(|list| deparser.clause(list)));
                 local.push(info); // which says all of it
@@ -220,9 +224,11 @@ pub unsafe extern "C-unwind" fn plan(
             return super::upper::plan(best_path, tlist, outer_plan);
         }
         let state = state(rel);
+        // A scan below LATERAL also receives join clauses, which were never considered for pushdown.
+        let considered = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
         let (local, remote): (Vec<_>, Vec<_>) = node::members::<pg_sys::RestrictInfo>(scan_clauses)
             .into_iter()
-            .partition(|info| state.local.contains(info));
+            .partition(|info| state.local.contains(info) || !considered.contains(info));
         let local = pg_sys::extract_actual_clauses(node::list(local), false);
         // Rows that are not in the lake yet have to meet them too.
         let has_delta = delta::of(relation).is_some();
@@ -262,7 +268,7 @@ pub unsafe extern "C-unwind" fn plan(
         }
         // What the planner puts above the scan is asked here too: a scan for a write may be opened as the statement starts.
         let above = pg_sys::extract_actual_clauses(scan_clauses, true);
-        let conditions: Vec<_> = state.condition.into_iter().chain(node::members(above)).collect();
+        let conditions: Vec<_> = node::members(above).into_iter().chain(state.condition).collect();
         let condition = (!conditions.is_empty()).then(|| {
             values.push(pg_sys::make_ands_explicit(node::list(conditions)));
             values.len() - 1

@@ -46,7 +46,6 @@ pub struct Scan {
     plan: ScanPlan,
     values: Vec<*mut pg_sys::ExprState>,
     estate: usize,
-    snapshot: u64,
     /// Statements of the transaction that had changed the table when this one began.
     changes_before: u32,
     /// There was no row to change or lock when the statement began, in the state that its snapshot sees and in the newest.
@@ -137,7 +136,7 @@ impl Scan {
         if self.reads_for_write() || self.was_dirty() || xact::uses_one_snapshot() {
             Scope::Write
         } else {
-            Scope::Read(self.snapshot)
+            Scope::Read(shared::scope(self.estate))
         }
     }
 
@@ -170,7 +169,7 @@ impl Scan {
             // The engine is told the state that the snapshot sees.
             return self.open_at(Version::Head, econtext);
         }
-        if let Some(version) = shared::chosen(self.estate, &self.plan.table) {
+        if let Some(version) = shared::chosen(self.estate, &self.plan.table)? {
             return self.open_at(version, econtext);
         }
         let mut version = match self.delta {

@@ -4,61 +4,89 @@
 
 #![allow(unsafe_code)]
 
-use std::{cell::RefCell, collections::HashMap};
+use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
 use coldfront_common::ident::TableRef;
 use pgrx::pg_sys;
 
 use crate::{
+    error::Result,
     pg::xact,
     session::{self, Session},
     txn::joint::Version,
 };
 
+/// The read state of one statement. The executor of a fallback plan shares it with the executor that started it.
+#[derive(Default)]
 struct Shared {
-    /// Number of the engine's read scope.
-    snapshot: u64,
-    scans: usize,
+    /// Numbers of the engine's read scopes. The last one is in use; earlier ones failed, but may still hold parked streams.
+    scopes: Vec<u64>,
     versions: Vec<(TableRef, Version)>,
+    /// The statement has a scan whose failure makes the others continue in a new scope.
+    may_renew: bool,
+    /// The snapshots that [`Version::Head`] stood for, where a new scope would need to know.
+    heads: Vec<(TableRef, Version)>,
 }
+
+type Handle = Rc<RefCell<Shared>>;
 
 thread_local! {
-    /// By the address of the executor's state.
-    static SHARED: RefCell<HashMap<usize, Shared>> = RefCell::new(HashMap::new());
+    /// One handle for each scan, by the address of the executor's state.
+    static SHARED: RefCell<HashMap<usize, Vec<Handle>>> = RefCell::new(HashMap::new());
+    /// The state that the executor which is starting now inherits.
+    static INHERITED: RefCell<Option<Handle>> = const { RefCell::new(None) };
 }
 
-/// Joins the scans of an executor; returns the number of its read scope.
-pub fn join(estate: usize) -> u64 {
-    SHARED.with_borrow_mut(|map| {
-        let shared = map.entry(estate).or_insert_with(|| Shared {
-            snapshot: session::with(Session::new_snapshot),
-            scans: 0,
-            versions: Vec::new(),
-        });
-        shared.scans += 1;
-        shared.snapshot
-    })
+fn handle(estate: usize) -> Option<Handle> {
+    SHARED.with_borrow(|map| map.get(&estate)?.first().cloned())
 }
 
-/// Ends a scan's share; the last one releases the read scope.
+fn with<T>(estate: usize, action: impl FnOnce(&mut Shared) -> T) -> T {
+    action(&mut handle(estate).expect("a scan joins before it reads").borrow_mut())
+}
+
+/// Adds a scan to those of an executor.
+pub fn join(estate: usize) {
+    let shared = handle(estate).or_else(|| INHERITED.with_borrow(Clone::clone)).unwrap_or_default();
+    SHARED.with_borrow_mut(|map| map.entry(estate).or_default().push(shared));
+}
+
+/// Removes a scan. The last one of a statement releases the read scopes.
 pub fn leave(estate: usize) {
-    let released = SHARED.with_borrow_mut(|map| {
-        let shared = map.get_mut(&estate)?;
-        shared.scans -= 1;
-        let (snapshot, scans) = (shared.snapshot, shared.scans);
-        (scans == 0).then(|| {
-            map.remove(&estate);
-            snapshot
-        })
+    let left = SHARED.with_borrow_mut(|map| {
+        let scans = map.get_mut(&estate)?;
+        if scans.len() > 1 { scans.pop() } else { map.remove(&estate)?.pop() }
     });
-    if let Some(snapshot) = released {
-        session::try_with(|s| s.release_snapshot(snapshot));
+    if let Some(shared) = left.and_then(Rc::into_inner) {
+        session::try_with(|s| shared.into_inner().scopes.into_iter().for_each(|scope| s.release_snapshot(scope)));
     }
 }
 
-/// Whether the executor has one scan.
+/// Starts an executor whose scans read the same table states as those of `estate`.
+pub fn nest(estate: usize, start: impl FnOnce()) {
+    struct Restore(Option<Handle>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            INHERITED.set(self.0.take());
+        }
+    }
+    let _restore = Restore(INHERITED.replace(handle(estate)));
+    start();
+}
+
+/// The number of the read scope that the executor's scans use now.
+pub fn scope(estate: usize) -> u64 {
+    with(estate, |shared| {
+        if shared.scopes.is_empty() {
+            shared.scopes.push(session::with(Session::new_snapshot));
+        }
+        shared.scopes[shared.scopes.len() - 1]
+    })
+}
+
+/// Whether the statement has one scan.
 pub fn is_alone(estate: usize) -> bool {
-    SHARED.with_borrow(|map| map.get(&estate).is_some_and(|shared| shared.scans == 1))
+    SHARED.with_borrow(|map| map.get(&estate).is_some_and(|scans| Rc::strong_count(&scans[0]) == 1))
 }
 
 /// Whether a statement changes nothing, and runs for itself: PostgreSQL looks at a changed row again with a second executor.
@@ -75,30 +103,40 @@ pub unsafe fn only_reads(estate: *mut pg_sys::EState) -> bool {
     }
 }
 
-/// Begins anew with what was read, in a read scope of its own; returns its number.
-pub fn renew(estate: usize) -> u64 {
-    let snapshot = session::with(Session::new_snapshot);
-    let old = SHARED.with_borrow_mut(|map| {
-        let shared = map.get_mut(&estate)?;
-        shared.versions.clear();
-        Some(std::mem::replace(&mut shared.snapshot, snapshot))
-    });
-    if let Some(old) = old {
-        session::with(|s| s.release_snapshot(old));
-    }
-    snapshot
+/// Announces that a scan of this executor may call [`renew`].
+pub fn allow_renewal(estate: usize) {
+    with(estate, |shared| shared.may_renew = true);
 }
 
-/// The state in which a table has been read already.
-pub fn chosen(estate: usize, table: &TableRef) -> Option<Version> {
-    let among = |versions: &[(TableRef, Version)]| {
-        versions.iter().find(|(known, _)| known == table).map(|(_, version)| *version)
-    };
+/// Continues in a new read scope, because an error has aborted the engine's transaction. Tables that other scans have read
+/// keep their state.
+pub fn renew(estate: usize) {
+    with(estate, |shared| {
+        shared.scopes.push(session::with(Session::new_snapshot));
+        let pin = |(table, version): (TableRef, Version)| match version {
+            Version::Head => among(&shared.heads, &table).map(|head| (table, head)),
+            older => Some((table, older)),
+        };
+        shared.versions = std::mem::take(&mut shared.versions).into_iter().filter_map(pin).collect();
+    });
+}
+
+fn among(versions: &[(TableRef, Version)], table: &TableRef) -> Option<Version> {
+    versions.iter().find(|(known, _)| known == table).map(|(_, version)| *version)
+}
+
+/// The state in which a table has been read already. If there is none, the caller reads the table and calls [`choose`].
+pub fn chosen(estate: usize, table: &TableRef) -> Result<Option<Version>> {
     if xact::uses_one_snapshot() {
-        session::with(|s| among(&s.txn.versions))
-    } else {
-        SHARED.with_borrow(|map| map.get(&estate).and_then(|shared| among(&shared.versions)))
+        return Ok(session::with(|s| among(&s.txn.versions, table)));
     }
+    let (version, may_renew) = with(estate, |shared| (among(&shared.versions, table), shared.may_renew));
+    if version.is_none() && may_renew && !is_alone(estate) {
+        session::ensure_connected()?;
+        let head = Version::of_snapshot(session::with(|s| s.seen_stats(table))?.snapshot);
+        with(estate, |shared| shared.heads.insert(0, (table.clone(), head)));
+    }
+    Ok(version)
 }
 
 /// Remembers in which state a table is read.
@@ -107,10 +145,6 @@ pub fn choose(estate: usize, table: &TableRef, version: Version) {
     if xact::uses_one_snapshot() {
         session::with(|s| s.txn.versions.push(choice));
     } else {
-        SHARED.with_borrow_mut(|map| {
-            if let Some(shared) = map.get_mut(&estate) {
-                shared.versions.push(choice);
-            }
-        });
+        with(estate, |shared| shared.versions.push(choice));
     }
 }

@@ -13,6 +13,11 @@ pub enum Piece {
     Value(usize, ColumnType),
     /// The n-th run-time value, an array whose elements have this type, as a parenthesised list.
     Values(usize, ColumnType),
+    /// A LIMIT clause for the sum of two run-time values, which are a query's LIMIT and OFFSET.
+    Limit {
+        count: usize,
+        offset: Option<usize>,
+    },
     /// A time zone by its name, or that of the session, in the text that the engine's functions take.
     Zone(Option<String>),
     /// The n-th run-time value, an array of rows, as a query with these columns.
@@ -73,8 +78,9 @@ impl Template {
         Self(vec![Piece::When { when, text: text.to_owned() }])
     }
 
-    /// The pattern with these in the places of its `{}`.
+    /// The pattern with these in the places of its `{}`. Text that comes from a user belongs in a hole, never in the pattern.
     pub fn format(pattern: &str, holes: &[&Self]) -> Self {
+        assert!(pattern.matches("{}").count() <= holes.len(), "a pattern has more placeholders than values");
         let mut out = Self::default();
         let mut parts = pattern.split("{}");
         out.push(parts.next().unwrap_or_default());
@@ -121,6 +127,8 @@ impl Template {
             Piece::Text(text) | Piece::Table(text) | Piece::When { when: When::Short, text } => text.clone(),
             Piece::Value(n, _) => format!("${}", n + 1),
             Piece::Values(n, _) => format!("(${})", n + 1),
+            Piece::Limit { count, offset: None } => format!(" LIMIT ${}", count + 1),
+            Piece::Limit { count, offset: Some(offset) } => format!(" LIMIT ${} + ${}", count + 1, offset + 1),
             Piece::Zone(name) => quote::literal(name.as_deref().unwrap_or("TimeZone")),
             Piece::Rows { value, columns } => {
                 let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();

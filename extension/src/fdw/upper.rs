@@ -11,6 +11,7 @@ use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
 use super::{
     deparse::{Deparser, unpadded},
+    fill,
     kept::KeptPlan,
     paths::{self, value_list},
     private::{self, Output, ScanPlan},
@@ -72,19 +73,16 @@ pub unsafe fn limit_clause(
                 && !pg_sys::contain_volatile_functions(node);
             is_known.then(|| {
                 values.push(node.cast());
-                Template(vec![Piece::Value(values.len() - 1, ColumnType::Int8)])
+                values.len() - 1
             })
         };
         if let (Some(count), Some(offset)) = (constant((*parse).limitCount), constant((*parse).limitOffset)) {
-            sql.push(&format!(" LIMIT {}", count.checked_add(offset).filter(|total| *total >= 0)?));
+            sql.push(&fill::limit(Some(count), Some(offset)).ok()?);
             return Some(sql);
         }
-        sql.push(" LIMIT ");
-        sql.append(value((*parse).limitCount)?);
-        if !(*parse).limitOffset.is_null() {
-            sql.push(" + ");
-            sql.append(value((*parse).limitOffset)?);
-        }
+        let count = value((*parse).limitCount)?;
+        let offset = if (*parse).limitOffset.is_null() { None } else { Some(value((*parse).limitOffset)?) };
+        sql.0.push(Piece::Limit { count, offset });
         Some(sql)
     }
 }

@@ -138,6 +138,12 @@ pub unsafe fn copy_returning_aliases(from: *mut pg_sys::Query, to: *mut pg_sys::
     let _ = (from, to);
 }
 
+/// Whether a subtransaction can begin now. Before PostgreSQL 17 it cannot during a parallel query.
+pub fn may_begin_subtransaction() -> bool {
+    // SAFETY: the function only reads the state of the current transaction.
+    cfg!(not(feature = "pg16")) || unsafe { !pg_sys::IsInParallelMode() }
+}
+
 /// Runs a statement to its end.
 ///
 /// # Safety

@@ -2,9 +2,9 @@
 
 #![allow(unsafe_code)]
 
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys;
 
-use super::{node, xact};
+use super::xact;
 
 /// Runs a statement under a new snapshot; returns the rows it changed. `environment` may be null.
 ///
@@ -63,25 +63,6 @@ unsafe fn end_unrun(description: *mut pg_sys::QueryDesc) {
         }
         (*estate).es_finished = true;
         pg_sys::standard_ExecutorEnd(description);
-    }
-}
-
-/// Undoes the start of a statement that has not run, and gives it another plan with the same columns.
-///
-/// # Safety
-/// As for [`undo_start`]. The plan lives as long as the one before.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn replace_plan(description: *mut pg_sys::QueryDesc, plan: *mut pg_sys::PlannedStmt) {
-    // SAFETY: the caller's promise.
-    unsafe {
-        end_unrun(description);
-        // Who runs a cached plan locks the relations of the one that was kept, and not their partitions.
-        for entry in node::members::<pg_sys::RangeTblEntry>((*plan).rtable) {
-            if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION {
-                pg_sys::LockRelationOid((*entry).relid, (*entry).rellockmode);
-            }
-        }
-        (*description).plannedstmt = plan;
     }
 }
 

@@ -17,6 +17,7 @@ pub mod privilege;
 pub mod remote;
 pub mod row;
 pub mod sequence;
+pub mod subxact;
 pub mod timeout;
 pub mod xact;
 pub mod zone;

@@ -9,7 +9,6 @@ use pgrx::{pg_guard, pg_sys};
 use super::joint::{self, Version};
 use crate::{
     error::OrRaise,
-    fdw,
     pg::{executor, xact},
     session, watermark,
 };
@@ -33,13 +32,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         }
         loop {
             let before = locked();
-            let _ = fdw::take_demanded_plan();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
-            let instead = fdw::take_demanded_plan();
-            if !instead.is_null() {
-                executor::replace_plan(description, instead);
-                continue;
-            }
             // Each round takes a lock more, of the tables that the statement names.
             if locked() == before || !begins_again(description, &raw const before) {
                 break;

@@ -32,11 +32,11 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         };
         let changes_before = session::with(|s| s.txn.changes_of(&plan.table));
         let keeper = Keeper::of(&plan);
+        shared::join(estate as usize);
         let state = Scan {
             plan,
             values,
             estate: estate as usize,
-            snapshot: shared::join(estate as usize),
             changes_before,
             was_without_rows: false,
             stream: None,

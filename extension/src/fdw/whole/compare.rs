@@ -7,6 +7,7 @@ use pgrx::pg_sys;
 
 use super::{
     expression::{Expr, Origin, Shipped, Stays, TOO_LONG, stays},
+    known::Known,
     number,
     statement::{self, Statement},
 };
@@ -186,13 +187,9 @@ impl Statement {
             if !left.is_close() {
                 return stays(TOO_LONG);
             }
-            if !statement::is_known(arguments[1]) {
-                return stays("an array that is made of columns");
-            }
-            let array = self.fold(arguments[1]);
-            if pg_sys::contain_volatile_functions(array) {
-                return stays("a volatile function");
-            }
+            let Some(known) = Known::check(arguments[1]) else { return stays("an array that is made of columns") };
+            let known = self.fold(known)?;
+            let array = known.node();
             let element = pg_sys::get_element_type(pg_sys::exprType(array));
             if condition == Condition::Numeric {
                 return numbers_in(left, word, array);
@@ -200,8 +197,7 @@ impl Statement {
             let Some(ty) = statement::value_type(element) else {
                 return stays(format!("an array of {}", statement::type_name(element)));
             };
-            self.values.push(node::copy(array));
-            let moment = self.values.len() - 1;
+            let moment = self.run_time_value(known)?;
             let left = match ty {
                 _ if deparse::has_wrong_bounds(ty) => left.masked(),
                 _ if deparse::is_moment(ty) => masked_when(When::Misjudged { moment, is_array: true }, left),

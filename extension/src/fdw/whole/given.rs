@@ -13,7 +13,8 @@ use super::{
 use crate::{
     error::Result,
     fdw::{
-        RowBatches, literal,
+        RowBatches,
+        expressions::may_raise,
         modify_plan::Target,
         template::{Piece, Template},
     },
@@ -53,7 +54,7 @@ impl Statement {
                 }
                 Step::Into
             });
-            self.given(entry, content.cast(), Some(&used))
+            self.given(self.levels[at].query, entry, content.cast(), Some(&used))
         }
     }
 
@@ -63,22 +64,13 @@ impl Statement {
     /// A query of the planner.
     pub unsafe fn given_query(&mut self, query: *mut pg_sys::Query) -> Shipped<(Template, Vec<Column>)> {
         // SAFETY: a fresh entry for the caller's query.
-        unsafe {
-            let entry: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
-            (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
-            (*entry).subquery = query;
-            (*entry).inFromCl = true;
-            let shown =
-                node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().filter(|t| !(**t).resjunk);
-            let names = shown.map(|_| pg_sys::makeString(node::c_string("c")));
-            (*entry).eref = pg_sys::makeAlias(c"given".as_ptr(), node::list(names));
-            self.given(entry, query.cast(), None)
-        }
+        unsafe { self.given(query, subquery_entry(query), query.cast(), None) }
     }
 
     /// `used` has the numbers of the columns that are read, or else all are.
     unsafe fn given(
         &mut self,
+        query: *mut pg_sys::Query,
         entry: *mut pg_sys::RangeTblEntry,
         content: *mut pg_sys::Node,
         used: Option<&[i16]>,
@@ -87,6 +79,9 @@ impl Statement {
         unsafe {
             if reads_anything(content) || pg_sys::contain_volatile_functions(content) {
                 return stays("rows that depend on others, or on a volatile function");
+            }
+            if self.shape.is_guarded(query) && may_raise(content) {
+                return stays("a function in a subquery that OR or CASE may skip");
             }
             if self.rows_given(entry, content) > ROWS_MAX {
                 return stays("a function that returns many rows");
@@ -97,7 +92,7 @@ impl Statement {
                 let ty = ColumnType::from_postgres((*var).vartype.to_u32(), (*var).vartypmod);
                 let is_used = used.is_none_or(|used| used.contains(&(*var).varattno));
                 if is_used {
-                    let ty = ty.ok().filter(|ty| is_exact(*ty) || (is_moment(*ty) && self.is_finite(content)));
+                    let ty = ty.ok().filter(|ty| is_exact(*ty));
                     let Some(ty) = ty else {
                         return stays("a type that the engine does not take from rows of the statement");
                     };
@@ -136,25 +131,6 @@ impl Statement {
             rows
         }
     }
-
-    /// Whether dates and moments in it can have no infinite value, which the engine has not.
-    unsafe fn is_finite(&self, content: *mut pg_sys::Node) -> bool {
-        // SAFETY: the caller's nodes; tags are checked before the casts, and a constant has its type.
-        unsafe {
-            !node::walk(content, &mut |found, _| match (*found).type_ {
-                // It ends, so it has none.
-                Tag::T_FuncExpr if is_series((*found.cast::<pg_sys::FuncExpr>()).funcid) => Step::Past,
-                Tag::T_Const | Tag::T_Param => match is_infinite(self.fold(found)) {
-                    true => Step::Found,
-                    false => Step::Into,
-                },
-                Tag::T_CoerceViaIO if of_moments((*found.cast::<pg_sys::CoerceViaIO>()).resulttype).is_some() => {
-                    Step::Found
-                }
-                _ => Step::Into,
-            })
-        }
-    }
 }
 
 /// Sends the rows of an array, and returns a query that has them.
@@ -174,49 +150,10 @@ pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Res
     batches.into_query()
 }
 
+/// Whether the engine receives each value of a type unchanged. An infinite date or timestamp causes a fallback.
 fn is_exact(ty: ColumnType) -> bool {
     use ColumnType::*;
-    matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bytea)
-}
-
-fn is_moment(ty: ColumnType) -> bool {
-    matches!(ty, ColumnType::Date | ColumnType::Timestamp | ColumnType::Timestamptz)
-}
-
-/// `generate_series` of moments.
-fn is_series(function: pg_sys::Oid) -> bool {
-    matches!(
-        function.to_u32(),
-        pg_sys::F_GENERATE_SERIES_TIMESTAMP_TIMESTAMP_INTERVAL
-            | pg_sys::F_GENERATE_SERIES_TIMESTAMPTZ_TIMESTAMPTZ_INTERVAL
-            | pg_sys::F_GENERATE_SERIES_TIMESTAMPTZ_TIMESTAMPTZ_INTERVAL_TEXT
-    )
-}
-
-/// The lake's type of dates and moments, or of those in an array.
-fn of_moments(type_oid: pg_sys::Oid) -> Option<ColumnType> {
-    // SAFETY: a look-up.
-    let element = unsafe { pg_sys::get_element_type(type_oid) };
-    let ty = if element == pg_sys::InvalidOid { type_oid } else { element };
-    ColumnType::from_postgres(ty.to_u32(), -1).ok().filter(|ty| is_moment(*ty))
-}
-
-/// Whether a constant is, or has, an infinite moment; a value that is not known yet may have one.
-unsafe fn is_infinite(value: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's expression; tags are checked before the casts, and a constant has its type.
-    unsafe {
-        let Some(ty) = of_moments(pg_sys::exprType(value)) else { return false };
-        let Some(constant) = node::cast::<pg_sys::Const, _>(value, Tag::T_Const) else { return true };
-        if (*constant).constisnull {
-            return false;
-        }
-        match pg_sys::get_element_type((*constant).consttype) {
-            pg_sys::InvalidOid => !literal::is_exact(ty, (*constant).constvalue),
-            _ => {
-                io::array_elements((*constant).constvalue).into_iter().flatten().any(|one| !literal::is_exact(ty, one))
-            }
-        }
-    }
+    matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bytea | Date | Timestamp | Timestamptz)
 }
 
 /// Whether something in it comes from elsewhere: a table, a query around it, or another node of the plan.
@@ -258,6 +195,41 @@ unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_
         (*row).row_typeid = pg_sys::RECORDOID;
         (*row).row_format = pg_sys::CoercionForm::COERCE_EXPLICIT_CALL;
         (*row).location = -1;
+        let query = select_from(entry);
+        (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
+        let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+        (*link).subLinkType = pg_sys::SubLinkType::ARRAY_SUBLINK;
+        (*link).subselect = query.cast();
+        (*link).location = -1;
+        link.cast()
+    }
+}
+
+/// A range table entry for a subquery.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn subquery_entry(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTblEntry {
+    // SAFETY: the entry is new, and it gets one name for each column of the query.
+    unsafe {
+        let entry: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
+        (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
+        (*entry).subquery = query;
+        (*entry).inFromCl = true;
+        let shown = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().filter(|t| !(**t).resjunk);
+        let names = shown.map(|_| pg_sys::makeString(node::c_string("c")));
+        (*entry).eref = pg_sys::makeAlias(c"given".as_ptr(), node::list(names));
+        entry
+    }
+}
+
+/// `SELECT FROM entry`, without a target list.
+///
+/// # Safety
+/// `entry` is a valid range table entry that no other query holds.
+pub unsafe fn select_from(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Query {
+    // SAFETY: the nodes are new, and the join tree refers to the only entry.
+    unsafe {
         let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
         (*from).fromlist = node::list([node::table_ref(1)]);
         let query: *mut pg_sys::Query = node::make(Tag::T_Query);
@@ -265,11 +237,6 @@ unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_
         (*query).canSetTag = true;
         (*query).rtable = node::list([entry]);
         (*query).jointree = from;
-        (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
-        let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
-        (*link).subLinkType = pg_sys::SubLinkType::ARRAY_SUBLINK;
-        (*link).subselect = query.cast();
-        (*link).location = -1;
-        link.cast()
+        query
     }
 }

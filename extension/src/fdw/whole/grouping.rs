@@ -66,6 +66,9 @@ impl Statement {
                 {
                     return stays("GROUP BY of this type");
                 }
+                if has_sets && keys.iter().any(|(_, other)| *other == key.sql) {
+                    return stays("two keys of GROUPING SETS, ROLLUP or CUBE that are the same in the engine");
+                }
                 keys.push(((*clause).tleSortGroupRef as i32, key.sql));
             }
             if has_sets {

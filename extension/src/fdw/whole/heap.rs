@@ -1,18 +1,17 @@
 //! Heap tables in a query that the engine answers: their rows travel to it, with the statement's snapshot, so that it joins them
 //! with the lake's. Otherwise all rows of the lake would travel to them. So do the hot rows of tiered relations.
 //!
-//! Where there are many rows, or some might not fit into the engine's types, PostgreSQL has a plan of its own beside this one
-//! ([`super::other_plan`]).
+//! If there are many rows, PostgreSQL's own plan may be preferred ([`super::other_plan`]). A value that the engine cannot
+//! represent causes a [`super::fallback`].
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_common::types::ColumnType;
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
 use super::{
     expression::{Decimals, Expr, Shipped, stays},
-    other_plan,
     statement::{Source, Statement},
 };
 use crate::{
@@ -36,7 +35,7 @@ pub struct Heap {
     /// Numbers of the columns that the statement reads.
     attributes: Vec<i16>,
     /// The engine has each value of their types.
-    pub always_fits: bool,
+    always_fits: bool,
 }
 
 impl Statement {
@@ -47,7 +46,7 @@ impl Statement {
     pub unsafe fn heap(&mut self, entry: *mut pg_sys::RangeTblEntry, alias: String) -> Shipped<(Template, Source)> {
         // SAFETY: the caller's promise.
         let name = catalog::qualified_name(unsafe { (*entry).relid });
-        if !other_plan::heaps_may_travel() {
+        if !self.may_send_heaps {
             return stays(format!("{name}, which is in PostgreSQL"));
         }
         // SAFETY: the caller's promise; the relation is open while it is looked at, and locked as long as the statement runs.
@@ -92,7 +91,7 @@ impl Statement {
             heap.attributes.push(attribute);
         }
         heap.always_fits &= always_fits(ty);
-        Ok(Expr::column(Template::text(&format!("{alias}.{}", quote::ident(&name))), ty, Decimals::Fixed))
+        Ok(Expr::column(Template::text(&format!("{alias}.{}", sent_name(attribute))), ty, Decimals::Fixed))
     }
 }
 
@@ -171,6 +170,11 @@ unsafe fn pages(relation: pg_sys::Relation) -> u32 {
     }
 }
 
+/// A column is named by its number, because the engine compares names without regard to case.
+fn sent_name(attribute: i16) -> String {
+    format!("a{attribute}")
+}
+
 /// Type of a column whose values travel.
 fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
     use ColumnType::*;
@@ -232,17 +236,18 @@ impl Heap {
         unsafe {
             let relation = pg_sys::table_open(pg_sys::Oid::from(self.relation), pg_sys::NoLock as i32);
             let is_read = |attribute: i32| self.attributes.iter().any(|read| i32::from(*read) == attribute);
-            let mut rows = RowBatches::new(targets(relation, is_read)?, false);
+            let mut columns = targets(relation, is_read)?;
+            columns.iter_mut().for_each(|column| column.name = sent_name(column.attribute));
+            let mut rows = RowBatches::new(columns, false);
             let mut found = Tables::default();
             found.add((*relation).rd_id);
-            for table in found.tables {
-                let sent = self.send_table(relation, table, snapshot, &mut rows);
-                if sent.is_err() && rows.is_open() {
-                    rows.end()?;
-                }
-                sent?;
-            }
+            let sent =
+                found.tables.into_iter().try_for_each(|table| self.send_table(relation, table, snapshot, &mut rows));
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
+            if sent.is_err() && rows.is_open() {
+                rows.end()?;
+            }
+            sent?;
             Ok(format!("({})", rows.into_query()?))
         }
     }

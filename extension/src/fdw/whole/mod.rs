@@ -8,26 +8,35 @@
 //! [`grouping`] have the whitelist; [`sources`] and [`query`] write sub-queries, [`given`] those that PostgreSQL computes,
 //! [`root`] the outermost one. Rows of heap tables travel ([`heap`]), where that is quicker than PostgreSQL's
 //! [`other_plan`].
+//!
+//! [`shape`] and [`correlation`] hold the whitelist of query shapes. If the engine fails before the first row, PostgreSQL runs
+//! the query itself ([`fallback`]).
 
 #![allow(unsafe_code)]
 
 mod aggregate;
 mod compare;
+mod correlation;
+mod cursor;
 mod expression;
+mod fallback;
 mod functions;
 mod given;
 mod grouping;
 mod heap;
+mod inspect;
 mod joins;
 mod json;
+mod known;
 mod moments;
 mod number;
-pub mod other_plan;
+mod other_plan;
 mod query;
 mod quotient;
 mod replay;
 mod root;
 mod scan;
+mod shape;
 mod sources;
 mod standin;
 mod statement;
@@ -37,6 +46,7 @@ mod window;
 
 use std::cell::RefCell;
 
+use coldfront_common::frame::FallbackCause;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
@@ -62,19 +72,47 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the arguments are those of this call.
     unsafe {
-        if may_read_cold(query) {
-            let as_it_was = replace(query, params);
-            if !as_it_was.is_null() {
-                let pages = other_plan::pages();
-                let own = planner::go_on(PREVIOUS, as_it_was, text, options, params);
-                if other_plan::is_better(own, pages) {
-                    return own;
-                }
-                standin::keep_own_plan(query, own);
-            }
+        if !may_read_cold(query) {
+            return planner::go_on(PREVIOUS, query, text, options, params);
         }
-        planner::go_on(PREVIOUS, query, text, options, params)
+        let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(query);
+        let mut pass = Pass { params, may_send_heaps: true, heap_pages: 0 };
+        let without_heaps = replace(query, &raw mut pass);
+        let own = (!without_heaps.is_null()).then(|| planner::go_on(PREVIOUS, without_heaps, text, options, params));
+        let planned = match own {
+            Some(own) if other_plan::is_better(own, pass.heap_pages) => own,
+            _ => planner::go_on(PREVIOUS, query, text, options, params),
+        };
+        if may_scroll {
+            cursor::allow_scrolling(planned);
+        }
+        planned
     }
+}
+
+/// Plans the query of a [`fallback`]. If only its heap rows were the obstacle, the parts without them are still pushed down.
+unsafe fn plan_fallback(
+    query: *mut pg_sys::Query,
+    text: *const std::ffi::c_char,
+    params: pg_sys::ParamListInfo,
+    cause: FallbackCause,
+) -> *mut pg_sys::PlannedStmt {
+    // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
+    unsafe {
+        if cause == FallbackCause::HeapRows {
+            visit(query, &mut Pass { params, may_send_heaps: false, heap_pages: 0 }, Place::Top, false);
+        }
+        pg_sys::ffi::pg_guard_ffi_boundary(|| planner::go_on(PREVIOUS, query, text, 0, params))
+    }
+}
+
+/// One pass over a statement that replaces the queries which the engine can answer.
+#[derive(Clone, Copy)]
+struct Pass {
+    params: pg_sys::ParamListInfo,
+    may_send_heaps: bool,
+    /// Pages of the heap tables whose rows the replaced queries send to the engine.
+    heap_pages: u32,
 }
 
 /// Whether a foreign table or a query in which there may be one stands in the range table, by a look that costs nothing.
@@ -112,23 +150,20 @@ enum Place {
 
 /// Replaces what the engine can answer. Returns the query as PostgreSQL is to plan it by itself too, if it is.
 #[pg_guard]
-unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo) -> *mut pg_sys::Query {
+unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) -> *mut pg_sys::Query {
     // SAFETY: the planner owns the tree.
     unsafe {
-        other_plan::begin();
         STAYED.with_borrow_mut(Vec::clear);
         if !gucs::whole_queries() || !xact::may_work() || !reads(query, is_cold) || node::is_deep(query.cast()) {
             return std::ptr::null_mut();
         }
         let as_it_was = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
-        visit(query, params, Place::Top, false);
-        if as_it_was.is_null() || !other_plan::is_wanted() {
+        visit(query, &mut *pass, Place::Top, false);
+        if as_it_was.is_null() || (*pass).heap_pages <= heap::PAGES_OF_FEW {
             return std::ptr::null_mut();
         }
         let stayed = STAYED.take();
-        let travels = other_plan::without_heaps();
-        visit(as_it_was, params, Place::Top, false);
-        travels.resume();
+        visit(as_it_was, &mut Pass { may_send_heaps: false, ..*pass }, Place::Top, false);
         if !stayed.is_empty() {
             STAYED.set(stayed);
         }
@@ -174,14 +209,14 @@ unsafe fn looks_again(query: *mut pg_sys::Query) -> bool {
 
 /// Replaces the query, or else those in it. `is_fence` is for those in one that may look at rows again, which needs copies of them: the
 /// scan is not joined with other relations then, but scanned as a sub-query.
-unsafe fn visit(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, place: Place, is_fence: bool) {
+unsafe fn visit(query: *mut pg_sys::Query, pass: &mut Pass, place: Place, is_fence: bool) {
     // SAFETY: the planner's tree; tags are checked before the casts.
     unsafe {
         let is_fence = is_fence || looks_again(query);
         if place != Place::Tiers && (*query).commandType == pg_sys::CmdType::CMD_SELECT && reads(query, is_cold) {
-            match root::whole(query, params, !is_fence) {
+            match root::whole(query, pass.params, !is_fence, pass.may_send_heaps) {
                 Ok(whole) if is_worthwhile(query, &whole, place) => {
-                    other_plan::travels(&whole);
+                    pass.heap_pages = pass.heap_pages.saturating_add(whole.heap_pages);
                     return standin::put(query, whole, is_fence && place != Place::Top);
                 }
                 Ok(_) => {}
@@ -196,17 +231,17 @@ unsafe fn visit(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, place:
                 let is_tiered = (*entry).relkind as u8 == b'v'
                     && !(*(*entry).subquery).setOperations.is_null()
                     && Tiered::of_view((*entry).relid).is_some();
-                visit((*entry).subquery, params, if is_tiered { Place::Tiers } else { place }, is_fence);
+                visit((*entry).subquery, pass, if is_tiered { Place::Tiers } else { place }, is_fence);
             }
         }
         for with in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
             if let Some(inner) = node::cast((*with).ctequery, pg_sys::NodeTag::T_Query) {
-                visit(inner, params, Place::From, is_fence);
+                visit(inner, pass, Place::From, is_fence);
             }
         }
         if (*query).hasSubLinks {
             let flags = pg_sys::QTW_IGNORE_RT_SUBQUERIES | pg_sys::QTW_IGNORE_CTE_SUBQUERIES;
-            let mut context = (params, is_fence);
+            let mut context = (&raw mut *pass, is_fence);
             pg_sys::query_tree_walker_impl(query, Some(sub_selects), (&raw mut context).cast(), flags as i32);
         }
     }
@@ -220,8 +255,8 @@ unsafe extern "C-unwind" fn sub_selects(found: *mut pg_sys::Node, context: *mut 
             return false;
         }
         if let Some(query) = node::cast(found, pg_sys::NodeTag::T_Query) {
-            let (params, is_fence) = *context.cast::<(pg_sys::ParamListInfo, bool)>();
-            visit(query, params, Place::SubSelect, is_fence);
+            let (pass, is_fence) = *context.cast::<(*mut Pass, bool)>();
+            visit(query, &mut *pass, Place::SubSelect, is_fence);
             return false;
         }
         pg_sys::expression_tree_walker_impl(found, Some(sub_selects), context)
@@ -240,6 +275,9 @@ unsafe fn is_worthwhile(query: *mut pg_sys::Query, whole: &root::Whole, place: P
             && (*query).setOperations.is_null()
             && (*query).limitCount.is_null()
             && !(*query).hasWindowFuncs;
+        if whole.tables.is_empty() {
+            return false;
+        }
         if whole.has_halves && whole.sources == 1 {
             return false;
         }
@@ -277,7 +315,7 @@ unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
             _ => false,
         };
         let mut look = |found: *mut pg_sys::Node, _: u32| match is_more(found) {
-            _ if statement::is_known(found) => node::Step::Past,
+            _ if known::is_known(found) => node::Step::Past,
             true => node::Step::Found,
             false => node::Step::Into,
         };

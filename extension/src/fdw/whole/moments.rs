@@ -9,7 +9,8 @@ use pgrx::pg_sys;
 use super::{
     compare,
     expression::{Expr, Origin, Shipped, stays},
-    statement::{self, Statement},
+    known,
+    statement::Statement,
 };
 use crate::{
     fdw::template::{Piece, Template},
@@ -124,7 +125,7 @@ impl Statement {
     ) -> Option<Shipped<Expr>> {
         let [left, right] = arguments[..] else { return None };
         // SAFETY: the caller's arguments.
-        let is_known = |argument| unsafe { statement::is_known(argument) };
+        let is_known = |argument| unsafe { known::is_known(argument) };
         let (function, is_moment_first) = as_moments(function).or_else(|| {
             // PostgreSQL makes a local time of a date that is the same for all rows, also of an infinite one.
             as_local_times(function).filter(|(_, is_first)| is_known(if *is_first { right } else { left }))
@@ -149,7 +150,7 @@ impl Statement {
                 .cast()
             };
             let (left, right) = if is_moment_first { (left, moment_of(right)) } else { (moment_of(left), right) };
-            let operands = self.expression(left, at).and_then(|left| Ok((left, self.expression(right, at)?)));
+            let operands = self.comparands(left, right, at);
             Some(
                 operands
                     .and_then(|(left, right)| compare::comparison(function.into(), pg_sys::InvalidOid, left, right)),
@@ -228,7 +229,8 @@ impl Unit {
 
     fn begin(self, local: &Expr) -> Expr {
         let sql = format!("CAST(date_trunc('{}', {{}}) AS TIMESTAMP)", self.name);
-        Expr::computed(Template::format(&sql, &[&local.sql]), ColumnType::Timestamp)
+        // For a bare column the engine rewrites a comparison of the result, and turns NULL into true or false.
+        Expr::computed(Template::format(&sql, &[&local.clone().masked().sql]), ColumnType::Timestamp)
     }
 
     fn begin_in(self, zone: &Where, moment: &Expr) -> Expr {
@@ -266,7 +268,7 @@ fn extract(field: &Expr, of: &Expr) -> Shipped<Expr> {
 /// Parts of a format of `to_char`, the longer ones first: what they show, and the same in `strftime`, which is quicker and right for
 /// years of four digits.
 const PARTS: [(&str, &str, Option<&str>); 9] = [
-    ("IYYY", "{:04d}', isoyear({})", Some("%G")),
+    ("IYYY", "{:04d}', CASE WHEN isoyear({}) > 0 THEN isoyear({}) ELSE 1 - isoyear({}) END", Some("%G")),
     ("YYYY", "{:04d}', CASE WHEN year({}) > 0 THEN year({}) ELSE 1 - year({}) END", Some("%Y")),
     ("HH24", "{:02d}', hour({})", Some("%H")),
     ("IW", "{:02d}', week({})", Some("%V")),
@@ -319,8 +321,8 @@ fn written(local: &Expr, format: &Expr) -> Shipped<Expr> {
     }
     sql.push(")");
     let quick = quick.filter(|quick| !quick.is_empty()).map_or(Template::text("FALSE THEN NULL"), |quick| {
-        let pattern = format!("year({{}}) BETWEEN 1001 AND 9998 THEN strftime({{}}, {})", quote::literal(&quick));
-        Template::format(&pattern, &[&local.sql, &local.sql])
+        let format = Template::text(&quote::literal(&quick));
+        Template::format("year({}) BETWEEN 1001 AND 9998 THEN strftime({}, {})", &[&local.sql, &local.sql, &format])
     });
     // concat takes NULL for nothing.
     let sql = Template::format("CASE WHEN {} WHEN {} IS NOT NULL THEN {} END", &[&quick, &local.sql, &sql]);

@@ -6,15 +6,25 @@ use coldfront_common::types::ColumnType;
 use pgrx::{is_a, pg_sys};
 
 use super::{
-    expression::{Decimals, Expr, Origin, Shipped, TOO_LONG, stays},
-    functions, number,
+    correlation,
+    expression::{Decimals, Expr, Shipped, TOO_LONG, stays},
+    functions, inspect,
+    known::Known,
+    number,
     sources::refuse_entry,
     statement::{Column, Shown, Source, Statement},
 };
-use crate::{fdw::template::Template, pg::node};
+use crate::{
+    fdw::{
+        fill,
+        template::{Piece, Template},
+    },
+    pg::node,
+};
 
-/// A limit that is known when the statement runs. NULL is none; what is negative is left to PostgreSQL to refuse.
-const LIMIT: &str = " LIMIT CASE WHEN {} >= 0 THEN {} END";
+/// The engine applies the keys of a join, and the bound of a top-N sort, to the scans below LIMIT and below grouping sets, which
+/// changes their result. It does not look below a window function.
+const FENCE: &str = "SELECT * FROM ({}) AS f QUALIFY row_number() OVER () > 0";
 
 impl Statement {
     /// FROM, WHERE, GROUP BY and HAVING of the query at `at`, whose WITH clause was read.
@@ -79,51 +89,43 @@ impl Statement {
     /// # Safety
     /// A query of the statement.
     pub unsafe fn limit(&mut self, query: *mut pg_sys::Query, with_offset: bool) -> Shipped<Template> {
-        // SAFETY: the caller's promise.
-        unsafe {
-            let mut sql = Template::default();
+        // SAFETY: the query is valid, and each of the two expressions is null or has type bigint.
+        let (count, offset) = unsafe {
             if (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_WITH_TIES {
                 return stays("WITH TIES");
             }
-            let mut number = |expression: *mut pg_sys::Node| -> Shipped<Option<(Template, Option<i64>)>> {
-                if expression.is_null() {
-                    return Ok(None);
-                }
-                let value = self.known(expression)?;
-                match value.origin {
-                    Origin::Null => Ok(None),
-                    Origin::Constant(_, datum) if (datum.value() as i64) < 0 => stays("a negative LIMIT or OFFSET"),
-                    Origin::Constant(_, datum) => Ok(Some((value.sql, Some(datum.value() as i64)))),
-                    _ => Ok(Some((value.sql, None))),
-                }
-            };
-            let count = number((*query).limitCount)?;
-            let offset = number((*query).limitOffset)?;
-            match (count, offset) {
-                (Some((_, Some(count))), Some((_, Some(offset)))) if !with_offset => {
-                    sql.push(&format!(" LIMIT {}", count.saturating_add(offset)));
-                }
-                (Some((count, _)), Some((offset, _))) if !with_offset => {
-                    let rows = Template::format("({} + coalesce({}, 0))", &[&count, &offset]);
-                    sql.append(Template::format(LIMIT, &[&rows, &rows]));
-                }
-                (count, offset) => {
-                    if let Some((count, known)) = count {
-                        match known {
-                            Some(_) => sql.append(Template::format(" LIMIT {}", &[&count])),
-                            None => sql.append(Template::format(LIMIT, &[&count, &count])),
-                        }
-                    }
-                    if let Some((offset, known)) = offset.filter(|_| with_offset) {
-                        if known.is_none() {
-                            return stays("OFFSET in a sub-query, known when the statement runs");
-                        }
-                        sql.append(Template::format(" OFFSET {}", &[&offset]));
-                    }
-                }
+            (inspect::row_count((*query).limitCount)?, inspect::row_count((*query).limitOffset)?)
+        };
+        let (included, skipped) = if with_offset { (None, offset) } else { (offset, None) };
+        let mut sql = match (count, self.constant_count(count)?, self.constant_count(included)?) {
+            (None, ..) => Template::default(),
+            (_, Some(count), Some(offset)) => match fill::limit(count, offset) {
+                Ok(clause) => Template::text(&clause),
+                Err(_) => return stays("a negative LIMIT or OFFSET"),
+            },
+            (Some(count), ..) => {
+                let count = self.run_time_value(count)?;
+                let offset = included.map(|offset| self.run_time_value(offset)).transpose()?;
+                Template(vec![Piece::Limit { count, offset }])
             }
-            Ok(sql)
+        };
+        match self.constant_count(skipped)? {
+            Some(None) => {}
+            Some(Some(rows @ 0..fill::LIMIT_MAX)) => sql.push(&format!(" OFFSET {rows}")),
+            Some(Some(_)) => return stays("an OFFSET that is out of range"),
+            None => return stays("OFFSET in a sub-query, known when the statement runs"),
         }
+        Ok(sql)
+    }
+
+    /// The value of a LIMIT or OFFSET if it is constant. An absent one is NULL.
+    fn constant_count(&self, count: Option<Known>) -> Shipped<Option<Option<i64>>> {
+        let Some(count) = count else { return Ok(Some(None)) };
+        // SAFETY: the cast follows a check of the tag, and a bigint is passed by value.
+        Ok(unsafe {
+            node::cast::<pg_sys::Const, _>(self.fold(count)?.node(), pg_sys::NodeTag::T_Const)
+                .map(|constant| (!(*constant).constisnull).then(|| (*constant).constvalue.value() as i64))
+        })
     }
 
     /// The WITH clause of a query: `WITH q1 AS (…), q2 AS (…) `.
@@ -142,6 +144,9 @@ impl Statement {
                 let Some(inner) = node::cast::<pg_sys::Query, _>((*entry).ctequery, pg_sys::NodeTag::T_Query) else {
                     return stays("WITH of something that is no query");
                 };
+                if !self.shape.is_used(inner) {
+                    continue;
+                }
                 let (text, columns) = self.sub_query(inner, Some(at), true)?;
                 let name = self.alias('q');
                 sql.push(if self.levels[at].with.is_empty() { "WITH " } else { ", " });
@@ -239,10 +244,14 @@ impl Statement {
                 sql.push("TRUE AS c1");
             }
             sql.append(body);
-            let is_limited = !(*query).limitCount.is_null() || !(*query).limitOffset.is_null();
-            if is_limited {
+            let (is_limited, keeps_order) = (inspect::is_limited(query), self.shape.keeps_order(query));
+            if is_limited || keeps_order {
                 sql.append(self.window_order(std::ptr::null_mut(), (*query).sortClause, at)?);
                 sql.append(self.limit(query, true)?);
+            }
+            // The engine turns the LIMIT of a correlated query into a window function itself.
+            if (is_limited || !(*query).groupingSets.is_null()) && !keeps_order && !correlation::is_correlated(query) {
+                sql = Template::format(FENCE, &[&sql]);
             }
             Ok((sql, columns))
         }
@@ -287,7 +296,9 @@ impl Statement {
                 pg_sys::SetOperation::SETOP_INTERSECT => "INTERSECT",
                 _ => "EXCEPT",
             };
-            let (left, right) = match (*operation).all {
+            // INTERSECT ALL and EXCEPT ALL compare rows; only UNION ALL does not.
+            let is_append = (*operation).all && (*operation).op == pg_sys::SetOperation::SETOP_UNION;
+            let (left, right) = match is_append {
                 true => (beside_each(left, &columns, &others), beside_each(right, &others, &columns)),
                 false => (left, right),
             };
@@ -300,14 +311,14 @@ impl Statement {
                     return stays(TOO_LONG);
                 }
                 // Of equal numbers with other decimals, either may be left.
-                let is_same = (*operation).all || shows == Shown::Same;
+                let is_same = is_append || shows == Shown::Same;
                 let ty = number::wider(column.ty, other.ty).filter(|_| is_same);
                 let Some(ty) = ty else { return stays(format!("{word} of columns with different types")) };
                 *column = Column { ty, shows };
                 if !is_of_type(column, types[i]) {
                     return stays(format!("{word} of columns with different types"));
                 }
-                if !(*operation).all && !functions::is_groupable(column.ty, collations[i]) {
+                if !is_append && !functions::is_groupable(column.ty, collations[i]) {
                     return stays(format!("{word} of this type"));
                 }
             }

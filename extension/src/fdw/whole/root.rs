@@ -17,8 +17,10 @@ use super::{
     functions,
     heap::Heap,
     joins,
+    known::{self, Known},
     query::refuse_query,
-    statement::{self, Statement},
+    shape::Shape,
+    statement::Statement,
 };
 use crate::{
     convert,
@@ -37,6 +39,10 @@ pub struct Whole {
     pub outputs: Vec<Output>,
     /// The scan's columns, as PostgreSQL knows them.
     pub columns: Vec<*mut pg_sys::Var>,
+    /// For each of them, the expression of the query that it holds.
+    pub origins: Vec<*mut pg_sys::Node>,
+    pub shape: Shape,
+    pub exact_values: Vec<(usize, ColumnType)>,
     /// The target list over these columns.
     pub targets: *mut pg_sys::List,
     pub values: Vec<*mut pg_sys::Node>,
@@ -73,6 +79,7 @@ struct Targets<'a> {
     items: Vec<Template>,
     outputs: Vec<Output>,
     columns: Vec<*mut pg_sys::Var>,
+    origins: Vec<*mut pg_sys::Node>,
     /// Expressions that have a column already, and which.
     known: Vec<(*mut pg_sys::Node, usize)>,
     why: Option<Stays>,
@@ -86,11 +93,16 @@ struct Targets<'a> {
 ///
 /// # Safety
 /// A query of the planner.
-pub unsafe fn whole(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, may_read_tiers: bool) -> Shipped<Whole> {
+pub unsafe fn whole(
+    query: *mut pg_sys::Query,
+    params: pg_sys::ParamListInfo,
+    may_read_tiers: bool,
+    may_send_heaps: bool,
+) -> Shipped<Whole> {
     // SAFETY: valid nodes of the query.
     unsafe {
         refuse_query(query)?;
-        let mut statement = Statement::new(params, may_read_tiers);
+        let mut statement = Statement::new(Shape::check(query)?, params, may_read_tiers, may_send_heaps);
         let at = statement.enter(query, None);
         let with = statement.with_clause(at)?;
         let body = match (*query).setOperations.is_null() {
@@ -103,6 +115,7 @@ pub unsafe fn whole(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, ma
             items: Vec::new(),
             outputs: Vec::new(),
             columns: Vec::new(),
+            origins: Vec::new(),
             known: Vec::new(),
             why: None,
             is_conditional: false,
@@ -118,7 +131,7 @@ pub unsafe fn whole(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, ma
             is_whole &= is_direct;
             list.push(copy);
         }
-        let Targets { items, outputs, columns, known, .. } = targets;
+        let Targets { items, outputs, columns, origins, known, .. } = targets;
         let targets = node::list(list);
         let keeps_windows = node::walk(targets.cast(), &mut |found, _| match (*found).type_ {
             Tag::T_WindowFunc => Step::Found,
@@ -163,15 +176,15 @@ pub unsafe fn whole(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo, ma
         // Aggregates without groups have a row in any case.
         let has_rows_alone = is_grouped && (*query).groupClause.is_null();
         let condition = if statement.reads_tier && sources == 1 && !has_rows_alone { needed(query) } else { None };
-        let condition = condition.map(|condition| {
-            statement.values.push(condition);
-            statement.values.len() - 1
-        });
+        let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
         Ok(Whole {
             condition,
             sql,
             outputs,
             columns,
+            origins,
+            shape: statement.shape,
+            exact_values: statement.exact_values,
             targets,
             keeps_windows,
             keeps_distinct,
@@ -244,7 +257,7 @@ impl Statement {
             for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause) {
                 let entry = pg_sys::get_sortgroupclause_tle(clause, (*query).targetList);
                 let expression: *mut pg_sys::Node = (*entry).expr.cast();
-                if statement::is_known(expression) {
+                if known::is_known(expression) {
                     if pg_sys::contain_volatile_functions(expression) {
                         return stays("a volatile function");
                     }
@@ -285,7 +298,7 @@ impl Targets<'_> {
     unsafe fn target(&mut self, expression: *mut pg_sys::Node) -> Shipped<(*mut pg_sys::Node, bool)> {
         // SAFETY: an expression of the query; tags are checked before the casts.
         unsafe {
-            if statement::is_known(expression) {
+            if known::is_known(expression) {
                 return Ok((node::copy(expression), !pg_sys::contain_volatile_functions(expression)));
             }
             if let Some((_, column)) =
@@ -353,38 +366,30 @@ impl Targets<'_> {
                 {
                     return stays("an average");
                 }
-                Decimals::Written { text, .. } => return Ok((self.shown_by(text.clone()), false)),
+                Decimals::Written { text, .. } => return Ok((self.shown_by(expression, text.clone()), false)),
                 Decimals::Unknown => return stays("numbers whose decimals differ from row to row"),
             };
-            let var = self.add(expression, value, typmod);
+            let var = self.add(expression, value);
             let Some(scale) = scale else {
                 self.known.push((expression, self.columns.len() - 1));
                 return Ok((var, true));
             };
-            let scale = self.add_typed(pg_sys::INT4OID, -1, pg_sys::InvalidOid, scale);
-            let rounded = pg_sys::makeFuncExpr(
-                pg_sys::Oid::from(pg_sys::F_ROUND_NUMERIC_INT4),
-                pg_sys::NUMERICOID,
-                node::list([var, scale]),
-                pg_sys::InvalidOid,
-                pg_sys::InvalidOid,
-                pg_sys::CoercionForm::COERCE_EXPLICIT_CALL,
-            );
-            Ok((rounded.cast(), false))
+            // `scale` returns NULL for NaN, which a fallback may meet in a heap table.
+            let origin: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+            let zero = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, 0.into(), false, true);
+            (*origin).coalescetype = pg_sys::INT4OID;
+            (*origin).args = node::list([call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]), zero.cast()]);
+            let scale = self.add(origin.cast(), scale);
+            Ok((call(pg_sys::F_ROUND_NUMERIC_INT4, pg_sys::NUMERICOID, &[var, scale]), false))
         }
     }
 
     /// A numeric that the engine sends as text.
-    unsafe fn shown_by(&mut self, text: Template) -> *mut pg_sys::Node {
-        // SAFETY: fresh nodes.
+    unsafe fn shown_by(&mut self, expression: *mut pg_sys::Node, text: Template) -> *mut pg_sys::Node {
+        // SAFETY: the expression is a numeric of the query, and the column holds its text.
         unsafe {
-            let text = Expr::computed(text, ColumnType::Text);
-            let conversion: *mut pg_sys::CoerceViaIO = node::make(Tag::T_CoerceViaIO);
-            (*conversion).arg = self.add_typed(pg_sys::TEXTOID, -1, pg_sys::DEFAULT_COLLATION_OID, text).cast();
-            (*conversion).resulttype = pg_sys::NUMERICOID;
-            (*conversion).coerceformat = pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
-            (*conversion).location = -1;
-            conversion.cast()
+            let column = self.add(via_text(expression, pg_sys::TEXTOID), Expr::computed(text, ColumnType::Text));
+            via_text(column, pg_sys::NUMERICOID)
         }
     }
 
@@ -412,7 +417,7 @@ impl Targets<'_> {
             sql.push(", ");
             sql.append(count.sql);
             self.items.push(sql);
-            let var = self.var(pg_sys::exprType(average), -1, pg_sys::InvalidOid);
+            let var = self.var(average);
             let attribute = (*var).varattno;
             self.outputs.push(Output::Average { attribute, scale, name: String::from("average") });
             self.known.push((average, self.columns.len() - 1));
@@ -420,26 +425,15 @@ impl Targets<'_> {
         }
     }
 
-    unsafe fn add(&mut self, expression: *mut pg_sys::Node, value: Expr, typmod: i32) -> *mut pg_sys::Node {
-        // SAFETY: an expression of the query.
-        unsafe { self.add_typed(pg_sys::exprType(expression), typmod, pg_sys::exprCollation(expression), value) }
-    }
-
-    unsafe fn add_typed(
-        &mut self,
-        ty: pg_sys::Oid,
-        typmod: i32,
-        collation: pg_sys::Oid,
-        value: Expr,
-    ) -> *mut pg_sys::Node {
+    unsafe fn add(&mut self, origin: *mut pg_sys::Node, value: Expr) -> *mut pg_sys::Node {
         // SAFETY: fresh nodes.
         unsafe {
             let value = value.firm();
-            let var = self.var(ty, typmod, collation);
+            let var = self.var(origin);
             let output = Output::Column {
                 attribute: (*var).varattno,
                 ty: value.ty,
-                typmod,
+                typmod: (*var).vartypmod,
                 name: format!("column {}", (*var).varattno),
             };
             self.outputs.push(output);
@@ -451,11 +445,39 @@ impl Targets<'_> {
         }
     }
 
-    unsafe fn var(&mut self, ty: pg_sys::Oid, typmod: i32, collation: pg_sys::Oid) -> *mut pg_sys::Var {
-        // SAFETY: a fresh node.
-        let var = unsafe { pg_sys::makeVar(ROWS, self.columns.len() as i16 + 1, ty, typmod, collation, 0) };
+    unsafe fn var(&mut self, origin: *mut pg_sys::Node) -> *mut pg_sys::Var {
+        // SAFETY: `origin` is a valid expression, and the node is new.
+        let var = unsafe {
+            let (ty, typmod) = (pg_sys::exprType(origin), pg_sys::exprTypmod(origin));
+            pg_sys::makeVar(ROWS, self.columns.len() as i16 + 1, ty, typmod, pg_sys::exprCollation(origin), 0)
+        };
         self.columns.push(var);
+        self.origins.push(origin);
         var
+    }
+}
+
+/// A call of a built-in function that uses no collation.
+unsafe fn call(function: u32, result: pg_sys::Oid, arguments: &[*mut pg_sys::Node]) -> *mut pg_sys::Node {
+    let (arguments, none) = (node::list(arguments.iter().copied()), pg_sys::InvalidOid);
+    // SAFETY: the arguments have the types that the function declares.
+    unsafe {
+        pg_sys::makeFuncExpr(function.into(), result, arguments, none, none, pg_sys::CoercionForm::COERCE_EXPLICIT_CALL)
+            .cast()
+    }
+}
+
+/// A conversion by the output function of one type and the input function of another.
+unsafe fn via_text(value: *mut pg_sys::Node, result: pg_sys::Oid) -> *mut pg_sys::Node {
+    // SAFETY: the node is new, and `value` is a valid expression.
+    unsafe {
+        let conversion: *mut pg_sys::CoerceViaIO = node::make(Tag::T_CoerceViaIO);
+        (*conversion).arg = value.cast();
+        (*conversion).resulttype = result;
+        (*conversion).resultcollid = pg_sys::get_typcollation(result);
+        (*conversion).coerceformat = pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
+        (*conversion).location = -1;
+        conversion.cast()
     }
 }
 

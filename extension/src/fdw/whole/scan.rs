@@ -5,33 +5,35 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, c_int};
+mod callbacks;
 
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use coldfront_common::{
     allocator,
-    frame::{Delivery, End, Kind, Query, Scope},
+    frame::{Delivery, End, FallbackCause, Kind, Query, Scope},
     sqlstate,
 };
-use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
+use pgrx::{PgMemoryContexts, pg_sys};
+
+pub use callbacks::{NAME, create};
 
 use super::{
+    fallback::{self, Fallback},
     given,
     heap::{Heap, PAGES_MAX},
-    other_plan,
     replay::{self, Replay},
-    standin::{self, Answer},
+    standin::Answer,
 };
 use crate::{
     client::{Interrupts, decode},
     convert::KEPT_BUFFER_BYTES,
     delta::{self, Overlay},
     embedded,
-    error::{Error, OrRaise, Result},
+    error::{Error, Result},
     fdw::{
         batch::{self, Batch},
-        explain, expressions,
+        expressions,
         fill::{self, fill},
         literal,
         scan::{self, Delivered},
@@ -39,34 +41,28 @@ use crate::{
         template::{Piece, Template, When},
     },
     lake,
-    pg::{io, node, xact},
+    pg::{io, subxact, xact},
     session,
     txn::joint::{self, Version},
     watermark::{self, standby},
 };
 
-/// What EXPLAIN calls the node.
-pub const NAME: &CStr = c"ColdFront";
-
-/// The executor's node, with our state behind it.
-#[repr(C)]
-struct Node {
-    base: pg_sys::CustomScanState,
-    scan: *mut Scan,
-}
-
 struct Scan {
     answer: Answer,
     values: Vec<*mut pg_sys::ExprState>,
     estate: usize,
-    snapshot: u64,
+    /// The role that started the statement.
+    user: pg_sys::Oid,
+    fallback_query: *mut pg_sys::Query,
+    fallback: Option<Fallback>,
+    /// The first batch was requested since the scan was last started.
+    has_begun: bool,
     stream: Option<u32>,
     decoder: StreamDecoder,
     batch: Option<Batch>,
-    at_end: bool,
     delivered: Delivered,
-    /// What to read in place of each heap table whose rows were sent ahead.
-    sent: Vec<Option<String>>,
+    /// What to read in place of each heap table, whose rows were sent.
+    sent: Vec<String>,
     /// Numbers were too long for the quick way.
     is_wide: bool,
     /// Bounds of texts may be cut inside a character.
@@ -89,7 +85,6 @@ impl Scan {
             session::try_with(|s| s.close_stream(stream));
         }
         self.batch = None;
-        self.at_end = false;
     }
 
     fn version(&self, table: usize) -> Result<Version> {
@@ -103,7 +98,6 @@ impl Scan {
             // SAFETY: the expressions were initialised for this node and its context is valid while it runs; it is boolean.
             let (holds, is_null) = unsafe { expressions::evaluate(self.values[condition], econtext) };
             if is_null || holds.value() == 0 {
-                self.at_end = true;
                 return Ok(());
             }
         }
@@ -119,7 +113,8 @@ impl Scan {
             // The engine is told the states that the snapshot sees.
             return self.open_at(&vec![Version::Head; tables.len()], econtext);
         }
-        let chosen: Vec<_> = self.answer.tables.iter().map(|table| shared::chosen(self.estate, table)).collect();
+        let chosen =
+            self.answer.tables.iter().map(|table| shared::chosen(self.estate, table)).collect::<Result<Vec<_>>>()?;
         let mut versions = Vec::with_capacity(chosen.len());
         for table in tables.clone() {
             versions.push(match chosen[table] {
@@ -143,7 +138,7 @@ impl Scan {
             self.close();
         }
         for table in tables.filter(|table| chosen[*table].is_none()) {
-            shared::choose(self.estate, &self.answer.tables[table], versions[table]);
+            shared::choose(self.estate, &self.answer.tables[table], self.pinned(table, versions[table]));
         }
         Ok(())
     }
@@ -168,11 +163,20 @@ impl Scan {
         }
     }
 
+    /// The scan never runs in the engine's write transaction, which a failure would abort. At REPEATABLE READ and above it
+    /// therefore names the snapshot that the transaction read first. The embedded catalog follows PostgreSQL's snapshot anyway.
+    fn pinned(&self, table: usize, version: Version) -> Version {
+        if version != Version::Head || !xact::uses_one_snapshot() || embedded::is_used() {
+            return version;
+        }
+        session::with(|s| s.txn.head_of(&self.answer.tables[table])).map_or(version, Version::of_snapshot)
+    }
+
     /// An old state may have been removed by whoever cares for the table, or have too many younger ones for the engine.
     fn explain_past(&self, versions: &[Version], error: Error) -> Error {
-        for (table, version) in self.answer.tables.iter().zip(versions) {
-            let Version::At(id) = version else { continue };
-            let is_gone = || session::with(|s| s.has_snapshot(table, *id)).is_ok_and(|has| !has);
+        for (at, table) in self.answer.tables.iter().enumerate() {
+            let Version::At(id) = self.pinned(at, versions[at]) else { continue };
+            let is_gone = || session::with(|s| s.has_snapshot(table, id)).is_ok_and(|has| !has);
             if error.sqlstate() == sqlstate::SNAPSHOT_TOO_OLD || is_gone() {
                 return joint::out_of_reach(&format!(
                     "Snapshot {id}, which {table} had before, was removed or is too old."
@@ -183,6 +187,11 @@ impl Scan {
     }
 
     fn open_at(&mut self, versions: &[Version], econtext: *mut pg_sys::ExprContext) -> Result<()> {
+        if xact::uses_one_snapshot() {
+            for (table, version) in self.answer.tables.iter().zip(versions) {
+                session::with(|s| s.note_head(table, *version))?;
+            }
+        }
         // SAFETY: the expressions were initialised for this node and its context is valid while it runs.
         let sql = unsafe {
             let sql = self.in_states(versions, econtext)?;
@@ -191,23 +200,20 @@ impl Scan {
         }?;
         allocator::keep_buffers(KEPT_BUFFER_BYTES);
         self.decoder = StreamDecoder::new();
-        let scope = if xact::uses_one_snapshot() { Scope::Write } else { Scope::Read(self.snapshot) };
+        let scope = Scope::Read(shared::scope(self.estate));
         let stream = session::with(|s| {
             s.refuse_doomed()?;
             s.txn.used = true;
-            if xact::uses_one_snapshot() {
-                for (table, version) in self.answer.tables.iter().zip(versions) {
-                    s.note_head(table, *version)?;
-                }
-            }
             s.tell_places(scope, &sql)?;
             let stream = s.new_stream();
             let release = s.take_released();
-            let delivery = if self.answer.is_half { Delivery::Ahead } else { Delivery::Streamed };
+            let delivery = match (self.has_begun, self.answer.is_read_fully) {
+                (false, _) => Delivery::Ahead,
+                (true, true) => Delivery::Buffered,
+                (true, false) => Delivery::Streamed,
+            };
             let request = Query { stream, scope, sql, shortcut: None, pick: None, delivery, release };
-            let call =
-                |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
-            let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
+            let frame = s.connection()?.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)?;
             let mut buffer = Buffer::from_vec(frame.payload);
             self.decoder.decode(&mut buffer).map_err(|e| scan::unreadable(&e))?;
             Ok::<_, Error>(stream)
@@ -242,31 +248,51 @@ impl Scan {
             .collect()
     }
 
-    fn send(&self, heap: usize) -> Result<String> {
-        // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
-        unsafe { self.answer.heaps[heap].send((*(self.estate as *mut pg_sys::EState)).es_snapshot) }
-    }
-
-    /// Whether the rows of heap tables can travel: there are not too many since the statement was planned, and each value fits into
-    /// the engine's types. That shows when they are sent, which is before anything else begins.
-    fn may_travel(&mut self) -> Result<bool> {
-        let pages = self.answer.heaps.iter().map(Heap::pages).fold(0, u32::saturating_add);
-        if pages > PAGES_MAX {
+    /// Sends the rows of the heap tables. Returns false if they have become too many since the statement was planned, or if the
+    /// engine cannot represent one of their values.
+    fn send_heaps(&mut self) -> Result<bool> {
+        self.sent.clear();
+        if self.answer.heaps.iter().map(Heap::pages).fold(0, u32::saturating_add) > PAGES_MAX {
             return Ok(false);
         }
-        if self.answer.heaps.iter().all(|heap| heap.always_fits) {
-            return Ok(true);
-        }
-        lake::require_configured()?;
-        session::ensure_connected()?;
-        for heap in 0..self.answer.heaps.len() {
-            match self.send(heap) {
-                Ok(rows) => self.sent.push(Some(rows)),
+        for heap in &self.answer.heaps {
+            lake::require_configured()?;
+            session::ensure_connected()?;
+            // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
+            match unsafe { heap.send((*(self.estate as *mut pg_sys::EState)).es_snapshot) } {
+                Ok(rows) => self.sent.push(rows),
                 Err(error) if error.sqlstate().starts_with("22") => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
         Ok(true)
+    }
+
+    /// Whether all run-time values can be evaluated and sent. PostgreSQL's own plan may never evaluate the one that fails.
+    fn has_usable_values(&self, econtext: *mut pg_sys::ExprContext) -> bool {
+        // SAFETY: the expressions were initialized for this node, and its context is valid while it runs.
+        unsafe {
+            let evaluate = |value| expressions::evaluate(value, econtext);
+            let fails = |value: &*mut pg_sys::ExprState| {
+                expressions::may_raise((**value).expr.cast()) && subxact::attempt(|| evaluate(*value)).is_none()
+            };
+            let is_exact = |(n, ty): &(usize, _)| {
+                let (datum, is_null) = evaluate(self.values[*n]);
+                is_null || literal::is_exact(*ty, datum)
+            };
+            !self.values.iter().any(fails) && self.answer.exact_values.iter().all(is_exact)
+        }
+    }
+
+    fn fall_back(&mut self, cause: FallbackCause, reason: &str) -> Result<()> {
+        pgrx::debug1!("coldfront: pushdown fell back to PostgreSQL for {}: {reason}", self.answer.relations);
+        session::ensure_connected()?;
+        session::with(|s| s.connection()?.tell(Kind::Fallback, &cause))?;
+        let estate = self.estate as *mut pg_sys::EState;
+        // SAFETY: the query belongs to this node's plan, and the executor's state outlives its nodes.
+        self.fallback =
+            Some(unsafe { Fallback::start(self.fallback_query, cause, estate, self.user, self.answer.is_custom) });
+        Ok(())
     }
 
     /// The statement with its tables in these states, and with what depends on its values.
@@ -276,13 +302,11 @@ impl Scan {
     unsafe fn in_states(&mut self, versions: &[Version], econtext: *mut pg_sys::ExprContext) -> Result<Template> {
         let overlays = self.overlays()?;
         let mut out = Template::default();
-        let mut sent = std::mem::take(&mut self.sent);
-        sent.resize(self.answer.heaps.len(), None);
         for piece in &self.answer.sql.0 {
             match piece {
                 Piece::Source { table, alias } => {
                     let at = self.answer.tables.iter().position(|known| known.to_string() == *table);
-                    let version = at.map_or(Version::Head, |at| versions[at]);
+                    let version = at.map_or(Version::Head, |at| self.pinned(at, versions[at]));
                     let source = fill::Source { version, overlay: at.and_then(|at| overlays[at].as_ref()) };
                     out.push(&match (version, source.overlay) {
                         // The name comes between.
@@ -290,14 +314,7 @@ impl Scan {
                         _ => format!("{} AS {alias}", source.of(table)),
                     });
                 }
-                Piece::Heap { number, alias, .. } => {
-                    let rows = match &sent[*number] {
-                        Some(rows) => rows.clone(),
-                        None => self.send(*number)?,
-                    };
-                    out.push(&format!("{rows} AS {alias}"));
-                    sent[*number] = Some(rows);
-                }
+                Piece::Heap { number, alias, .. } => out.push(&format!("{} AS {alias}", self.sent[*number])),
                 Piece::Rows { value, columns } => {
                     // SAFETY: the caller's promise; the planner made an array of such rows.
                     out.push(&unsafe {
@@ -333,7 +350,6 @@ impl Scan {
         let frame = session::with(|s| s.fetch(stream))?;
         if frame.kind == Kind::End {
             self.stream = None;
-            self.at_end = true;
             let end: End = decode(&frame)?;
             self.delivered.files += end.files.unwrap_or(0);
             self.delivered.files_known |= end.files.is_some();
@@ -353,26 +369,52 @@ impl Scan {
         Ok(true)
     }
 
-    /// The first batch, computed again in the ways that are slower and always work, if a quick one failed. The engine's
-    /// transaction ends with the failure, so nothing else may be in it.
-    fn begin(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<bool> {
-        let is_final = !self.answer.is_collected || xact::uses_one_snapshot() || !shared::is_alone(self.estate);
-        self.is_wide |= is_final;
-        self.is_cut |= is_final || self.answer.is_half || session::with(|s| s.has_cut_bounds(&self.answer.tables));
+    /// Opens the stream unless it is open, and fetches the first batch unless the scan is started ahead of its use. If the engine
+    /// fails, the slower forms of the statement are tried, and then PostgreSQL's plan.
+    fn start(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
+        if self.stream.is_none() {
+            if !self.has_usable_values(econtext) {
+                return self.fall_back(FallbackCause::Parameter, "a parameter cannot be sent to the engine");
+            }
+            if !self.send_heaps()? {
+                return self.fall_back(FallbackCause::HeapRows, "the heap rows cannot be sent to the engine");
+            }
+            // Without an aggregate, a failure may come after the first row, when it is too late to try again.
+            self.is_wide |= !self.answer.is_collected || !self.answer.sql.may_be_wide();
+            self.is_cut |= !self.answer.is_collected || session::with(|s| s.has_cut_bounds(&self.answer.tables));
+        }
         loop {
-            let outcome = self.open(econtext).and_then(|()| self.fetch());
-            match &outcome {
-                Err(error) if !self.is_wide && error.sqlstate() == sqlstate::NUMERIC_OUT_OF_RANGE => {
-                    self.is_wide = true
-                }
-                Err(error) if !self.is_cut && error.sqlstate() == sqlstate::UNTRANSLATABLE_CHARACTER => {
+            let opened = if self.stream.is_none() { self.open(econtext) } else { Ok(()) };
+            let fetched = opened.and_then(|()| if self.has_begun { self.fetch().map(drop) } else { Ok(()) });
+            let Err(error) = fetched else { return Ok(()) };
+            let Some(cause) = fallback::cause(&error) else { return Err(error) };
+            self.close();
+            shared::renew(self.estate);
+            match error.sqlstate() {
+                sqlstate::NUMERIC_OUT_OF_RANGE if !self.is_wide => self.is_wide = true,
+                sqlstate::UNTRANSLATABLE_CHARACTER if !self.is_cut => {
                     self.is_cut = true;
                     session::with(|s| s.note_cut_bounds(&self.answer.tables));
                 }
-                _ => return outcome.map_err(out_of_range),
+                _ => return self.fall_back(cause, &error.to_string()),
             }
-            self.close();
-            self.snapshot = shared::renew(self.estate);
+        }
+    }
+
+    /// Fetches the first batch, or starts the fallback.
+    fn begin(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
+        if std::mem::replace(&mut self.has_begun, true) || self.fallback.is_some() {
+            return Ok(());
+        }
+        self.start(econtext)
+    }
+
+    fn rewind(&mut self) {
+        self.close();
+        self.has_begun = false;
+        match &mut self.fallback {
+            Some(fallback) => fallback.rewind(),
+            None => self.replay.begin_anew(),
         }
     }
 
@@ -380,7 +422,11 @@ impl Scan {
     fn keep(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
         self.replay = Replay::Never;
         let (mut batches, mut made) = (Vec::new(), 0);
-        let mut has_more = self.begin(econtext)?;
+        self.begin(econtext)?;
+        if self.fallback.is_some() {
+            return Ok(());
+        }
+        let mut has_more = self.batch.is_some();
         while has_more {
             batches.extend(self.batch.take());
             // SAFETY: the executor's state outlives its nodes; what belongs to the batch stays in its own context.
@@ -389,7 +435,7 @@ impl Scan {
                 self.batch_context = scan::batch_context(self.estate as *mut pg_sys::EState);
             }
             if !replay::fits(&batches, made) {
-                self.close();
+                self.rewind();
                 return Ok(());
             }
             has_more = self.fetch()?;
@@ -407,11 +453,13 @@ impl Scan {
         if let Some(found) = unsafe { self.replay.next(slot) } {
             return Ok(found);
         }
-        if self.stream.is_none() && !self.at_end && !self.begin(econtext)? {
-            return Ok(false);
+        self.begin(econtext)?;
+        if let Some(fallback) = &mut self.fallback {
+            // SAFETY: the node's slot is virtual, and the caller has cleared it.
+            return Ok(unsafe { fallback.next(slot) });
         }
         while self.batch.as_ref().is_none_or(|batch| batch.next >= batch.rows) {
-            if !self.fetch()? {
+            if !self.fetch().map_err(with_remedy)? {
                 return Ok(false);
             }
         }
@@ -424,170 +472,12 @@ impl Scan {
     }
 }
 
-/// PostgreSQL's numerics are longer than the engine's.
-fn out_of_range(error: Error) -> Error {
-    match error {
-        Error::Engine(mut failure) if failure.sqlstate == sqlstate::NUMERIC_OUT_OF_RANGE => {
-            failure.hint.get_or_insert_with(|| {
-                "If PostgreSQL can compute it, which has numerics of more than 38 digits, set coldfront.whole_queries = off."
-                    .into()
-            });
-            Error::Engine(failure)
-        }
-        other => other,
+/// After the first row it is too late for a fallback.
+fn with_remedy(mut error: Error) -> Error {
+    if let (Some(FallbackCause::Data), Error::Engine(failure)) = (fallback::cause(&error), &mut error) {
+        failure
+            .hint
+            .get_or_insert_with(|| "To evaluate the query in PostgreSQL, set coldfront.whole_queries = off.".into());
     }
-}
-
-static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
-    CustomName: NAME.as_ptr(),
-    BeginCustomScan: Some(begin),
-    ExecCustomScan: Some(execute),
-    EndCustomScan: Some(end),
-    ReScanCustomScan: Some(rescan),
-    MarkPosCustomScan: None,
-    RestrPosCustomScan: None,
-    EstimateDSMCustomScan: None,
-    InitializeDSMCustomScan: None,
-    ReInitializeDSMCustomScan: None,
-    InitializeWorkerCustomScan: None,
-    ShutdownCustomScan: None,
-    ExplainCustomScan: Some(explain_node),
-});
-
-struct Callbacks(pg_sys::CustomExecMethods);
-// SAFETY: a constant table of function pointers and a name.
-unsafe impl Sync for Callbacks {}
-
-unsafe extern "C-unwind" {
-    /// `executor/executor.h`, without the guard of the generated binding: errors only pass through here.
-    fn ExecScan(
-        node: *mut pg_sys::ScanState,
-        access: pg_sys::ExecScanAccessMtd,
-        recheck: pg_sys::ExecScanRecheckMtd,
-    ) -> *mut pg_sys::TupleTableSlot;
-}
-
-/// Makes the executor's node.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
-    // SAFETY: a zeroed node, whose first field is PostgreSQL's own.
-    unsafe {
-        let node: *mut Node = node::make(pg_sys::NodeTag::T_CustomScanState);
-        (*node).base.methods = &raw const EXECUTION.0;
-        node.cast()
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *mut pg_sys::EState, flags: c_int) {
-    if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 != 0 {
-        return;
-    }
-    // SAFETY: `create` made the node; the state is dropped with the executor's memory context.
-    unsafe {
-        let plan = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let states = pg_sys::ExecInitExprList((*plan).custom_exprs, node.cast());
-        let answer = standin::answer_of(plan);
-        let state = Scan {
-            is_wide: false,
-            is_cut: false,
-            sent: Vec::new(),
-            answer,
-            values: node::members(states),
-            estate: estate as usize,
-            snapshot: shared::join(estate as usize),
-            stream: None,
-            decoder: StreamDecoder::new(),
-            batch: None,
-            at_end: false,
-            delivered: Delivered::default(),
-            replay: match expressions::comes_from_nodes((*plan).custom_exprs.cast()) {
-                true => Replay::Never,
-                false => Replay::First,
-            },
-            batch_context: scan::batch_context(estate),
-        };
-        let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
-        (*node.cast::<Node>()).scan = context.leak_and_drop_on_delete(state);
-        let own = standin::own_plan_of(plan);
-        if let Some(scan) = self::state(node).filter(|_| !own.is_null())
-            && !scan.may_travel().map_err(|e| e.on_relation(&scan.answer.relations)).or_raise()
-        {
-            other_plan::demand(own);
-            return;
-        }
-        if let Some(scan) = self::state(node)
-            && scan.answer.is_half
-            && shared::only_reads(estate)
-            && !expressions::comes_from_nodes((*plan).custom_exprs.cast())
-        {
-            scan.open((*node).ss.ps.ps_ExprContext).map_err(|e| e.on_relation(&scan.answer.relations)).or_raise();
-        }
-    }
-}
-
-/// No Rust value lives across the call, which may leave by a long jump.
-unsafe extern "C-unwind" fn execute(node: *mut pg_sys::CustomScanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: PostgreSQL's own loop over rows, with conditions and projection.
-    unsafe { ExecScan(&raw mut (*node).ss, Some(next), Some(recheck)) }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: `begin` made the state; slot and context belong to the node.
-    unsafe {
-        let slot = (*node).ss_ScanTupleSlot;
-        pg_sys::ExecClearTuple(slot);
-        if let Some(scan) = state(node.cast()) {
-            let more = scan.next(slot, (*node).ps.ps_ExprContext);
-            more.map_err(|e| e.on_relation(&scan.answer.relations)).or_raise();
-        }
-        slot
-    }
-}
-
-/// Rows of the engine are never looked at again: where PostgreSQL does that, it keeps a copy of them.
-unsafe extern "C-unwind" fn recheck(_node: *mut pg_sys::ScanState, _slot: *mut pg_sys::TupleTableSlot) -> bool {
-    true
-}
-
-unsafe fn state<'a>(node: *mut pg_sys::CustomScanState) -> Option<&'a mut Scan> {
-    // SAFETY: null, or the state that `begin` leaked into the executor's context.
-    unsafe { (*node.cast::<Node>()).scan.as_mut() }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::CustomScanState) {
-    // SAFETY: the node is ours.
-    unsafe {
-        if let Some(scan) = state(node) {
-            scan.close();
-            scan.replay.begin_anew();
-        }
-        pg_sys::ExecScanReScan(&raw mut (*node).ss);
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn end(node: *mut pg_sys::CustomScanState) {
-    // SAFETY: the node is ours; its state is dropped with its memory context.
-    if let Some(scan) = unsafe { state(node) } {
-        scan.close();
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn explain_node(
-    node: *mut pg_sys::CustomScanState,
-    _ancestors: *mut pg_sys::List,
-    es: *mut pg_sys::ExplainState,
-) {
-    // SAFETY: the node is ours.
-    unsafe {
-        let answer = standin::answer_of((*node).ss.ps.plan.cast());
-        explain::text(c"Engine SQL", &answer.sql.display(), es);
-        if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            explain::delivered(scan.delivered, es);
-        }
-    }
+    error
 }

@@ -233,6 +233,7 @@ pub unsafe fn plain_view(query: *mut pg_sys::Query) -> Option<(*mut pg_sys::Rang
             && (*query).groupingSets.is_null()
             && (*query).havingQual.is_null()
             && (*query).distinctClause.is_null()
+            && (*query).sortClause.is_null()
             && (*query).limitCount.is_null()
             && (*query).limitOffset.is_null()
             && (*query).setOperations.is_null()

@@ -15,9 +15,11 @@ use pgrx::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    fallback,
     heap::Heap,
     root::{ROWS, Whole},
     scan,
+    shape::Shape,
 };
 use crate::{
     fdw::{
@@ -31,7 +33,7 @@ use crate::{
         node::{self, Step},
     },
 };
-use coldfront_common::ident::TableRef;
+use coldfront_common::{ident::TableRef, types::ColumnType};
 
 /// Marks the entry. The parser gives entries for functions no kind of relation, so that no statement can name one.
 const MARK: u8 = b'E';
@@ -58,6 +60,12 @@ pub struct Answer {
     pub is_collected: bool,
     /// It is an aggregate over the cold half of a tiered relation, which the engine begins while PostgreSQL computes the other.
     pub is_half: bool,
+    /// Run-time values that the engine must be able to represent.
+    pub exact_values: Vec<(usize, ColumnType)>,
+    /// The plan is expected to read all rows that the engine returns, so the first one is not urgent.
+    pub is_read_fully: bool,
+    /// The statement was planned with the values of its parameters.
+    pub is_custom: bool,
 }
 
 static mut PREVIOUS: pg_sys::set_rel_pathlist_hook_type = None;
@@ -82,8 +90,8 @@ pub unsafe fn put(query: *mut pg_sys::Query, whole: Whole, is_fence: bool) {
     // SAFETY: new nodes; the entries are copied before their query goes.
     unsafe {
         let (mut entries, mut permissions) = (Vec::new(), Vec::new());
-        relations(query, &mut entries, &mut permissions);
-        entries.insert(0, rows(&whole));
+        relations(query, &whole.shape, &mut entries, &mut permissions);
+        entries.insert(0, rows(query, &whole));
         (*query).rtable = node::list(entries);
         (*query).rteperminfos = node::list(permissions);
         let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
@@ -121,6 +129,7 @@ pub unsafe fn put(query: *mut pg_sys::Query, whole: Whole, is_fence: bool) {
 /// Tables and views of a query and of all queries in it, with their privileges.
 unsafe fn relations(
     query: *mut pg_sys::Query,
+    shape: &Shape,
     entries: &mut Vec<*mut pg_sys::RangeTblEntry>,
     permissions: &mut Vec<*mut pg_sys::RTEPermissionInfo>,
 ) {
@@ -128,6 +137,9 @@ unsafe fn relations(
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
             let Some(inner) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
+            if !shape.is_used(inner) {
+                return Step::Past;
+            }
             let infos = node::members::<pg_sys::RTEPermissionInfo>((*inner).rteperminfos);
             for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
                 if (*entry).relid == pg_sys::InvalidOid {
@@ -151,8 +163,8 @@ unsafe fn relations(
 }
 
 /// The entry that stands for the engine's rows. In the place of its one function stands the list of run-time values, which the
-/// planner treats like arguments, and in that of its column names the plan.
-unsafe fn rows(whole: &Whole) -> *mut pg_sys::RangeTblEntry {
+/// planner treats like arguments, and in that of its column names the plan and the fallback query.
+unsafe fn rows(query: *mut pg_sys::Query, whole: &Whole) -> *mut pg_sys::RangeTblEntry {
     // SAFETY: fresh nodes.
     unsafe {
         let answer = Answer {
@@ -164,6 +176,9 @@ unsafe fn rows(whole: &Whole) -> *mut pg_sys::RangeTblEntry {
             relations: whole.relations.join(", "),
             rows: whole.rows,
             condition: whole.condition,
+            exact_values: whole.exact_values.clone(),
+            is_read_fully: whole.is_collected || (!(*query).limitCount.is_null() && !whole.keeps_order),
+            is_custom: false,
             is_collected: whole.is_collected,
             is_half: whole.reads_tier && whole.is_collected && !whole.sql.may_be_wide(),
         };
@@ -171,7 +186,7 @@ unsafe fn rows(whole: &Whole) -> *mut pg_sys::RangeTblEntry {
         let last = pg_sys::makeBoolConst(true, false);
         let function: *mut pg_sys::RangeTblFunction = node::make(Tag::T_RangeTblFunction);
         (*function).funcexpr = node::list(whole.values.iter().copied().chain([last])).cast();
-        (*function).funccolnames = private::pack(&answer);
+        (*function).funccolnames = pg_sys::lappend(private::pack(&answer), fallback::query(query, whole).cast());
         (*function).funccolcount = whole.columns.len() as i32;
         (*function).funccoltypes = node::oid_list(whole.columns.iter().map(|column| (**column).vartype));
         (*function).funccoltypmods = node::int_list(whole.columns.iter().map(|column| (**column).vartypmod));
@@ -191,27 +206,6 @@ unsafe fn rows(whole: &Whole) -> *mut pg_sys::RangeTblEntry {
 unsafe fn function(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::RangeTblFunction {
     // SAFETY: `rows` made the entry.
     unsafe { node::members::<pg_sys::RangeTblFunction>((*entry).functions)[0] }
-}
-
-/// Gives the scans whose heap rows travel PostgreSQL's own plan of the statement.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn keep_own_plan(query: *mut pg_sys::Query, own: *mut pg_sys::PlannedStmt) {
-    // SAFETY: the planner's query, in which `put` has made the marked entries; tags are checked before the casts.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            if let Some(inner) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
-                for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
-                    if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && (*entry).relkind as u8 == MARK {
-                        let function = function(entry);
-                        if !private::unpack::<Answer>((*function).funccolnames).heaps.is_empty() {
-                            (*function).funccolnames = pg_sys::lappend((*function).funccolnames, own.cast());
-                        }
-                    }
-                }
-            }
-            Step::Into
-        });
-    }
 }
 
 /// Called for every relation of every statement, so it decides before it does anything.
@@ -247,6 +241,8 @@ unsafe extern "C-unwind" fn replace_paths(
         (*path).path.pathtype = Tag::T_CustomScan;
         (*path).path.parent = rel;
         (*path).path.pathtarget = (*rel).reltarget;
+        // A lateral subquery around this one may have left an expression with outer references to be computed here.
+        (*path).path.param_info = pg_sys::get_baserel_parampathinfo(root, rel, (*rel).lateral_relids);
         (*path).path.rows = (*rel).rows;
         (*path).path.startup_cost = STARTUP_COST;
         (*path).path.total_cost = STARTUP_COST + (*rel).tuples * ROW_COST;
@@ -274,15 +270,22 @@ unsafe extern "C-unwind" fn plan(
         let function = function(entry);
         let mut answer: Answer = private::unpack((*function).funccolnames);
         answer.sql = settled(answer.sql, &node::members((*function).funcexpr.cast()));
+        answer.is_read_fully |= (*root).tuple_fraction <= 0.0;
+        answer.is_custom = !(*(*root).glob).boundParams.is_null();
         let out: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
         (*out).scan.plan.targetlist = targets;
         (*out).scan.plan.qual = pg_sys::extract_actual_clauses(clauses, false);
         (*out).flags = (*path).flags;
         (*out).custom_exprs = node::copy((*function).funcexpr).cast();
-        (*out).custom_private = private::pack(&answer);
-        if let Some(own) = node::members::<pg_sys::PlannedStmt>((*function).funccolnames).get(1) {
-            (*out).custom_private = pg_sys::lappend((*out).custom_private, own.cast());
+        let mut read = std::ptr::null_mut();
+        for expressions in [(*(*rel).reltarget).exprs, (*out).scan.plan.qual] {
+            pg_sys::pull_varattnos(expressions.cast(), (*rel).relid, &raw mut read);
         }
+        let query = node::members::<pg_sys::Query>((*function).funccolnames)[1];
+        fallback::omit_columns(query, |column| {
+            pg_sys::bms_is_member(i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber, read)
+        });
+        (*out).custom_private = pg_sys::lappend(private::pack(&answer), query.cast());
         (*out).custom_scan_tlist = columns(function, (*rel).relid as i32);
         (*out).methods = &raw const SCAN.0;
         out.cast()
@@ -346,13 +349,13 @@ pub unsafe fn answer_of(scan: *mut pg_sys::CustomScan) -> Answer {
     unsafe { private::unpack((*scan).custom_private) }
 }
 
-/// PostgreSQL's own plan of the statement, which the node keeps; null for none.
+/// The query that a plan node runs if the engine fails.
 ///
 /// # Safety
 /// The node was made by [`plan`].
-pub unsafe fn own_plan_of(scan: *mut pg_sys::CustomScan) -> *mut pg_sys::PlannedStmt {
-    // SAFETY: the caller's promise.
-    unsafe { node::members((*scan).custom_private).get(1).copied().unwrap_or(std::ptr::null_mut()) }
+pub unsafe fn fallback_of(scan: *mut pg_sys::CustomScan) -> *mut pg_sys::Query {
+    // SAFETY: `plan` appends the query to the private list.
+    unsafe { node::members((*scan).custom_private)[1] }
 }
 
 pub fn init() {

@@ -3,23 +3,17 @@
 #![allow(unsafe_code)]
 
 use coldfront_common::{ident::TableRef, quote, types::ColumnType};
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
-    expression::{Decimals, Expr, Origin, Shipped, stays},
+    expression::{Decimals, Expr, Shipped, stays},
     heap::Heap,
-    number,
+    shape::Shape,
 };
 use crate::{
     convert,
-    fdw::{
-        deparse, literal,
-        template::{Piece, Template},
-    },
-    pg::{
-        catalog, io,
-        node::{self, Step},
-    },
+    fdw::{deparse, template::Template},
+    pg::{catalog, node},
 };
 
 /// What an entry of a range table is in the engine.
@@ -80,10 +74,13 @@ pub struct Level {
 
 pub struct Statement {
     /// Carries the parameters that are known while the statement is planned.
-    root: *mut pg_sys::PlannerInfo,
+    pub root: *mut pg_sys::PlannerInfo,
+    pub shape: Shape,
     pub levels: Vec<Level>,
     /// Expressions whose values PostgreSQL supplies when the statement runs.
     pub values: Vec<*mut pg_sys::Node>,
+    /// Those of them for which no substitute will do, unlike for infinity in a comparison.
+    pub exact_values: Vec<(usize, ColumnType)>,
     pub tables: Vec<TableRef>,
     /// OIDs of their foreign tables.
     pub foreign_tables: Vec<u32>,
@@ -92,6 +89,7 @@ pub struct Statement {
     /// Heap tables whose rows travel to the engine, and their pages.
     pub heaps: Vec<Heap>,
     pub heap_pages: u32,
+    pub may_send_heaps: bool,
     /// Cold halves of tiered relations may be read, and one is. So may heap tables.
     pub may_read_tiers: bool,
     pub reads_tier: bool,
@@ -113,7 +111,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    pub fn new(params: pg_sys::ParamListInfo, may_read_tiers: bool) -> Self {
+    pub fn new(shape: Shape, params: pg_sys::ParamListInfo, may_read_tiers: bool, may_send_heaps: bool) -> Self {
         // SAFETY: fresh nodes; folding reads nothing but the parameters from them.
         let root = unsafe {
             let root: *mut pg_sys::PlannerInfo = node::make(pg_sys::NodeTag::T_PlannerInfo);
@@ -124,6 +122,8 @@ impl Statement {
         };
         Self {
             root,
+            shape,
+            exact_values: Vec::new(),
             levels: Vec::new(),
             values: Vec::new(),
             tables: Vec::new(),
@@ -132,6 +132,7 @@ impl Statement {
             heaps: Vec::new(),
             heap_pages: 0,
             may_read_tiers,
+            may_send_heaps,
             reads_tier: false,
             in_tiered: 0,
             has_halves: false,
@@ -232,54 +233,6 @@ impl Statement {
         }
     }
 
-    /// An expression without columns: a literal, or a value that PostgreSQL supplies when the statement runs.
-    ///
-    /// # Safety
-    /// An expression for which [`is_known`] holds.
-    pub unsafe fn known(&mut self, expression: *mut pg_sys::Node) -> Shipped<Expr> {
-        // SAFETY: the caller's promise; tags are checked before the casts.
-        unsafe {
-            let folded = self.fold(expression);
-            if let Some(constant) = node::cast::<pg_sys::Const, _>(folded, pg_sys::NodeTag::T_Const) {
-                return self.constant(constant);
-            }
-            if pg_sys::contain_volatile_functions(expression) {
-                return stays("a volatile function");
-            }
-            let type_oid = pg_sys::exprType(expression);
-            let ty = value_type(type_oid);
-            let Some(ty) = ty else {
-                return stays(format!(
-                    "a value of type {}, which is known when the statement runs",
-                    type_name(type_oid)
-                ));
-            };
-            self.values.push(node::copy(expression));
-            let n = self.values.len() - 1;
-            let sql = Template(vec![Piece::Value(n, ty)]);
-            Ok(Expr { origin: Origin::Value(n), ..Expr::computed(sql, ty).loose() })
-        }
-    }
-
-    /// What is constant in an expression, computed by functions that come with PostgreSQL. Plans do not depend on those.
-    ///
-    /// # Safety
-    /// An expression.
-    pub unsafe fn fold(&self, expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-        // SAFETY: the caller's promise; a copy is folded.
-        unsafe {
-            let is_foreign = node::walk(expression, &mut |found, _| match pg_sys::check_functions_in_node(
-                found,
-                Some(is_users),
-                std::ptr::null_mut(),
-            ) {
-                true => Step::Found,
-                false => Step::Into,
-            });
-            if is_foreign { expression } else { pg_sys::eval_const_expressions(self.root, node::copy(expression)) }
-        }
-    }
-
     /// How many rows a function returns, as far as PostgreSQL can tell.
     ///
     /// # Safety
@@ -287,70 +240,6 @@ impl Statement {
     pub unsafe fn rows_returned(&self, call: *mut pg_sys::Node) -> f64 {
         // SAFETY: the caller's promise; what PostgreSQL asks for are the parameters.
         unsafe { pg_sys::expression_returns_set_rows(self.root, call) }
-    }
-
-    unsafe fn constant(&self, constant: *mut pg_sys::Const) -> Shipped<Expr> {
-        // SAFETY: a constant, whose value has its type.
-        unsafe {
-            let type_oid = (*constant).consttype;
-            if type_oid == pg_sys::NUMERICOID {
-                if (*constant).constisnull {
-                    let ty = ColumnType::Numeric { precision: 1, scale: 0 };
-                    return Ok(null(ty));
-                }
-                return number::constant(&io::output((*constant).constvalue, type_oid), (*constant).constvalue);
-            }
-            let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok().or_else(|| convert::enumeration(type_oid));
-            let Some(ty) = ty else { return stays(format!("a constant of type {}", type_name(type_oid))) };
-            if (*constant).constisnull {
-                return Ok(null(ty));
-            }
-            let sql = match ty {
-                // As the lake has it.
-                ColumnType::Interval => Some(quote::literal(&io::interval_to_text((*constant).constvalue))),
-                _ => literal::render(ty, (*constant).constvalue),
-            };
-            let Some(sql) = sql else {
-                return stays(format!("a constant of type {}", type_name(type_oid)));
-            };
-            let origin = Origin::Constant(io::output((*constant).constvalue, type_oid), (*constant).constvalue);
-            Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).loose() })
-        }
-    }
-}
-
-fn null(ty: ColumnType) -> Expr {
-    let sql = Template::text(&format!("CAST(NULL AS {})", ty.storage_type()));
-    Expr { origin: Origin::Null, ..Expr::computed(sql, ty) }
-}
-
-/// Whether an expression is the same for all rows of a query: it has no columns, aggregates, window functions or
-/// sub-selects.
-///
-/// # Safety
-/// An expression.
-pub unsafe fn is_known(expression: *mut pg_sys::Node) -> bool {
-    use pg_sys::NodeTag as Tag;
-    // SAFETY: the caller's promise; a node begins with its tag.
-    unsafe {
-        !node::walk(expression, &mut |found, _| match (*found).type_ {
-            Tag::T_Var
-            | Tag::T_Aggref
-            | Tag::T_WindowFunc
-            | Tag::T_GroupingFunc
-            | Tag::T_SubLink
-            | Tag::T_CaseTestExpr => Step::Found,
-            // The conversion of its elements has a place for them, which is a CaseTestExpr.
-            Tag::T_ArrayCoerceExpr => match is_known((*found.cast::<pg_sys::ArrayCoerceExpr>()).arg.cast()) {
-                true => Step::Past,
-                false => Step::Found,
-            },
-            Tag::T_Param => match (*found.cast::<pg_sys::Param>()).paramkind {
-                pg_sys::ParamKind::PARAM_EXTERN => Step::Into,
-                _ => Step::Found,
-            },
-            _ => Step::Into,
-        })
     }
 }
 
@@ -391,12 +280,6 @@ fn stored(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shipped<Expr> {
         Ok(ty) => Ok(Expr::column(Template::text(&name), ty, Decimals::Fixed)),
         Err(why) => stays(why.to_string()),
     }
-}
-
-/// Whether a function is not PostgreSQL's own.
-#[pg_guard]
-unsafe extern "C-unwind" fn is_users(function: pg_sys::Oid, _context: *mut std::ffi::c_void) -> bool {
-    function.to_u32() >= pg_sys::FirstNormalObjectId
 }
 
 /// The type of a value that may travel with the statement, whatever it is.

@@ -9,11 +9,16 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 use super::{
     compare,
     expression::{Decimals, Expr, Origin, Shipped, stays},
-    functions, json, moments, number,
+    functions, json,
+    known::Known,
+    moments, number,
     statement::{self, Statement},
     text,
 };
-use crate::{fdw::template::Template, pg::node};
+use crate::{
+    fdw::{deparse, ship, template::Template},
+    pg::node,
+};
 
 impl Statement {
     /// An expression of the query at `at`.
@@ -23,8 +28,8 @@ impl Statement {
     pub unsafe fn expression(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shipped<Expr> {
         // SAFETY: each cast follows a check of the node's tag.
         unsafe {
-            if statement::is_known(expression) {
-                return self.known(expression);
+            if let Some(known) = Known::check(expression) {
+                return self.known(known);
             }
             match (*expression).type_ {
                 Tag::T_Var => self.column(expression.cast(), at),
@@ -86,11 +91,34 @@ impl Statement {
         }
     }
 
+    /// The operands of a comparison within one type.
+    ///
+    /// # Safety
+    /// Both are expressions of the query at `at`.
+    pub unsafe fn comparands(
+        &mut self,
+        left: *mut pg_sys::Node,
+        right: *mut pg_sys::Node,
+        at: usize,
+    ) -> Shipped<(Expr, Expr)> {
+        // SAFETY: the operand belongs to the query at `at`.
+        let mut operand = |operand| unsafe {
+            match Known::check(operand) {
+                Some(known) => self.known_to_compare(known),
+                None => self.expression(operand, at),
+            }
+        };
+        Ok((operand(left)?, operand(right)?))
+    }
+
     unsafe fn operands(&mut self, expression: *mut pg_sys::OpExpr, at: usize) -> Shipped<(pg_sys::Oid, Expr, Expr)> {
         // SAFETY: a node of the query.
         unsafe {
             let function = pg_sys::get_opcode((*expression).opno);
             match node::members::<pg_sys::Node>((*expression).args)[..] {
+                [left, right] if ship::operator(function).is_some() => {
+                    self.comparands(left, right, at).map(|(left, right)| (function, left, right))
+                }
                 [left, right] => Ok((function, self.expression(left, at)?, self.expression(right, at)?)),
                 _ => stays(format!("the operator behind {}", compare::function_name(function))),
             }
@@ -147,7 +175,14 @@ impl Statement {
             let mut sql = Template::text("(");
             for (i, condition) in node::members::<pg_sys::Node>(conditions).into_iter().enumerate() {
                 sql.push(if i == 0 { "" } else { word });
-                sql.append(self.condition(condition, at)?);
+                let operand = self.condition(condition, at)?;
+                // As in PostgreSQL, the operands after a decisive constant are not evaluated. Aggregates stay, because the
+                // engine would otherwise not know that the query is grouped.
+                let is_decisive = operand == Template::text(if word == " OR " { "TRUE" } else { "FALSE" });
+                sql.append(operand);
+                if is_decisive && !pg_sys::contain_aggs_of_level(conditions.cast(), 0) {
+                    break;
+                }
             }
             sql.push(")");
             Ok(sql)
@@ -167,19 +202,10 @@ impl Statement {
     }
 
     unsafe fn boolean_test(&mut self, test: *mut pg_sys::BooleanTest, at: usize) -> Shipped<Expr> {
-        use pg_sys::BoolTestType as Test;
         // SAFETY: a node of the query.
         unsafe {
             let tested = self.condition((*test).arg.cast(), at)?;
-            let word = match (*test).booltesttype {
-                Test::IS_TRUE => "IS TRUE",
-                Test::IS_NOT_TRUE => "IS NOT TRUE",
-                Test::IS_FALSE => "IS FALSE",
-                Test::IS_NOT_FALSE => "IS NOT FALSE",
-                Test::IS_UNKNOWN => "IS NULL",
-                _ => "IS NOT NULL",
-            };
-            Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[&tested])))
+            Ok(Expr::boolean(deparse::boolean_test((*test).booltesttype, &tested)))
         }
     }
 

@@ -114,7 +114,7 @@ impl Statement {
         // SAFETY: the caller's promise.
         unsafe {
             let targets = (*self.levels[at].query).targetList;
-            let (mut sql, mut terms) = (Template::default(), 0);
+            let (mut keys, mut terms) = (Template::default(), 0);
             for clause in node::members::<pg_sys::SortGroupClause>(partition) {
                 let expression: *mut pg_sys::Node = (*pg_sys::get_sortgroupclause_tle(clause, targets)).expr.cast();
                 let key = self.expression(expression, at)?;
@@ -124,10 +124,17 @@ impl Statement {
                 if !key.is_close() || !functions::is_groupable(key.ty, pg_sys::exprCollation(expression)) {
                     return stays("PARTITION BY of this type");
                 }
-                sql.push(if terms == 0 { "PARTITION BY " } else { ", " });
-                sql.append(key.sql);
+                keys.push(if terms == 0 { "" } else { ", " });
+                keys.append(key.sql);
                 terms += 1;
             }
+            let windows = node::members::<pg_sys::WindowClause>((*self.levels[at].query).windowClause).len();
+            let mut sql = match (terms, windows) {
+                (0, _) => keys,
+                // The engine takes the key lists (a, a) and (a, b) for equal, and its optimizer can turn two keys into one.
+                (2.., 2..) => Template::format("PARTITION BY row({})", &[&keys]),
+                _ => Template::format("PARTITION BY {}", &[&keys]),
+            };
             terms = 0;
             for clause in node::members::<pg_sys::SortGroupClause>(order) {
                 let expression = (*pg_sys::get_sortgroupclause_tle(clause, targets)).expr.cast();

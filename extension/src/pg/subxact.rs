@@ -1,0 +1,48 @@
+//! Runs code that may raise an error which must not abort the statement.
+
+#![allow(unsafe_code)]
+
+use std::panic::AssertUnwindSafe;
+
+use pgrx::{
+    PgSqlErrorCode, PgTryBuilder,
+    pg_sys::{self, panic::CaughtError},
+};
+
+use super::compat;
+
+/// Runs `action` in a subtransaction, and returns `None` if it raises an error. A cancel request, a recovery
+/// conflict and a panic are not caught.
+///
+/// Memory is allocated in the caller's context. `action` must not keep any other resource.
+pub fn attempt<T>(action: impl FnOnce() -> T) -> Option<T> {
+    if !compat::may_begin_subtransaction() {
+        return Some(action());
+    }
+    // SAFETY: the subtransaction ends on both paths, and each restores the caller's memory context and resource owner, as an
+    // EXCEPTION block of PL/pgSQL does.
+    unsafe {
+        let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
+        pg_sys::BeginInternalSubTransaction(std::ptr::null());
+        pg_sys::CurrentMemoryContext = context;
+        let outcome = PgTryBuilder::new(AssertUnwindSafe(|| Ok(action()))).catch_others(Err).execute();
+        match outcome {
+            Ok(_) => pg_sys::ReleaseCurrentSubTransaction(),
+            Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
+        }
+        pg_sys::CurrentMemoryContext = context;
+        pg_sys::CurrentResourceOwner = owner;
+        match outcome {
+            Ok(value) => Some(value),
+            Err(CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)) => {
+                match report.sql_error_code() {
+                    PgSqlErrorCode::ERRCODE_QUERY_CANCELED | PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE => {
+                        CaughtError::ErrorReport(report).rethrow()
+                    }
+                    _ => None,
+                }
+            }
+            Err(panic) => panic.rethrow(),
+        }
+    }
+}

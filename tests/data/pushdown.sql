@@ -1,0 +1,137 @@
+-- Statements that must give the same result on cold tables as on heap tables; test_pushdown.py runs them.
+-- A line that begins with "-- case:" names a group. Each other line is one transaction, which is rolled back.
+-- Rows are compared in order. A trailing comment states how a query runs on decoupled tables: "pushed" as one engine
+-- statement, or by "fallback". A comment with a SQLSTATE states the error of the heap.
+
+-- case: limits that depend on rows
+SELECT h.g, x.id FROM h, LATERAL (SELECT id FROM t WHERE t.g = h.g ORDER BY id LIMIT h.k) AS x ORDER BY 1, 2
+SELECT h.g, x.id FROM h, LATERAL (SELECT id FROM t ORDER BY id LIMIT 1 OFFSET h.k) AS x ORDER BY 1, 2
+SELECT sum(id) FROM (SELECT id FROM t ORDER BY id LIMIT (SELECT count(*) / 2 FROM t)) AS x
+WITH c AS (SELECT count(*) AS n FROM r) SELECT g, count(*) FROM t GROUP BY g ORDER BY g LIMIT (SELECT n - 2 FROM c)
+WITH c AS (SELECT count(*) AS n FROM r) SELECT sum(id) OVER (ORDER BY id ROWS (SELECT n - 2 FROM c) PRECEDING) FROM t ORDER BY 1
+
+-- case: limits that are parameters
+PREPARE p(int, int) AS SELECT g, count(*) FROM t GROUP BY g ORDER BY g LIMIT $1 OFFSET $2; EXECUTE p(2147483647, 1) -- pushed
+PREPARE p(bigint, int) AS SELECT id FROM t ORDER BY id LIMIT $1 OFFSET $2; EXECUTE p(9223372036854775807, 1); EXECUTE p(NULL, 1); EXECUTE p(2, NULL) -- pushed
+PREPARE p(int) AS SELECT count(*) FROM (SELECT id FROM t ORDER BY id LIMIT $1) AS x; EXECUTE p(-1) -- 2201W
+SELECT id FROM t ORDER BY id LIMIT 9223372036854775807
+
+-- case: sorted subqueries
+SELECT * FROM newest LIMIT 1 -- pushed
+SELECT * FROM newest -- pushed
+SELECT id + 1 FROM newest WHERE id IN (1, 2, 3, 7, 8, 9, 10) OFFSET 1
+DELETE FROM t WHERE id NOT IN (SELECT id FROM newest LIMIT 1); SELECT id FROM t
+SELECT * FROM (SELECT id, sum(a) FROM t GROUP BY id ORDER BY 2) AS q LIMIT 1 -- pushed
+SELECT id, row_number() OVER (), lag(id) OVER () FROM newest
+SELECT DISTINCT ON (g) g, id FROM (SELECT * FROM t ORDER BY g, id DESC) AS x
+(SELECT id FROM t ORDER BY id DESC) UNION ALL (SELECT id FROM r ORDER BY a)
+WITH c AS MATERIALIZED (SELECT id FROM t ORDER BY a) SELECT * FROM c LIMIT 2
+SELECT * FROM (SELECT DISTINCT ON (g) g, id FROM t ORDER BY g DESC, id) AS x LIMIT 1 -- pushed
+SELECT * FROM (SELECT s FROM t ORDER BY s DESC) AS x LIMIT 3
+SELECT count(*) FROM (SELECT 1 FROM t ORDER BY count(*)) AS x
+SELECT count(*), sum(id) FROM newest -- pushed
+
+-- case: row_number with a bound
+SELECT id, a FROM (SELECT *, row_number() OVER (PARTITION BY g ORDER BY a DESC NULLS LAST) AS rn FROM r) AS x WHERE rn = 1 -- pushed
+SELECT id FROM (SELECT id, row_number() OVER (ORDER BY id) AS rn FROM t WHERE s = 'none') AS x WHERE rn = 1 -- pushed
+SELECT count(*) FROM (SELECT row_number() OVER (ORDER BY id) AS rn FROM t) AS x WHERE rn <= 1000000 -- pushed
+
+-- case: correlated subqueries
+SELECT id, EXISTS (SELECT 1 FROM t AS o WHERE o.g = t.g AND o.a <> t.a) FROM t ORDER BY id -- pushed
+SELECT id FROM t WHERE EXISTS (SELECT 1 FROM (SELECT t.id, o.g FROM t AS o WHERE t.a > o.a) AS x WHERE x.g <> t.a) ORDER BY 1
+SELECT g, (WITH c AS (SELECT id FROM t WHERE t.g = h.g) SELECT count(*) FROM c WHERE id IN (SELECT max(id) FROM c)) FROM h ORDER BY g
+SELECT h.g, x.* FROM h LEFT JOIN LATERAL (SELECT h.k, sum(n) FROM t WHERE t.g = h.g) AS x ON true ORDER BY 1
+SELECT h.g, x.* FROM h LEFT JOIN LATERAL (SELECT 1, sum(n) FROM t WHERE t.g = h.g) AS x ON true ORDER BY 1
+SELECT h.g, x.* FROM h LEFT JOIN LATERAL (SELECT coalesce(sum(a), 0) + 1, max(n) FROM t WHERE t.g = h.g) AS x ON true ORDER BY 1 -- pushed
+SELECT h.g, x.* FROM h, LATERAL (SELECT sum(n) FROM t WHERE t.g = h.g) AS x ORDER BY 1 -- pushed
+SELECT g, (SELECT 1 FROM t WHERE t.g = h.g HAVING max(a) IS NULL), (SELECT count(*) FROM t WHERE t.g = h.g) FROM h ORDER BY 1
+SELECT h.g, x.id FROM h LEFT JOIN LATERAL (SELECT id FROM t WHERE t.g = h.g ORDER BY id LIMIT 1) AS x ON true ORDER BY 1 -- pushed
+
+-- case: queries that the engine cannot bind
+SELECT h.g, x.id FROM h LEFT JOIN LATERAL (SELECT id FROM t WHERE t.g = h.g ORDER BY id LIMIT 1) AS x ON h.k = 1 ORDER BY 1
+SELECT t.id, s.* FROM t, LATERAL (SELECT r.id, c.id FROM r LEFT JOIN t AS c ON c.id = r.id AND c.a = t.a) AS s ORDER BY 1, 2
+SELECT g, (SELECT count(*) FROM r FULL JOIN (SELECT id FROM t WHERE t.g = h.g) AS x USING (id)) FROM h ORDER BY 1
+SELECT h.g, x.* FROM h, LATERAL (SELECT id, rank() OVER (ORDER BY id * h.k) FROM t) AS x ORDER BY 1, 2
+SELECT t.id, r.id FROM t LEFT JOIN r ON r.id = t.id OR t.a = ANY ('{}') ORDER BY 1 -- fallback
+
+-- case: join clauses below lateral
+SELECT t.id, k.* FROM t LEFT JOIN LATERAL (SELECT json_build_object('v', t.a, 'w', r.a)::text FROM r WHERE r.id = t.id) AS k ON true ORDER BY 1
+SELECT h.g, k.* FROM h LEFT JOIN LATERAL (SELECT format('%s %s', h.k, x.n) FROM (SELECT g, count(*) AS n FROM t GROUP BY g) AS x WHERE x.g = h.g) AS k ON true ORDER BY 1
+
+-- case: infinity and distant dates
+SELECT id, coalesce(d, 'infinity') FROM t ORDER BY id LIMIT 2
+SELECT coalesce(max(d), '-infinity'), coalesce(max(at), '-infinity') FROM t WHERE id > 9 -- pushed
+SELECT id FROM t WHERE coalesce(d, 'infinity') > now()
+SELECT count(*) FROM t WHERE date_trunc('month', at) < 'infinity' AND d > '-infinity' -- pushed
+PREPARE p(date) AS SELECT DISTINCT extract(year FROM coalesce(d, $1)), least(d, $1) + interval '1 day' FROM t ORDER BY 2; EXECUTE p('-infinity'); EXECUTE p('2025-02-01')
+SELECT count(*) FROM t JOIN jsonb_to_recordset('[{"until": "infinity"}]') AS p(until date) ON d < until -- fallback
+SELECT DISTINCT to_char(d, 'IYYY') FROM far WHERE id = 1 -- pushed
+SELECT DISTINCT d > now() FROM far ORDER BY 1 -- fallback
+SELECT count(*) FROM t JOIN periods ON d < until -- fallback
+
+-- case: joins above a limit
+SELECT id FROM (SELECT id FROM r ORDER BY id OFFSET 1) AS x WHERE id IN (SELECT max(id) FROM r) ORDER BY 1 -- pushed
+SELECT count(*) FROM (SELECT id FROM big ORDER BY id DESC LIMIT 5000) AS x JOIN r USING (id) -- pushed
+SELECT count(*) FROM (SELECT id FROM big OFFSET 1) AS x WHERE id IN (SELECT max(id) + 5000 FROM r) -- pushed
+SELECT DISTINCT g FROM (SELECT h.g FROM h LEFT JOIN t ON t.g = h.g ORDER BY h.g LIMIT 2) AS x ORDER BY 1 -- pushed
+
+-- case: set operations
+SELECT n FROM t EXCEPT ALL SELECT n::numeric(8,3) FROM t
+SELECT count(*) FROM (SELECT i, j FROM far WHERE id = 1 INTERSECT ALL SELECT i, j FROM far WHERE id = 2) AS x
+SELECT g FROM t EXCEPT ALL SELECT g FROM r ORDER BY 1 -- pushed
+WITH p AS NOT MATERIALIZED (SELECT x.id AS i, y.id AS j FROM w x JOIN w y ON x.s < y.s) SELECT i, j, '-' FROM p JOIN w x ON x.id = i JOIN w y ON y.id = j WHERE x.s < y.s UNION ALL SELECT i, j, x.s || y.s FROM p JOIN w x ON x.id = i JOIN w y ON y.id = j WHERE x.s < y.s UNION ALL SELECT id, g, s FROM t WHERE id = 4 ORDER BY 1, 3 -- pushed
+
+-- case: names and keys that the engine confuses
+SELECT DISTINCT "Name", name FROM t JOIN names USING (g) -- pushed
+SELECT id, count(*) OVER (PARTITION BY t.g, h.g), count(*) OVER (PARTITION BY t.g, t.id) FROM t JOIN h ON h.g = t.g ORDER BY id -- pushed
+SELECT id, count(*) OVER (PARTITION BY left(s, 0), left(s, 0)::varchar), count(*) OVER (PARTITION BY left(s, 0), a) FROM t ORDER BY id
+SELECT s, s::varchar FROM t WHERE id = 1 GROUP BY ROLLUP (s, s::varchar) ORDER BY 1, 2
+SELECT t.g, h.g, count(*) FROM t JOIN h ON h.g = t.g GROUP BY CUBE (t.g, h.g) ORDER BY 1, 2 -- pushed
+
+-- case: rewrites that lose null or an anchor
+SELECT count(*) FROM t WHERE date_trunc('month', at) <> '2025-01-15' -- pushed
+SELECT count(*) FROM t, r WHERE NOT (t.a = r.a OR (t.a IS NULL AND r.a IS NULL))
+SELECT count(*) FROM t, r WHERE t.a = r.a OR (t.a IS NULL AND r.a IS NULL) -- pushed
+SELECT id FROM t WHERE (a = g OR (a IS NULL AND g IS NULL)) IS UNKNOWN
+SELECT count(*) FROM far WHERE b IS NOT TRUE OR b >= true -- pushed
+SELECT count(*) FILTER (WHERE s ~ 'a$b'), count(*) FILTER (WHERE s ~ 'a^b') FROM t
+SELECT to_char(at, '{}YYYY''{}'), count(*) FROM t GROUP BY 1 ORDER BY 1 -- pushed
+
+-- case: guarded parameters
+PREPARE p(text) AS SELECT count(*) FROM t WHERE $1 = 'all' OR g = $1::integer; EXECUTE p('all'); EXECUTE p('1')
+PREPARE p(text) AS SELECT count(*) FROM t WHERE $1 = 'all' OR g = $1::integer; EXECUTE p('some') -- 22P02
+PREPARE p(text) AS SELECT id FROM t WHERE $1 <> 'none' AND id >= $1::integer ORDER BY 1; EXECUTE p('none')
+PREPARE p(text) AS UPDATE t SET a = 1 WHERE $1 = 'all' OR g = $1::integer; EXECUTE p('all')
+PREPARE p(int) AS SELECT count(*) FROM t WHERE CASE WHEN $1 = 0 THEN true ELSE a > 100 / $1 END; EXECUTE p(0); EXECUTE p(5)
+PREPARE p(text) AS SELECT count(*) FROM t WHERE $1 = 'all' OR g IN (SELECT unnest(string_to_array($1, ',')::int[])); EXECUTE p('all')
+SET LOCAL app.g = 'all'; SELECT count(*) FROM t WHERE CASE WHEN current_setting('app.g') = 'all' THEN true ELSE g = current_setting('app.g')::integer END -- fallback
+SELECT count(*) FROM t WHERE 'all' = 'all' OR g = 'all'::text::integer -- pushed
+
+-- case: expressions that postgresql skips
+SELECT g, CASE WHEN g = 3 THEN (SELECT s FROM t WHERE t.g = h.g) END FROM h ORDER BY 1
+SELECT id FROM (SELECT id, (SELECT a FROM r WHERE r.a > t.id) FROM t) AS s ORDER BY 1
+SELECT id, coalesce(id, (SELECT id FROM r)) FROM t ORDER BY 1 -- fallback
+SELECT sum(a * 100000000) FILTER (WHERE a < 20) FROM t -- fallback
+SELECT sum(a * 100000000) FROM t -- 22003
+SELECT max((a - 2147483600) + 2147483600 + 100) FROM t
+SELECT round(avg(id * 1000000000000000000)) FROM t -- fallback
+SELECT id, round(avg(id * 50000000000000)) FROM big GROUP BY id ORDER BY id -- fallback
+
+-- case: fallback in each position
+SELECT g, avg(n), stddev(id), coalesce(sum(n) FILTER (WHERE id = 1), 0), sum(a * 100000000) FILTER (WHERE a < 20) FROM t GROUP BY g ORDER BY g DESC LIMIT 1 OFFSET 1 -- fallback
+SELECT DISTINCT s, lag(s) OVER (ORDER BY s), sum(a * 100000000) FILTER (WHERE a < 20) FROM t GROUP BY s ORDER BY s -- fallback
+SELECT DISTINCT ON (g) g, sum(a * 100000000) FILTER (WHERE a < 20) FROM t GROUP BY g, id ORDER BY g, id DESC -- fallback
+SELECT n FROM t UNION ALL SELECT total::numeric FROM guarded ORDER BY 1 LIMIT 5 -- fallback
+SELECT format('%s', id), (SELECT total FROM guarded WHERE format('%s', t.id) <> '2' OFFSET 0), (SELECT format('%s', max(t.id + r.id * 1e0::float8)) FROM r) FROM t ORDER BY 1
+INSERT INTO r (id, a) SELECT 9, total FROM guarded; UPDATE r SET g = (SELECT total FROM guarded); SELECT id, g, a FROM r ORDER BY 1
+DECLARE c SCROLL CURSOR FOR SELECT * FROM guarded; SAVEPOINT s; FETCH c; ROLLBACK TO s; FETCH FIRST FROM c; CLOSE c
+DECLARE c CURSOR FOR SELECT * FROM guarded; INSERT INTO t (id, a) VALUES (0, 1); FETCH c
+
+-- case: privileges of unused queries
+WITH unused AS (SELECT * FROM secret) SELECT g, count(*) FROM t GROUP BY g ORDER BY g -- pushed
+WITH used AS (SELECT * FROM secret) SELECT count(*) FROM t, used -- 42501
+
+-- case: cursors without scroll
+DECLARE c CURSOR FOR SELECT id FROM t ORDER BY a LIMIT 3; FETCH 3 FROM c; FETCH BACKWARD 2 FROM c
+DECLARE c CURSOR FOR SELECT id FROM t WHERE id = (SELECT min(k) FROM h); FETCH ALL FROM c; FETCH BACKWARD 1 FROM c
+DECLARE c NO SCROLL CURSOR FOR SELECT id FROM t; MOVE 2 FROM c; FETCH BACKWARD 1 FROM c -- 55000
