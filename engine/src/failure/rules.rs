@@ -20,6 +20,7 @@ pub mod state {
     pub const NOT_NULL: &str = "23502";
     pub const CONSTRAINT: &str = "23000";
     pub const DUPLICATE_SCHEMA: &str = "42P06";
+    pub const DUPLICATE_COLUMN: &str = "42701";
     pub const UNDEFINED_COLUMN: &str = "42703";
     pub const UNDEFINED_FUNCTION: &str = "42883";
     pub const AMBIGUOUS_COLUMN: &str = "42702";
@@ -85,6 +86,7 @@ pub const STATEMENT: &[Rule] = &[
     rule(NAMES, &["Schema with name"], sqlstate::UNDEFINED_SCHEMA),
     rule(NAMES, &["Table with name", "does not exist"], sqlstate::UNDEFINED_TABLE),
     rule(NAMES, &["Table with name", "already exists"], sqlstate::DUPLICATE_TABLE),
+    rule(NAMES, &["Column with name", "already exists"], state::DUPLICATE_COLUMN),
     rule(NAMES, &["does not have a column"], state::UNDEFINED_COLUMN),
     rule(NAMES, &["Referenced column"], state::UNDEFINED_COLUMN),
     rule(NAMES, &["mbiguous"], state::AMBIGUOUS_COLUMN),

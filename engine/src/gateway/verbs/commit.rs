@@ -15,7 +15,7 @@ use super::change::{self, Change};
 use super::deliver::deliver;
 use super::forward::upstream_request;
 use super::resolve::{self, Commit};
-use super::schema_ids;
+use super::{list_columns, schema_ids};
 use crate::commit_time::ANSWER_LIMIT;
 use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
@@ -44,6 +44,9 @@ async fn pass(
         Err(refusal) => return refusal,
     };
     if let Some(body) = request.body.held().and_then(|body| schema_ids::put_back(body)) {
+        request.body = RequestBody::Held(body.into());
+    }
+    if let Some(body) = request.body.held().and_then(|body| list_columns::substitute(body)) {
         request.body = RequestBody::Held(body.into());
     }
     let path = request.path_and_query.clone();

@@ -9,6 +9,7 @@ mod deliver;
 mod drop;
 mod forward;
 mod head;
+mod list_columns;
 mod load;
 mod namespace;
 mod refuse_token;
