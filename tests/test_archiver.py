@@ -1063,11 +1063,12 @@ def test_a_new_table_under_the_name_of_a_renamed_one(db, schema, archiver):
     db.execute(f"CREATE TABLE {old} (LIKE {schema}.old_events) PARTITION BY RANGE (ts)")
     db.execute(f"ALTER TABLE {old} ALTER COLUMN ts SET NOT NULL")
     register(archiver, old)
-    error = archiver.run(old, code=1).stderr
-    assert f"holds the rows of {schema}.old_events, which was renamed" in error and "Choose another name" in error, error
+    archiver.run(old)
+    assert db.execute(f"SELECT count(*) FROM {old}").fetchone() == (0,)
+    db.execute(f"SELECT coldfront.drop_iceberg_table('{schema}', 'events', true); DROP TABLE {old}")
+    db.execute(f"SELECT coldfront.create_iceberg_table('{schema}', 'events', '[{{\"name\": \"id\", \"type\": \"bigint\"}}]')")
+    assert db.execute(f"SELECT count(*) FROM {old}").fetchone() == (0,)
     db.execute(f"DROP TABLE {old}")
-    error = fails(db, f"SELECT coldfront.create_iceberg_table('{schema}', 'events', '[{{\"name\": \"id\", \"type\": \"bigint\"}}]')", "42P07")
-    assert "was renamed" in error.diag.message_primary
     assert db.execute(f"SELECT count(*) FROM {schema}.old_events").fetchone() == (40,)
     db.execute(f"ALTER TABLE {schema}.old_events RENAME TO events")
     archiver.run(old)

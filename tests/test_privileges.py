@@ -153,7 +153,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         " JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid"
         " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE') ORDER BY 1"
     ).fetchall()
-    as_caller = ["_check_cold_rows(regclass,regclass,regclass)", "_columns(regclass)", "_constraint_changes(regclass,regclass)", "_copied_to_identity(regclass)", "_identity_to_serial(regclass)", "_is_cold_row(regclass)", "_refuse_for_iceberg(regclass,text)", "_refuse_part(text,text)"]
+    as_caller = ["_check_cold_rows(regclass,regclass,regclass)", "_columns(regclass)", "_constraint_changes(regclass,regclass)", "_check_definition(oid,regclass)", "_is_cold_row(regclass)", "_refuse_for_iceberg(regclass,text)", "_refuse_part(text,text)"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)",

@@ -32,42 +32,55 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drops_lake_table(p_ref text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drops_lake_table_wrapper';
 
--- The name in the lake for a new table. The engine cannot make one that has the name of a table which the transaction drops.
-CREATE OR REPLACE FUNCTION coldfront._new_lake_name(p_schema text, p_table text) RETURNS text
-    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT n || CASE WHEN coldfront._drops_lake_table(coldfront._table_ref(coldfront._lake_name(p_schema), n)) THEN '_' || pg_current_xact_id() ELSE '' END
-      FROM coldfront._lake_name(p_table) AS n;
+-- The name in the lake for a new table. A number from p_number on is appended if the plain name belongs to a relation that was
+-- renamed or moved, or to a table that this transaction drops.
+CREATE OR REPLACE FUNCTION coldfront._new_lake_name(p_schema text, p_table text, p_number bigint) RETURNS text
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name text := coldfront._lake_name(p_table);
+    v_ref  text;
+BEGIN
+    LOOP
+        v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_name);
+        EXIT WHEN NOT coldfront._drops_lake_table(v_ref) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = v_ref);
+        v_name := coldfront._lake_name(p_table) || '_' || p_number;
+        p_number := p_number + 1;
+    END LOOP;
+    RETURN v_name;
+END
 $$;
 
--- The foreign table's name: schema.table, in a stable way shortened where that exceeds 63 bytes, and told apart where
--- a dot inside a name makes it ambiguous.
+-- p_name if no relation of the schema has it, and otherwise p_name with the first free number appended, cut to fit 63 bytes.
+CREATE OR REPLACE FUNCTION coldfront._unused_name(p_schema text, p_name text) RETURNS name
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_number integer;
+BEGIN
+    WHILE to_regclass(format('%I.%I', p_schema, concat(p_name, v_number))) IS NOT NULL LOOP
+        v_number := coalesce(v_number, 0) + 1;
+        WHILE octet_length(concat(p_name, v_number)) > 63 LOOP
+            p_name := left(p_name, -1);
+        END LOOP;
+    END LOOP;
+    RETURN concat(p_name, v_number);
+END
+$$;
+
+-- The name for a new foreign table: schema.table, with a hash if that exceeds 63 bytes or a dot inside a name makes it ambiguous.
+-- A renamed relation keeps its foreign table, so the name may need a number.
 CREATE OR REPLACE FUNCTION coldfront._foreign_table_name(p_schema text, p_table text) RETURNS name
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN octet_length(p_schema) + octet_length(p_table) < 63 AND position('.' IN p_schema || p_table) = 0
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unused_name('coldfront_cold',
+           CASE WHEN octet_length(p_schema) + octet_length(p_table) < 63 AND position('.' IN p_schema || p_table) = 0
                 THEN p_schema || '.' || p_table
                 ELSE left(regexp_replace(p_schema || '.' || p_table, '[^\x20-\x7e]', '_', 'g'), 46)
-                     || '_' || left(md5(quote_ident(p_schema) || '.' || quote_ident(p_table)), 16) END::name;
+                     || '_' || left(md5(quote_ident(p_schema) || '.' || quote_ident(p_table)), 16) END);
 $$;
 
 -- Names by which the engine or PostgreSQL itself identifies rows.
 CREATE OR REPLACE FUNCTION coldfront._is_reserved_column(p_name text) RETURNS boolean
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT lower(p_name) IN ('filename', 'file_row_number', 'file_index', 'rowid', 'ctid', 'tableoid', 'xmin', 'xmax', 'cmin', 'cmax');
-$$;
-
--- A relation keeps its table in the lake when it is renamed, so the table of a free name may be another relation's.
-CREATE OR REPLACE FUNCTION coldfront._refuse_used_ref(p_ref text) RETURNS void
-    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry coldfront.tiered_views;
-BEGIN
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: the table % in the lake holds the rows of %.%, which was renamed', p_ref,
-            quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-            USING ERRCODE = '42P07', HINT = 'Choose another name or schema.';
-    END IF;
-END
 $$;
 
 -- Foreign tables have the name of their relation for messages; after a rename it is told to those of a schema.
@@ -153,8 +166,8 @@ CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
     p_schema text, p_table text, p_columns jsonb, p_partition_cols text[] DEFAULT NULL) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_lake_name  text := coldfront._new_lake_name(p_schema, p_table);
-    v_ref        text := coldfront._table_ref(coldfront._lake_name(p_schema), v_lake_name);
+    v_lake_name  text;
+    v_ref        text;
     v_foreign    name := coldfront._foreign_table_name(p_schema, p_table);
     v_names      text[];
     v_types      text[];
@@ -171,7 +184,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: schema, table and columns must not be NULL' USING ERRCODE = '22004';
     END IF;
     PERFORM coldfront._check_new_relation(p_schema, p_table);
-    PERFORM coldfront._refuse_used_ref(v_ref);
+    v_lake_name := coldfront._new_lake_name(p_schema, p_table, pg_current_xact_id()::text::bigint);
+    v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_lake_name);
     IF jsonb_typeof(p_columns) <> 'array' OR jsonb_array_length(p_columns) = 0 THEN
         RAISE EXCEPTION 'coldfront: p_columns must be a JSON array of at least one {"name": …, "type": …}'
             USING ERRCODE = '22023';

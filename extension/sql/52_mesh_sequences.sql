@@ -6,7 +6,8 @@ CREATE OR REPLACE FUNCTION coldfront._describe_sequences(p_relation regclass) RE
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN (SELECT jsonb_agg(jsonb_build_object('schema', n.nspname, 'name', c.relname, 'column', s."column", 'type', format_type(q.seqtypid, NULL),
-                                 'grants', coldfront._grants(s.sequence)) ORDER BY s."column", c.relname)
+                                 'grants', coldfront._grants(s.sequence))
+                             || CASE WHEN coldfront._is_identity(s.sequence) THEN '{"is_identity": true}' ELSE '{}' END::jsonb ORDER BY s."column", c.relname)
               FROM coldfront._sequences_of(p_relation) AS s JOIN pg_sequence AS q ON q.seqrelid = s.sequence
               JOIN pg_class AS c ON c.oid = s.sequence JOIN pg_namespace AS n ON n.oid = c.relnamespace);
 END
@@ -47,6 +48,9 @@ BEGIN
     PERFORM coldfront._hand_over_sequences(v_view);
     FOR v_is IN SELECT s FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) AS s WHERE NOT v_now @> jsonb_build_array(s) LOOP
         v_name := format('%I.%I', v_is ->> 'schema', v_is ->> 'name');
+        IF v_is ? 'is_identity' THEN
+            PERFORM coldfront._mark_identity(v_name::regclass);
+        END IF;
         v_missing := v_missing || coldfront._agree_on_grants(v_name, v_is -> 'grants');
         EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_name);
         EXECUTE format('ALTER SEQUENCE %s OWNER TO %I', v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view));

@@ -243,6 +243,7 @@ BEGIN
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s%s) SERVER coldfront OPTIONS (%s)',
         p_is ->> 'foreign_table', p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
     EXECUTE format('CREATE VIEW %s AS %s', v_view, p_is ->> 'query');
+    PERFORM coldfront._allow_empty_rows(v_view::regclass, p_is ->> 'foreign_table');
     IF p_is ? 'home' THEN
         EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT
             EXECUTE FUNCTION coldfront._refuse_away_from_home(%L, %L)', p_is ->> 'foreign_table', v_view, p_is ->> 'home');

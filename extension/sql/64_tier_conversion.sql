@@ -34,7 +34,7 @@ $$;
 -- A query with the columns of a relation that reads nothing.
 CREATE OR REPLACE FUNCTION coldfront._query_of_nothing(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'SELECT ' || string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', ' ORDER BY "position")
+    SELECT concat('SELECT ', string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', ' ORDER BY "position"))
       FROM coldfront._columns(p_rel);
 $$;
 
@@ -60,6 +60,12 @@ CREATE OR REPLACE FUNCTION coldfront._lake_partitioning(p_period text, p_key nam
                                   coldfront._engine_ident(p_key))] END;
 $$;
 
+-- The name in the lake for a table that is about to be tiered. Its OID gives preparation, conversion and retries the same number.
+CREATE OR REPLACE FUNCTION coldfront._cold_tier_name(p_schema text, p_table text) RETURNS text
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._new_lake_name(p_schema, p_table, coldfront._hot_table(p_schema, p_table)::oid::bigint);
+$$;
+
 -- Creates the empty Iceberg table and its foreign table. One that a crash left behind is known by its token.
 CREATE OR REPLACE FUNCTION coldfront._create_cold_tier(p_schema text, p_table text, p_root regclass, p_period text, p_ref text, p_foreign name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -83,7 +89,7 @@ BEGIN
                || CASE WHEN not_null THEN ' NOT NULL' ELSE '' END, ', ' ORDER BY "position")
       INTO v_definition FROM coldfront._columns(p_root);
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L)',
-        p_foreign, v_definition, coldfront._lake_name(p_schema), coldfront._lake_name(p_table), p_schema || '.' || p_table);
+        p_foreign, v_definition, coldfront._lake_name(p_schema), (parse_ident(p_ref))[3], p_schema || '.' || p_table);
     FOR v_check IN SELECT conname, pg_get_constraintdef(oid) AS definition FROM pg_constraint WHERE conrelid = p_root AND contype = 'c' LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CONSTRAINT %I %s', p_foreign, v_check.conname, v_check.definition);
     END LOOP;
@@ -166,7 +172,7 @@ DECLARE
     v_config    coldfront.partition_config;
     v_root      regclass;
     v_key       record;
-    v_ref       text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._lake_name(p_table));
+    v_ref       text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_table));
     v_foreign   name := coldfront._foreign_table_name(p_schema, p_table);
     v_hot       name := coldfront._hot_name(p_table);
     v_view      text := format('%I.%I', p_schema, p_table);
@@ -267,13 +273,12 @@ CREATE OR REPLACE FUNCTION coldfront._tier_prepare(p_schema text, p_table text) 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref   text := (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
-    v_new   text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._lake_name(p_table));
+    v_new   text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_table));
     v_token text;
     v_rows  bigint;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF v_ref IS NULL THEN
-        PERFORM coldfront._refuse_used_ref(v_new);
         PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
         v_token := coldfront._lake_token(v_new);
         IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN

@@ -94,20 +94,82 @@ BEGIN
 END
 $$;
 
+-- Renames a column of an Iceberg table. The engine compares names without regard to case, so a change of case takes two steps.
+-- The name in between is random because the engine numbers a schema wrongly if it follows one that the table had before.
+CREATE OR REPLACE FUNCTION coldfront._rename_lake_column(p_ref text, p_old text, p_new text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name text;
+BEGIN
+    FOREACH v_name IN ARRAY CASE WHEN lower(p_old COLLATE "C") = lower(p_new COLLATE "C") THEN ARRAY[gen_random_uuid()::text, p_new] ELSE ARRAY[p_new] END LOOP
+        PERFORM coldfront._exec_iceberg_with_claim(p_ref,
+            format('ALTER TABLE %s RENAME COLUMN %s TO %s', p_ref, coldfront._engine_ident(p_old), coldfront._engine_ident(v_name)));
+        p_old := v_name;
+    END LOOP;
+END
+$$;
+
+-- Adds a column to an Iceberg table. The engine cannot add a list, so it adds a placeholder that the gateway recognizes by its
+-- first name and replaces at COMMIT (engine/src/gateway/verbs/list_columns.rs).
+CREATE OR REPLACE FUNCTION coldfront._add_lake_column(p_ref text, p_name text, p_storage text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_placeholder text := 'coldfront_placeholder_for_a_list_of_floats_' || gen_random_uuid();
+BEGIN
+    IF p_storage = 'FLOAT[]' THEN
+        PERFORM coldfront._add_lake_column(p_ref, v_placeholder, 'BOOLEAN');
+        PERFORM coldfront._rename_lake_column(p_ref, v_placeholder, p_name);
+    ELSE
+        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s ADD COLUMN %s %s', p_ref, coldfront._engine_ident(p_name), p_storage));
+    END IF;
+END
+$$;
+
+-- Renames a column everywhere behind the view: in the lake, the foreign table, the delta and the maintenance settings.
+CREATE OR REPLACE FUNCTION coldfront._rename_cold_column(p_entry coldfront.tiered_views, p_old name, p_new name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold  regclass := format('coldfront_cold.%I', p_entry.foreign_table)::regclass;
+    v_delta regclass := coldfront._delta(p_entry.foreign_table);
+BEGIN
+    PERFORM coldfront._refuse_reserved_column(p_new);
+    IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(p_new) AND c.name <> p_old) THEN
+        RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
+            USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
+    END IF;
+    PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
+    EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
+    IF v_delta IS NOT NULL THEN
+        EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, p_old, p_new);
+    END IF;
+    UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, p_old::text, p_new::text)
+     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name AND p_old::text = ANY (sort_by);
+END
+$$;
+
 -- After ALTER TABLE on a table with a relation's columns: the lake and the foreign table get the columns and types that it has
--- now. filled: new columns that have values in rows which exist.
-CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_hot regclass, p_cold regclass, OUT added boolean, OUT filled name[])
+-- now. filled: new columns that have values in rows which exist. null_checks: statements that fail if the other new columns
+-- are of a domain that rejects NULL and the table has a row.
+CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_hot regclass, p_cold regclass,
+                                                  OUT added boolean, OUT filled name[], OUT null_checks text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_column  record;
     v_widened name[] := '{}';
     v_changed boolean := false;
+    v_last    text;
 BEGIN
     added := false;
     filled := '{}';
     FOR v_column IN SELECT c.name FROM coldfront._columns(p_cold) AS c
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_hot) AS h WHERE h.name = c.name) LOOP
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_column.name)));
+        IF v_last IS NULL AND NOT EXISTS (SELECT FROM coldfront._columns(p_hot) JOIN coldfront._columns(p_cold) AS c USING (name)) THEN
+            -- The engine does not drop the last column, so one stays until the new ones have been added.
+            v_last := gen_random_uuid();
+            PERFORM coldfront._rename_lake_column(p_ref, v_column.name, v_last);
+        ELSE
+            PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_column.name)));
+        END IF;
         v_changed := true;
     END LOOP;
     FOR v_column IN SELECT h.*, s.storage FROM coldfront._columns(p_hot) AS h JOIN coldfront._storage_of(p_hot) AS s USING (name)
@@ -125,13 +187,18 @@ BEGIN
                 USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
         END IF;
         PERFORM coldfront._refuse_reserved_column(v_column.name);
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s ADD COLUMN %s %s',
-            p_ref, coldfront._engine_ident(v_column.name), v_column.storage));
+        PERFORM coldfront._add_lake_column(p_ref, v_column.name, v_column.storage);
         added := true;
-        IF v_column.identity OR coldfront._column_expression(p_hot, v_column.name) IS NOT NULL THEN
+        IF v_column.identity OR coldfront._column_expression(p_hot, v_column.name) IS NOT NULL
+           OR (SELECT typdefault IS NOT NULL FROM pg_type WHERE oid = v_column.type::regtype) THEN
             filled := filled || v_column.name;
+        ELSIF (SELECT typtype = 'd' FROM pg_type WHERE oid = v_column.type::regtype) THEN
+            null_checks := concat(null_checks, format('SELECT NULL::%s FROM (SELECT FROM %s LIMIT 1) AS any_row;', v_column.type, p_name));
         END IF;
     END LOOP;
+    IF v_last IS NOT NULL THEN
+        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_last)));
+    END IF;
     FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage, h."collation" IS DISTINCT FROM c."collation" AS other_order
                       FROM coldfront._columns(p_hot) AS h JOIN coldfront._storage_of(p_hot) AS n USING (name)
                       JOIN coldfront._columns(p_cold) AS c USING (name) JOIN coldfront._storage_of(p_cold) AS o USING (name)
@@ -163,7 +230,7 @@ BEGIN
 END
 $$;
 
--- After ALTER TABLE on the hot table: added, dropped and retyped columns, and defaults. Returns the UPDATE that gives cold rows
+-- After ALTER TABLE on the hot table: added, dropped and retyped columns, and defaults. Returns the SQL that gives cold rows
 -- the values of new columns, or NULL. It is for the caller, who gave the hot rows theirs.
 CREATE OR REPLACE FUNCTION coldfront._mirror_columns(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -189,7 +256,7 @@ BEGIN
     END IF;
     PERFORM coldfront._mirror_defaults(v_hot, v_cold, v_name::regclass);
     PERFORM coldfront._attempts_void(p_schema, p_table);
-    RETURN coldfront._fill_cold_columns(v_name::regclass, v_hot, v_new.filled);
+    RETURN nullif(concat(v_new.null_checks, coldfront._fill_cold_columns(v_name::regclass, v_hot, v_new.filled)), '');
 END
 $$;
 
@@ -271,7 +338,7 @@ CREATE OR REPLACE FUNCTION coldfront._constraint_changes(p_hot regclass, p_cold 
     SELECT h.conname, true, format('ADD CONSTRAINT %I %s', h.conname, d.definition),
            CASE WHEN d.definition NOT LIKE '% NOT ENFORCED'
                 THEN format('NOT (%s)', regexp_replace(d.definition, '^CHECK \((.*)\)( NO INHERIT| NOT VALID)*$', '\1')) END
-      FROM pg_constraint AS h CROSS JOIN LATERAL pg_get_constraintdef(h.oid) AS d (definition)
+      FROM pg_constraint AS h CROSS JOIN LATERAL coldfront._check_definition(h.oid, p_cold) AS d (definition)
      WHERE h.conrelid = p_hot AND h.contype = 'c'
        AND NOT EXISTS (SELECT FROM pg_constraint AS c WHERE c.conrelid = p_cold AND c.contype = 'c' AND c.conname = h.conname);
 $$;
@@ -305,7 +372,8 @@ DECLARE
     v_bad    boolean;
 BEGIN
     FOR v_change IN SELECT * FROM coldfront._constraint_changes(p_hot, p_cold) WHERE violated_by IS NOT NULL LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s AND %s)', p_view, coldfront._is_cold_row(p_view), v_change.violated_by) INTO v_bad;
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS %I WHERE %s AND %s)', p_view, (SELECT relname FROM pg_class WHERE oid = p_cold),
+            coldfront._is_cold_row(p_view), v_change.violated_by) INTO v_bad;
         IF v_bad AND v_change.is_check THEN
             RAISE EXCEPTION 'check constraint "%" of % is violated by some cold row', v_change.name, p_view USING ERRCODE = '23514';
         ELSIF v_bad THEN
@@ -334,18 +402,10 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    PERFORM coldfront._refuse_reserved_column(p_new);
-    PERFORM coldfront._exec_iceberg_with_claim(v_entry.iceberg_table, format('ALTER TABLE %s RENAME COLUMN %s TO %s',
-        v_entry.iceberg_table, coldfront._engine_ident(p_old), coldfront._engine_ident(p_new)));
+    PERFORM coldfront._rename_cold_column(v_entry, p_old, p_new);
     UPDATE coldfront.archive_watermark SET partition_column = p_new
      WHERE schema_name = p_schema AND table_name = p_table AND partition_column = p_old;
-    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I RENAME COLUMN %I TO %I', v_entry.foreign_table, p_old, p_new);
-    IF coldfront._delta(v_entry.foreign_table) IS NOT NULL THEN
-        EXECUTE format('ALTER TABLE coldfront_delta.%I RENAME COLUMN %I TO %I', v_entry.foreign_table, p_old, p_new);
-    END IF;
     EXECUTE format('ALTER VIEW %I.%I RENAME COLUMN %I TO %I', p_schema, p_table, p_old, p_new);
-    UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, p_old::text, p_new::text)
-     WHERE schema_name = p_schema AND table_name = p_table AND p_old::text = ANY (sort_by);
     PERFORM coldfront._attempts_void(p_schema, p_table);
 END
 $$;

@@ -2,56 +2,89 @@
 -- temporary table with its columns and constraints. What has become of that is done to the lake, to the foreign table and to
 -- the view, in the same transaction and under the claim.
 
+-- The renames, in order, that give the columns of a table the names that they have in the view. Two may have swapped names.
+CREATE OR REPLACE FUNCTION coldfront._column_renames(p_view regclass, p_table regclass) RETURNS TABLE (old_name name, new_name name, step integer)
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    WITH other AS (SELECT c.name AS old, v.name AS new, ('coldfront_' || c."position")::name AS interim, count(*) OVER () > 1 AS may_swap
+                     FROM coldfront._columns(p_view) AS v JOIN coldfront._columns(p_table) AS c USING ("position") WHERE v.name <> c.name)
+    SELECT old, interim, 1 AS step FROM other WHERE may_swap
+    UNION ALL SELECT CASE WHEN may_swap THEN interim ELSE old END, new, 2 FROM other ORDER BY step;
+$$;
+
 -- Gives columns of the lake and of the foreign table the names that they have in the view.
 CREATE OR REPLACE FUNCTION coldfront._agree_on_names(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry  coldfront.tiered_views;
-    v_view   regclass := format('%I.%I', p_schema, p_table)::regclass;
-    v_cold   regclass;
-    v_delta  regclass;
-    v_column record;
+    v_entry coldfront.tiered_views;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._refuse_adopted(v_entry);
-    v_cold := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
-    v_delta := coldfront._delta(v_entry.foreign_table);
-    FOR v_column IN
-        WITH other AS (SELECT c.name AS old, v.name AS new, 'coldfront_' || c."position" AS between, count(*) OVER () > 1 AS may_swap
-                         FROM coldfront._columns(v_view) AS v JOIN coldfront._columns(v_cold) AS c USING ("position") WHERE v.name <> c.name)
-        SELECT old, between::name AS new, 1 AS step FROM other WHERE may_swap
-        UNION ALL SELECT CASE WHEN may_swap THEN between::name ELSE old END, new, 2 FROM other ORDER BY step
-    LOOP
-        PERFORM coldfront._refuse_reserved_column(v_column.new);
-        IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(v_column.new) AND c.name <> v_column.old) THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', v_column.new, v_view
-                USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
+    PERFORM coldfront._rename_cold_column(v_entry, old_name, new_name)
+       FROM coldfront._column_renames(format('%I.%I', p_schema, p_table)::regclass, format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+END
+$$;
+
+-- Copies the settings that ANALYZE reads between the columns of the same name of two tables.
+CREATE OR REPLACE FUNCTION coldfront._copy_statistics_settings(p_from regclass, p_to regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_column record;
+BEGIN
+    FOR v_column IN SELECT attname, f.attstattarget, f.attoptions FROM pg_attribute AS f JOIN pg_attribute AS t USING (attname)
+                     WHERE f.attrelid = p_from AND t.attrelid = p_to AND f.attnum > 0 AND NOT f.attisdropped
+                       AND (f.attstattarget, f.attoptions) IS DISTINCT FROM (t.attstattarget, t.attoptions) LOOP
+        EXECUTE format('ALTER TABLE %s ALTER COLUMN %2$I SET STATISTICS %s, ALTER COLUMN %2$I RESET (n_distinct, n_distinct_inherited)',
+            p_to, v_column.attname, coalesce(v_column.attstattarget, -1));
+        IF v_column.attoptions IS NOT NULL THEN
+            EXECUTE format('ALTER TABLE %s ALTER COLUMN %I SET (%s)', p_to, v_column.attname,
+                (SELECT string_agg(format('%I = %L', option_name, option_value), ', ') FROM pg_options_to_table(v_column.attoptions)));
         END IF;
-        PERFORM coldfront._exec_iceberg_with_claim(v_entry.iceberg_table, format('ALTER TABLE %s RENAME COLUMN %s TO %s',
-            v_entry.iceberg_table, coldfront._engine_ident(v_column.old), coldfront._engine_ident(v_column.new)));
-        EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, v_column.old, v_column.new);
-        IF v_delta IS NOT NULL THEN
-            EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, v_column.old, v_column.new);
-        END IF;
-        UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, v_column.old::text, v_column.new::text)
-         WHERE schema_name = p_schema AND table_name = p_table AND v_column.old::text = ANY (sort_by);
     END LOOP;
 END
 $$;
 
--- Makes the shape, under the relation's name, since messages show it.
+-- Creates a temporary table p_name with the definition that a decoupled table would have as a heap table.
+CREATE OR REPLACE FUNCTION coldfront._create_shape(p_schema text, p_table text, p_name text) RETURNS regclass
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_view   regclass := format('%I.%I', p_schema, p_table)::regclass;
+    v_cold   regclass := (SELECT format('coldfront_cold.%I', foreign_table) FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
+    v_shape  regclass;
+    v_column record;
+BEGIN
+    -- INCLUDING CONSTRAINTS would fail on a whole-row reference.
+    EXECUTE format('CREATE TEMPORARY TABLE %I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', p_name, v_cold);
+    v_shape := format('pg_temp.%I', p_name)::regclass;
+    IF NOT EXISTS (SELECT FROM coldfront._columns(v_view)) THEN
+        EXECUTE format('ALTER TABLE %s DROP COLUMN %I', v_shape, coldfront._filler_column());
+    END IF;
+    PERFORM coldfront._copy_checks(v_cold, v_shape), coldfront._copy_statistics_settings(v_cold, v_shape),
+            coldfront._identities_to_shape(v_view, v_cold, v_shape);
+    FOR v_column IN SELECT * FROM coldfront._column_renames(v_view, v_shape) LOOP
+        EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_shape, v_column.old_name, v_column.new_name);
+    END LOOP;
+    RETURN v_shape;
+END
+$$;
+
+-- Creates the shape for ALTER TABLE, under the relation's name, since messages show it.
 CREATE OR REPLACE FUNCTION coldfront._make_shape(p_schema text, p_table text) RETURNS oid
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_name name := CASE WHEN to_regclass(format('pg_temp.%I', p_table)) IS NULL THEN p_table ELSE coldfront._aside_name(p_schema, p_table) END;
+    v_name  name := CASE WHEN to_regclass(format('pg_temp.%I', p_table)) IS NULL THEN p_table ELSE coldfront._aside_name(p_schema, p_table) END;
+    v_shape regclass;
 BEGIN
     PERFORM coldfront._agree_on_names(p_schema, p_table);
-    EXECUTE format('CREATE TEMPORARY TABLE %I (LIKE coldfront_cold.%I INCLUDING DEFAULTS INCLUDING GENERATED INCLUDING CONSTRAINTS) USING heap', v_name,
-        (SELECT foreign_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table));
-    EXECUTE format('ALTER TABLE pg_temp.%I OWNER TO %I', v_name,
-        (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = format('%I.%I', p_schema, p_table)::regclass));
-    RETURN format('pg_temp.%I', v_name)::regclass;
+    v_shape := coldfront._create_shape(p_schema, p_table, v_name);
+    EXECUTE format('ALTER TABLE %s OWNER TO %s', v_shape, (SELECT relowner::regrole FROM pg_class WHERE oid = format('%I.%I', p_schema, p_table)::regclass));
+    RETURN v_shape;
 END
+$$;
+
+-- Prepares a temporary copy of a relation's definition as the source of LIKE. It gets the privileges and comments of the view.
+CREATE OR REPLACE FUNCTION coldfront._finish_like_source(p_view regclass, p_source regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._checks_to_keys(p_source), coldfront._copy_properties(p_view, p_source);
 $$;
 
 -- Sequences of serial columns that the shape got are to outlive it. Returns the statements that tie them to the view.
@@ -59,20 +92,26 @@ CREATE OR REPLACE FUNCTION coldfront._keep_sequences(p_schema text, p_table text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_item record;
+    v_kept text;
+    v_next bigint;
     v_ties text[] := '{}';
 BEGIN
-    FOR v_item IN SELECT format('%I.%I', p_schema, c.relname) AS sequence, s."column", pg_get_userbyid(c.relowner) AS owner, format_type(q.seqtypid, NULL) AS type
-                    FROM coldfront._sequences_of(p_shape) AS s JOIN pg_class AS c ON c.oid = s.sequence JOIN pg_sequence AS q ON q.seqrelid = s.sequence LOOP
-        EXECUTE format('CREATE SEQUENCE %s AS %s', v_item.sequence, v_item.type);
-        EXECUTE format('ALTER SEQUENCE %s OWNER TO %I', v_item.sequence, v_item.owner);
-        EXECUTE format('ALTER TABLE %s ALTER COLUMN %I SET DEFAULT nextval(%L::regclass)', p_shape, v_item."column", v_item.sequence);
-        v_ties := v_ties || format('ALTER SEQUENCE %s OWNED BY %I.%I.%I', v_item.sequence, p_schema, p_table, v_item."column");
+    FOR v_item IN SELECT s.*, c.relname, c.relowner::regrole AS owner FROM coldfront._sequences_of(p_shape) AS s JOIN pg_class AS c ON c.oid = s.sequence LOOP
+        v_kept := format('%I.%I', p_schema, coldfront._unused_name(p_schema, v_item.relname));
+        EXECUTE format('SELECT last_value FROM %s', v_item.sequence) INTO v_next;
+        EXECUTE format('CREATE SEQUENCE %s %s RESTART %s', v_kept, coldfront._sequence_definition(v_item.sequence), v_next);
+        EXECUTE format('ALTER SEQUENCE %s OWNER TO %s', v_kept, v_item.owner);
+        IF coldfront._is_identity(v_item.sequence) THEN
+            PERFORM coldfront._mark_identity(v_kept::regclass);
+        END IF;
+        EXECUTE format('ALTER TABLE %s ALTER COLUMN %I SET DEFAULT nextval(%L::regclass)', p_shape, v_item."column", v_kept);
+        v_ties := v_ties || format('ALTER SEQUENCE %s OWNED BY %I.%I.%I', v_kept, p_schema, p_table, v_item."column");
     END LOOP;
     RETURN v_ties;
 END
 $$;
 
--- After ALTER TABLE on the shape. Returns the UPDATE that gives rows the values of new columns, or NULL: it is for the caller.
+-- After ALTER TABLE on the shape. Returns the SQL that gives rows the values of new columns, or NULL: it is for the caller.
 CREATE OR REPLACE FUNCTION coldfront._mirror_shape(p_schema text, p_table text, p_shape regclass) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -85,6 +124,8 @@ DECLARE
     v_new     record;
     v_ties    text[];
     v_tie     text;
+    v_is_wal  boolean;
+    v_is_bare boolean := NOT EXISTS (SELECT FROM coldfront._columns(p_shape));
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     v_cold := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
@@ -93,13 +134,19 @@ BEGIN
         EXECUTE format('ALTER TABLE %s RENAME TO %I', p_shape, coldfront._aside_name(p_schema, p_table));
     END IF;
     PERFORM coldfront._refuse_for_iceberg(p_shape, v_name);
-    PERFORM coldfront._identity_to_serial(p_shape);
     PERFORM coldfront._refuse_running_code(p_shape, v_name);
-    v_ties := coldfront._keep_sequences(p_schema, p_table, p_shape);
+    PERFORM coldfront._keys_to_checks(p_shape);
+    v_ties := coldfront._identities_from_shape(v_name::regclass, v_cold, p_shape);
+    PERFORM coldfront._identity_to_serial(p_shape);
+    v_ties := v_ties || coldfront._keep_sequences(p_schema, p_table, p_shape);
+    IF v_is_bare THEN
+        EXECUTE format('ALTER TABLE %s ADD COLUMN %I text', p_shape, coldfront._filler_column());
+    END IF;
     SELECT count(*) > 0, coalesce(bool_or(c.name IS NOT NULL), false) INTO v_changed, v_dropped
       FROM coldfront._columns(p_shape) AS s FULL JOIN coldfront._columns(v_cold) AS c USING (name)
      WHERE s.type IS DISTINCT FROM c.type OR s."collation" IS DISTINCT FROM c."collation";
-    IF v_changed AND coldfront._delta(v_entry.foreign_table) IS NOT NULL THEN
+    v_is_wal := coldfront._delta(v_entry.foreign_table) IS NOT NULL;
+    IF v_changed AND v_is_wal THEN
         -- The lake has all rows while its columns change; see _end_shape.
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
@@ -107,9 +154,11 @@ BEGIN
         PERFORM coldfront._tier_view_aside(p_schema, p_table);
     END IF;
     v_new := coldfront._mirror_lake(v_entry.iceberg_table, v_name, p_shape, v_cold);
-    SELECT format('SELECT %s FROM %s', string_agg(quote_ident(name), ', ' ORDER BY "position"), v_cold) INTO v_query FROM coldfront._columns(v_cold);
+    SELECT format('SELECT %s FROM %s', string_agg(quote_ident(name), ', ' ORDER BY "position"), v_cold) INTO v_query
+      FROM coldfront._columns(v_cold) WHERE NOT v_is_bare;
     IF v_dropped THEN
         PERFORM coldfront._tier_view_return(p_schema, p_table, v_query);
+        PERFORM coldfront._allow_empty_rows(v_name::regclass, v_entry.foreign_table);
     ELSIF v_new.added THEN
         EXECUTE format('CREATE OR REPLACE VIEW %s AS %s', v_name, v_query);
     END IF;
@@ -117,7 +166,12 @@ BEGIN
     FOREACH v_tie IN ARRAY v_ties LOOP
         EXECUTE v_tie;
     END LOOP;
-    RETURN coldfront._fill_cold_columns(v_name::regclass, p_shape, v_new.filled);
+    PERFORM coldfront._copy_statistics_settings(p_shape, v_cold);
+    IF v_is_wal AND EXISTS (SELECT FROM coldfront._storage_of(p_shape) WHERE name = ANY (v_new.filled) AND storage = 'FLOAT[]') THEN
+        -- The lake accepts values for a new list only after COMMIT (see _add_lake_column), so they wait in the delta.
+        PERFORM coldfront.set_write_path(p_schema, p_table, 'wal');
+    END IF;
+    RETURN nullif(concat(v_new.null_checks, coldfront._fill_cold_columns(v_name::regclass, p_shape, v_new.filled)), '');
 END
 $$;
 
@@ -140,6 +194,11 @@ DECLARE
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     v_path := CASE WHEN coldfront._delta(v_entry.foreign_table) IS NULL THEN 'lake' ELSE 'wal' END;
+    -- At these levels a drain fails on rows that are newer than the snapshot, which TRUNCATE removes too. In a stale copy of the
+    -- database the rows stay, so that the drain refuses. The caller has locked the table.
+    IF v_path = 'wal' AND current_setting('transaction_isolation') IN ('repeatable read', 'serializable') AND NOT coldfront._is_behind(v_entry.iceberg_table) THEN
+        EXECUTE format('TRUNCATE %s', coldfront._delta(v_entry.foreign_table));
+    END IF;
     PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     PERFORM coldfront._exec_iceberg_with_claim(v_entry.iceberg_table, format('DELETE FROM %s', v_entry.iceberg_table));
     PERFORM coldfront.set_write_path(p_schema, p_table, v_path);

@@ -11,8 +11,7 @@ GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text), coldfront.at_least(text), coldfront._reach_watermark(),
     coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
 -- Run as the owner of a table that is made or whose columns change; they do what the caller may do.
-GRANT EXECUTE ON FUNCTION coldfront._refuse_for_iceberg(regclass, text), coldfront._refuse_part(text, text), coldfront._identity_to_serial(regclass),
-    coldfront._copied_to_identity(regclass),
+GRANT EXECUTE ON FUNCTION coldfront._refuse_for_iceberg(regclass, text), coldfront._refuse_part(text, text), coldfront._check_definition(oid, regclass),
     coldfront._check_cold_rows(regclass, regclass, regclass), coldfront._constraint_changes(regclass, regclass),
     coldfront._columns(regclass), coldfront._is_cold_row(regclass) TO PUBLIC;
 

@@ -442,6 +442,10 @@ impl Session {
     }
 
     fn ask_stats(&mut self, table: &TableRef, fresh: bool, has: Option<i64>) -> Result<frame::TableStats> {
+        // The catalog learns of a new table at COMMIT. Until then its committed state is empty, which is no estimate of its size.
+        if fresh && self.txn.log.has_made(table) {
+            return Ok(frame::TableStats::default());
+        }
         if embedded::is_used() {
             let missing =
                 || Error::value(sqlstate::UNDEFINED_TABLE, format!("coldfront: the lake has no table {table}"));

@@ -1,1 +1,18 @@
 -- These statements adapt the objects of 0.2.0. The installation script of 0.3.0 runs after them.
+
+DROP FUNCTION IF EXISTS coldfront._new_lake_name(text, text), coldfront._refuse_used_ref(text),
+    coldfront._copied_to_identity(regclass), coldfront._mirror_lake(text, text, regclass, regclass);
+
+-- Earlier releases accepted statement triggers on decoupled tables. Bit 1 of tgtype is FOR EACH ROW, and 28 are the events.
+DO $$
+DECLARE
+    v_trigger record;
+BEGIN
+    FOR v_trigger IN SELECT t.tgname, t.tgrelid::regclass AS relation FROM coldfront.tiered_views AS v
+                       JOIN pg_trigger AS t ON t.tgrelid = to_regclass(format('%I.%I', v.schema_name, v.table_name)) AND t.tgtype & 1 = 0
+                      WHERE t.tgtype & 28 & ~(SELECT coalesce(bit_or(r.tgtype), 0) FROM pg_trigger AS r WHERE r.tgrelid = t.tgrelid AND r.tgtype & 1 = 1) <> 0 LOOP
+        RAISE WARNING 'coldfront: statement trigger "%" on % does not fire', v_trigger.tgname, v_trigger.relation
+            USING HINT = 'Drop it, and create it on the foreign table in schema coldfront_cold.';
+    END LOOP;
+END
+$$;

@@ -1,7 +1,12 @@
-SELECT pg_catalog.format('%I.%I.%I', v.schema_name, v.table_name, a.attname)
-  FROM pg_catalog.pg_attribute AS a
-  JOIN pg_catalog.pg_class AS c ON c.oid = a.attrelid AND c.relnamespace = 'coldfront_cold'::pg_catalog.regnamespace
-  JOIN pg_catalog.pg_type AS t ON t.oid = a.atttypid
-  JOIN coldfront.tiered_views AS v ON v.foreign_table = c.relname
- WHERE a.attnum > 0 AND NOT a.attisdropped AND $1 IN (t.oid, t.typelem, t.typbasetype)
- LIMIT 1
+-- Columns of cold tables that hold the type $1, also through domains and arrays.
+WITH RECURSIVE types (oid, in_array) AS (
+    SELECT $1, false
+    UNION
+    SELECT t.oid, types.in_array OR t.typelem OPERATOR(pg_catalog.=) types.oid
+      FROM types JOIN pg_catalog.pg_type AS t ON types.oid OPERATOR(pg_catalog.=) ANY (ARRAY[t.typbasetype, t.typelem]))
+SELECT a.attrelid, a.attname::pg_catalog.text, types.in_array
+  FROM types
+  JOIN pg_catalog.pg_attribute AS a ON a.atttypid OPERATOR(pg_catalog.=) types.oid
+  JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) a.attrelid
+ WHERE c.relnamespace OPERATOR(pg_catalog.=) 'coldfront_cold'::pg_catalog.regnamespace AND c.relkind OPERATOR(pg_catalog.=) 'f'
+ ORDER BY a.attrelid, a.attnum

@@ -6,7 +6,7 @@
 use coldfront_common::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
-use super::{constraint_names, guard, hook::Plan, registry, shape};
+use super::{constraint_names, guard, hook::Plan, registry, shape, stale, table_only};
 use crate::{
     error::{Error, OrRaise, Result},
     pg::{catalog, locks, node, privilege},
@@ -78,6 +78,15 @@ pub unsafe fn before_alter(plan: &mut Plan) {
                 )
         });
         if !concerns {
+            let needs_table = |command: &*mut pg_sys::AlterTableCmd| {
+                table_only::is_storage(*command) || (**command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint
+            };
+            if commands.iter().all(needs_table)
+                && let Some((entry, _)) = registered((*original).relation)
+                && entry.hot_table.is_none()
+            {
+                shape::before_alter(plan, entry);
+            }
             return;
         }
         if commands.iter().all(owner) {
@@ -329,6 +338,7 @@ impl Mirror {
         };
         let outcome = guard::at_rest(|| privilege::as_bootstrap_superuser(mirror));
         if let Some(fill) = outcome.map_err(|e| self.failed(&e)).or_raise() {
+            stale::refuse_stale_snapshot(entry.cold()).or_raise();
             // By whoever gave the hot rows their values, and with all guards up: it evaluates what users wrote.
             session::with(|s| s.txn.straight = TableRef::parse(&entry.iceberg_table).ok());
             Spi::run(&fill).map_err(|e| self.failed(&e)).or_raise();
@@ -347,9 +357,11 @@ pub(super) fn follow_constraints(
     of: pg_sys::Oid,
 ) -> std::result::Result<(), pgrx::spi::Error> {
     guard::at_rest(|| {
-        let relation = |schema, name| pg_sys::Oid::from(catalog::relation_oid(schema, name));
-        let cold = relation("coldfront_cold", &entry.foreign_table);
-        let arguments = [of.into(), cold.into(), relation(&entry.schema, &entry.table).into()];
+        let arguments = [of.into(), entry.cold().into(), entry.view().into()];
+        let reads_rows = include_str!("../../sql/query/has_new_constraints.sql");
+        if Spi::get_one_with_args(reads_rows, &arguments[..2])? == Some(true) {
+            stale::refuse_stale_snapshot(entry.cold()).or_raise();
+        }
         privilege::as_user(catalog::owner(of), || {
             Spi::run_with_args(include_str!("../../sql/query/check_cold_rows.sql"), &arguments)
         })?;

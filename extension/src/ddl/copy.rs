@@ -4,12 +4,12 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::c_char;
+use std::ffi::{CString, c_char};
 
 use coldfront_common::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_rows::CopyRows, hook::Plan, registry};
+use super::{copy_cold::CopyCold, copy_rows::CopyRows, hook::Plan, registry};
 use crate::{
     error::{Error, OrRaise},
     pg::{catalog, node::c_string, privilege},
@@ -29,12 +29,13 @@ pub unsafe fn handle(plan: &mut Plan) {
         if catalog::relation_kind(view) != b'v' {
             return;
         }
-        if (*original).is_from && Tiered::of_view(view).is_some() {
-            // Before the hot table, as everybody does. Whoever changed the columns meanwhile left another view of that name.
+        if (*original).is_from {
+            // Before the tables beneath it. Whoever changed the columns meanwhile left another view of that name.
             view = catalog::resolve_to_write((*original).relation);
         }
         let tiered = Tiered::of_view(view);
         if let (true, Some(tiered)) = ((*original).is_from, &tiered) {
+            require_insert(original, view, || given_columns(view, Some(tiered), None));
             plan.rows = Some(CopyRows::new(original, tiered.clone()).or_raise());
             return;
         }
@@ -45,9 +46,9 @@ pub unsafe fn handle(plan: &mut Plan) {
         let statement = pg_sys::copyObjectImpl(plan.statement.cast()).cast::<pg_sys::PlannedStmt>();
         let copy = (*statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         if let (true, Some(entry)) = ((*copy).is_from, &entry) {
-            plan.user = user_for_insert(copy, view);
+            require_insert(copy, view, || given_columns(view, None, Some(entry)));
             (*copy).attlist = to_foreign_names((*copy).attlist, view, &entry.foreign_table);
-            (*copy).relation = pg_sys::makeRangeVar(c_string("coldfront_cold"), c_string(&entry.foreign_table), -1);
+            plan.copy_cold = Some(CopyCold { statement: copy, view, foreign_table: entry.cold() });
         } else {
             let columns = match names((*copy).attlist) {
                 listed if listed.is_empty() => given_columns(view, tiered.as_ref(), entry.as_ref()),
@@ -70,8 +71,9 @@ fn given_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&regi
     let (relation, attributes) = match (tiered, entry) {
         (Some(tiered), _) => (tiered.hot.relation, tiered.hot.attributes.clone()),
         (None, Some(entry)) => {
-            let foreign = pg_sys::Oid::from(catalog::relation_oid("coldfront_cold", &entry.foreign_table));
-            (foreign, (1..).take(shown.len()).collect())
+            // Dropped columns leave gaps in the numbers.
+            let number = |name: String| catalog::column_number(entry.cold(), &CString::new(name).ok()?);
+            (entry.cold(), catalog::column_names(entry.cold()).into_iter().filter_map(number).collect())
         }
         (None, None) => return shown,
     };
@@ -79,13 +81,13 @@ fn given_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&regi
     shown.into_iter().zip(attributes).filter_map(|(name, attribute)| is_given(attribute).then_some(name)).collect()
 }
 
-/// Checks INSERT on the view and returns the user to run as: the view's owner, unless the caller is that already.
-pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid) -> Option<pg_sys::Oid> {
+/// Checks the privileges that COPY FROM needs. `all_columns` are those of a COPY without a column list.
+unsafe fn require_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid, all_columns: impl FnOnce() -> Vec<String>) {
     // SAFETY: catalogue look-ups; lists hold String nodes.
     unsafe {
         let user = privilege::current_user();
         let insert = pg_sys::ACL_INSERT as pg_sys::AclMode;
-        let columns = names((*copy).attlist);
+        let columns = if (*copy).attlist.is_null() { all_columns() } else { names((*copy).attlist) };
         let allowed = pg_sys::pg_class_aclcheck(view, user, insert) == pg_sys::AclResult::ACLCHECK_OK
             || (!columns.is_empty() && columns.iter().all(|name| catalog::may_insert_column(view, name, user)));
         let (_, name) = catalog::schema_and_name(view);
@@ -97,8 +99,15 @@ pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::
         if !(*copy).filename.is_null() && !pg_sys::has_privs_of_role(user, pg_sys::Oid::from(role)) {
             Error::value("42501", "permission denied to COPY from a file or a program").raise();
         }
-        let owner = catalog::owner(view);
-        if owner == user || pg_sys::superuser() {
+    }
+}
+
+/// The user as whom rows are inserted into a tiered table: the view's owner, unless the caller is that already.
+pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    // SAFETY: catalog lookups; `copy` is a CopyStmt.
+    unsafe {
+        let (owner, (_, name)) = (catalog::owner(view), catalog::schema_and_name(view));
+        if owner == privilege::current_user() || pg_sys::superuser() {
             return None;
         }
         if !(*copy).whereClause.is_null() {

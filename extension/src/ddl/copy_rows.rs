@@ -29,7 +29,7 @@ pub struct CopyRows {
 }
 
 impl CopyRows {
-    /// Takes over a COPY FROM. Checks what PostgreSQL would check for a table.
+    /// Takes over a COPY FROM whose privileges have been checked.
     ///
     /// # Safety
     /// `statement` is a CopyStmt that copies into the view.

@@ -26,19 +26,18 @@ pub fn rests() -> bool {
     RESTS.get()
 }
 
-/// Ends the rest, also by unwinding.
-struct Rest;
+/// Restores the previous state, also by unwinding.
+struct Rest(bool);
 
 impl Drop for Rest {
     fn drop(&mut self) {
-        RESTS.set(false);
+        RESTS.set(self.0);
     }
 }
 
 /// Runs `f`, which knows what it does to registered relations, without guards and followers.
 pub fn at_rest<T>(f: impl FnOnce() -> T) -> T {
-    RESTS.set(true);
-    let _rest = Rest;
+    let _rest = Rest(RESTS.replace(true));
     f()
 }
 
@@ -114,31 +113,6 @@ pub unsafe fn refuse_drop_of_hot_table(statement: *mut pg_sys::DropStmt) {
                 refuse_drop(relation);
             }
         }
-    }
-}
-
-/// ALTER TYPE … RENAME VALUE of an enum that cold tables have, whose files keep the old name.
-///
-/// # Safety
-/// `statement` is an AlterEnumStmt.
-pub unsafe fn refuse_renamed_value(statement: *mut pg_sys::AlterEnumStmt) {
-    // SAFETY: the caller's promise; an unknown type is PostgreSQL's ERROR.
-    let type_oid = unsafe {
-        if (*statement).oldVal.is_null() || !registry::exists() {
-            return;
-        }
-        pg_sys::typenameTypeId(std::ptr::null_mut(), pg_sys::makeTypeNameFromNameList((*statement).typeName))
-    };
-    let query = include_str!("../../sql/query/column_of_type.sql");
-    let column = privilege::as_bootstrap_superuser(|| Spi::get_one_with_args::<String>(query, &[type_oid.into()]));
-    // No row is an error to SPI.
-    if let Ok(Some(column)) = column {
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: the value cannot be renamed, because the files of {column} have it by its name"),
-            "Add the new name with ALTER TYPE … ADD VALUE, and UPDATE the rows.",
-        )
-        .raise();
     }
 }
 

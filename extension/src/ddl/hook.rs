@@ -6,7 +6,12 @@ use std::ffi::CStr;
 
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
-use super::{columns, copy, copy_rows::CopyRows, guard, late_locks, rename, shape, table_only, using_iceberg};
+use super::{
+    analyze, columns, copy,
+    copy_cold::{self, CopyCold},
+    copy_rows::CopyRows,
+    guard, late_locks, like, rename, shape, table_only, triggers, types, using_iceberg,
+};
 use crate::{
     error::OrRaise,
     pg::{node, xact},
@@ -19,9 +24,15 @@ static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 pub struct Plan {
     /// The statement to run, possibly another one.
     pub statement: *mut pg_sys::PlannedStmt,
-    /// Run it as this user.
-    pub user: Option<pg_sys::Oid>,
-    /// A COPY that is run here, in place of the statement.
+    /// An ANALYZE of foreign tables to run afterwards.
+    pub analyze: Option<*mut pg_sys::VacuumStmt>,
+    /// Temporary tables that LIKE reads, to be dropped afterwards.
+    pub like_sources: Vec<String>,
+    /// A domain whose new constraints cold rows must satisfy.
+    domain: Option<types::AlteredDomain>,
+    /// A COPY into a decoupled table that is run in place of the statement.
+    pub copy_cold: Option<CopyCold>,
+    /// A COPY into a tiered table that is run here, in place of the statement.
     pub rows: Option<CopyRows>,
     /// Changes of columns to follow up once it ran.
     pub mirror: Option<columns::Mirror>,
@@ -64,7 +75,7 @@ mod raw {
 }
 
 // PostgreSQL fixes the number of arguments. No Rust value lives across the call of the next function, which may leave by
-// a long jump: the plan belongs to a memory context, and the user is put back by whoever handles the error.
+// a long jump: the plan belongs to a memory context.
 #[allow(clippy::too_many_arguments)]
 unsafe extern "C-unwind" fn process_utility(
     statement: *mut pg_sys::PlannedStmt,
@@ -84,21 +95,19 @@ unsafe extern "C-unwind" fn process_utility(
             next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
             return;
         }
-        if (*plan).rows.is_some() {
-            run_rows(plan, query_string, completion);
+        if (*plan).rows.is_some() || (*plan).copy_cold.is_some() {
+            let copied = match (*plan).copy_cold {
+                Some(copy) => copy_cold::run(copy, query_string),
+                None => run_rows(plan, query_string),
+            };
+            if let Some(completion) = completion.as_mut() {
+                completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
+                completion.nprocessed = copied;
+            }
             return;
-        }
-        let (mut user, mut security) = (pg_sys::InvalidOid, 0);
-        pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut security);
-        let other = (*plan).user;
-        if let Some(other) = other {
-            pg_sys::SetUserIdAndSecContext(other, security | pg_sys::SECURITY_LOCAL_USERID_CHANGE as i32);
         }
         if !(*plan).is_done {
             next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
-        }
-        if other.is_some() {
-            pg_sys::SetUserIdAndSecContext(user, security);
         }
         after(plan);
     }
@@ -110,7 +119,8 @@ unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut 
     // SAFETY: a valid PlannedStmt.
     let plan = unsafe { prepare(statement) };
     let does_nothing = plan.statement == statement
-        && plan.user.is_none()
+        && plan.analyze.is_none()
+        && plan.domain.is_none()
         && plan.rows.is_none()
         && plan.mirror.is_none()
         && plan.shape.is_none()
@@ -127,20 +137,9 @@ unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut 
 
 /// Runs a COPY in place of the statement.
 #[pg_guard]
-unsafe extern "C-unwind" fn run_rows(
-    plan: *mut Plan,
-    query_string: *const std::ffi::c_char,
-    completion: *mut pg_sys::QueryCompletion,
-) {
-    // SAFETY: `before` made the plan; the completion is null or the caller's.
-    unsafe {
-        let Some(rows) = &(*plan).rows else { return };
-        let copied = rows.run(query_string);
-        if let Some(completion) = completion.as_mut() {
-            completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
-            completion.nprocessed = copied;
-        }
-    }
+unsafe extern "C-unwind" fn run_rows(plan: *mut Plan, query_string: *const std::ffi::c_char) -> u64 {
+    // SAFETY: `before` made the plan, in a context that outlives the statement.
+    unsafe { (*plan).rows.as_ref().map_or(0, |rows| rows.run(query_string)) }
 }
 
 /// What follows a statement that ran. (COMMIT and the like in a procedure may have freed the plan of a block.)
@@ -151,6 +150,13 @@ unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         if (*plan).has_snapshot {
             pg_sys::PopActiveSnapshot();
         }
+        if let Some(statement) = (*plan).analyze {
+            analyze::run(statement);
+        }
+        if let Some(domain) = &(*plan).domain {
+            domain.validate();
+        }
+        like::drop_sources(&(*plan).like_sources);
         if let Some(mirror) = &(*plan).mirror {
             mirror.follow();
         }
@@ -178,7 +184,10 @@ unsafe extern "C-unwind" fn after(plan: *mut Plan) {
 unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     let mut plan = Plan {
         statement,
-        user: None,
+        analyze: None,
+        like_sources: Vec::new(),
+        domain: None,
+        copy_cold: None,
         rows: None,
         mirror: None,
         shape: None,
@@ -215,17 +224,17 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             || is_a(node, pg_sys::NodeTag::T_CreateTableAsStmt)
         {
             plan.has_snapshot = late_locks::lock_first(node);
-            if is_a(node, pg_sys::NodeTag::T_CreateTableAsStmt) {
-                using_iceberg::handle(&mut plan);
-            }
-        } else if is_a(node, pg_sys::NodeTag::T_CreateStmt) {
-            table_only::redirect(&mut plan);
+            using_iceberg::handle(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_CreateStmt) || is_a(node, pg_sys::NodeTag::T_CreateForeignTableStmt) {
+            like::handle(&mut plan);
             using_iceberg::handle(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
             guard::refuse_drop_of_hot_table(node.cast());
             using_iceberg::before_drop(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_AlterEnumStmt) {
-            guard::refuse_renamed_value(node.cast());
+            types::refuse_renamed_value(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
+            plan.domain = types::AlteredDomain::new(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_TruncateStmt) {
             shape::before_truncate(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {
@@ -239,7 +248,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         {
             table_only::redirect(&mut plan);
             if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
-                table_only::analyze(&mut plan);
+                analyze::handle(&mut plan);
             }
         } else if is_a(node, pg_sys::NodeTag::T_CommentStmt) {
             table_only::comment(&mut plan);
@@ -253,6 +262,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             guard::refuse_replace(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_CreateTrigStmt) {
             guard::refuse_attached("trigger", (*node.cast::<pg_sys::CreateTrigStmt>()).relation);
+            triggers::refuse_inert(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_CreatePolicyStmt) {
             guard::refuse_attached("policy", (*node.cast::<pg_sys::CreatePolicyStmt>()).table);
         } else if is_a(node, pg_sys::NodeTag::T_RuleStmt) {

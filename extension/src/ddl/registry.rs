@@ -18,6 +18,16 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The view that users name.
+    pub fn view(&self) -> pg_sys::Oid {
+        catalog::relation_oid(&self.schema, &self.table).into()
+    }
+
+    /// The foreign table.
+    pub fn cold(&self) -> pg_sys::Oid {
+        catalog::relation_oid("coldfront_cold", &self.foreign_table).into()
+    }
+
     /// For messages.
     pub fn relation(&self) -> String {
         format!("{}.{}", self.schema, self.table)

@@ -14,12 +14,12 @@ use super::{
     columns::{claim, follow_constraints, registered},
     guard,
     hook::Plan,
-    registry,
+    registry, stale,
 };
 use crate::{
     delta,
     error::{Error, OrRaise},
-    pg::{catalog, node, privilege},
+    pg::{catalog, locks, node, privilege},
 };
 
 /// What has to follow once the statement ran.
@@ -48,8 +48,18 @@ pub(super) unsafe fn before_alter(plan: &mut Plan, entry: registry::Entry) {
             .map_err(|e| failed(&entry, &e))
             .or_raise();
     }
-    let cold = catalog::relation_oid("coldfront_cold", &entry.foreign_table);
-    let path = if delta::of(cold.into()).is_some() { "wal" } else { "lake" };
+    // SAFETY: a copy is changed, because the original may be cached.
+    unsafe {
+        plan.statement = node::copy(plan.statement);
+        let alter = (*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
+        (*alter).relation = make_shape(plan, entry);
+        (*alter).objtype = pg_sys::ObjectType::OBJECT_TABLE;
+    }
+}
+
+/// Creates the shape, arranges for its changes to be applied to the relation, and returns its name.
+fn make_shape(plan: &mut Plan, entry: registry::Entry) -> *mut pg_sys::RangeVar {
+    let path = if delta::of(entry.cold()).is_some() { "wal" } else { "lake" };
     let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
     let query = include_str!("../../sql/query/make_shape.sql");
     let shape =
@@ -57,18 +67,9 @@ pub(super) unsafe fn before_alter(plan: &mut Plan, entry: registry::Entry) {
             .map_err(|e| failed(&entry, &e))
             .or_raise()
             .unwrap_or(pg_sys::InvalidOid);
-    // SAFETY: a copy is changed, because the original may be cached; its names are palloc'd C strings.
-    unsafe {
-        let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-        let alter = (*statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
-        let range = (*alter).relation;
-        (*range).catalogname = std::ptr::null_mut();
-        (*range).schemaname = node::c_string("pg_temp");
-        (*range).relname = node::c_string(&catalog::schema_and_name(shape).1);
-        (*alter).objtype = pg_sys::ObjectType::OBJECT_TABLE;
-        plan.statement = statement;
-    }
     plan.shape = Some(Pending::Columns { entry, shape, path });
+    // SAFETY: both names are palloc'd C strings.
+    unsafe { pg_sys::makeRangeVar(node::c_string("pg_temp"), node::c_string(&catalog::schema_and_name(shape).1), -1) }
 }
 
 /// Whether a statement adds a foreign key, by itself or with a column that is not there yet.
@@ -92,7 +93,7 @@ unsafe fn adds_reference(statement: *mut pg_sys::AlterTableStmt) -> bool {
     }
 }
 
-/// RENAME COLUMN; false for every other rename. The view's column gets its name by the statement itself.
+/// RENAME COLUMN, which runs on the view, and RENAME CONSTRAINT, which runs on the shape; false for every other rename.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a RenameStmt.
@@ -100,6 +101,16 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
     // SAFETY: the relation is null or a RangeVar.
     unsafe {
         let rename = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
+        if (*rename).renameType == pg_sys::ObjectType::OBJECT_TABCONSTRAINT
+            && let Some((entry, _)) = registered((*rename).relation)
+            && entry.hot_table.is_none()
+            && claim(&entry).or_raise()
+        {
+            plan.statement = node::copy(plan.statement);
+            let rename = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
+            (*rename).relation = make_shape(plan, entry);
+            return true;
+        }
         if (*rename).renameType != pg_sys::ObjectType::OBJECT_COLUMN {
             return false;
         }
@@ -161,6 +172,9 @@ impl Pending {
             }
             Self::Rows { entries, restart } => {
                 for entry in entries {
+                    // Deleting only the rows that an older snapshot sees would leave the newer ones.
+                    locks::relation_xact(entry.cold());
+                    stale::refuse_stale_lake(entry.cold()).or_raise();
                     let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), (*restart).into()];
                     as_superuser(entry, include_str!("../../sql/query/truncate.sql"), &arguments);
                 }
@@ -176,6 +190,7 @@ fn follow_shape(entry: &registry::Entry, shape: pg_sys::Oid, path: &str) {
     let mirror = || Spi::get_one_with_args::<String>(query, &arguments);
     let fill = guard::at_rest(|| privilege::as_bootstrap_superuser(mirror)).map_err(|e| failed(entry, &e)).or_raise();
     if let Some(fill) = fill {
+        stale::refuse_stale_snapshot(entry.cold()).or_raise();
         // By whoever changes the relation, and with all guards up: it evaluates what users wrote.
         Spi::run(&fill).map_err(|e| failed(entry, &e)).or_raise();
     }

@@ -1,5 +1,5 @@
 //! Statements that PostgreSQL has for tables and not for views. Said of a tiered relation, they go to its hot table: an
-//! index, statistics, storage, VACUUM, ANALYZE and LIKE. A comment stays with the view.
+//! index, statistics, storage, VACUUM and ANALYZE. A comment stays with the view.
 
 #![allow(unsafe_code)]
 
@@ -9,13 +9,21 @@ use super::{
     columns::{hot_name, registered, tiered},
     hook::Plan,
 };
-use crate::pg::{catalog, node, privilege};
+use crate::pg::{catalog, node};
 
 /// # Safety
 /// The plan's statement is a PlannedStmt of a utility statement.
 pub unsafe fn redirect(plan: &mut Plan) {
-    // SAFETY: the caller's promise; `replace` passes RangeVars.
-    unsafe { replace(plan, |range| hot(range)) }
+    // SAFETY: the tree is only changed in a copy, because the original may be cached.
+    unsafe {
+        if !relations((*plan.statement).utilityStmt).iter().any(|range| hot(**range).is_some()) {
+            return;
+        }
+        plan.statement = node::copy(plan.statement);
+        for range in relations((*plan.statement).utilityStmt) {
+            *range = hot(*range).unwrap_or(*range);
+        }
+    }
 }
 
 /// COMMENT ON TABLE of a registered relation.
@@ -23,7 +31,7 @@ pub unsafe fn redirect(plan: &mut Plan) {
 /// # Safety
 /// The plan's statement is a PlannedStmt with a CommentStmt.
 pub unsafe fn comment(plan: &mut Plan) {
-    // SAFETY: a table is named by a list of strings; the rest as in `replace`.
+    // SAFETY: a table is named by a list of strings; the rest as in `redirect`.
     unsafe {
         let original = (*plan.statement).utilityStmt.cast::<pg_sys::CommentStmt>();
         if (*original).objtype != pg_sys::ObjectType::OBJECT_TABLE
@@ -44,63 +52,12 @@ unsafe fn hot(range: *mut pg_sys::RangeVar) -> Option<*mut pg_sys::RangeVar> {
     unsafe { tiered(range).and_then(|(entry, by_view)| by_view.then(|| hot_name(&entry, range))) }
 }
 
-/// ANALYZE of a decoupled relation is one of its foreign table.
-///
-/// # Safety
-/// As for [`redirect`], with a VacuumStmt.
-pub unsafe fn analyze(plan: &mut Plan) {
-    // SAFETY: the caller's promise; `replace` passes RangeVars.
-    unsafe {
-        if (*(*plan.statement).utilityStmt.cast::<pg_sys::VacuumStmt>()).is_vacuumcmd {
-            return;
-        }
-        replace(plan, |range| {
-            let (entry, _) = registered(range).filter(|(entry, by_view)| *by_view && entry.hot_table.is_none())?;
-            let cold = node::copy(range);
-            ((*cold).schemaname, (*cold).relname) =
-                (node::c_string("coldfront_cold"), node::c_string(&entry.foreign_table));
-            Some(cold)
-        });
-    }
-}
-
-/// Puts another table in the place of each that has one.
-///
-/// # Safety
-/// As for [`redirect`].
-unsafe fn replace(plan: &mut Plan, other: impl Fn(*mut pg_sys::RangeVar) -> Option<*mut pg_sys::RangeVar>) {
-    // SAFETY: the tree is only changed in a copy, because the original may be cached.
-    unsafe {
-        if !relations((*plan.statement).utilityStmt).iter().any(|range| other(**range).is_some()) {
-            return;
-        }
-        let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-        for range in relations((*statement).utilityStmt) {
-            if let Some(other) = other(*range) {
-                *range = other;
-            }
-        }
-        plan.statement = statement;
-    }
-}
-
 /// Where a statement names the tables that it is about.
 unsafe fn relations<'a>(statement: *mut pg_sys::Node) -> Vec<&'a mut *mut pg_sys::RangeVar> {
-    use pg_sys::{AlterTableType as At, NodeTag as Tag};
+    use pg_sys::NodeTag as Tag;
     // SAFETY: casts follow tag checks; the parser made the nodes.
     unsafe {
-        if let Some(create) = node::cast::<pg_sys::CreateStmt, _>(statement, Tag::T_CreateStmt) {
-            // LIKE copies what the table has; whoever does not own it may read the view alone.
-            node::members::<pg_sys::Node>((*create).tableElts)
-                .into_iter()
-                .filter_map(|item| node::cast::<pg_sys::TableLikeClause, _>(item, Tag::T_TableLikeClause))
-                .map(|like| &mut (*like).relation)
-                .filter(|range| {
-                    let of = catalog::resolve(**range);
-                    of != pg_sys::InvalidOid && privilege::owns_relation(of, privilege::current_user())
-                })
-                .collect()
-        } else if is_a(statement, Tag::T_IndexStmt) {
+        if is_a(statement, Tag::T_IndexStmt) {
             vec![&mut (*statement.cast::<pg_sys::IndexStmt>()).relation]
         } else if is_a(statement, Tag::T_ReindexStmt) {
             vec![&mut (*statement.cast::<pg_sys::ReindexStmt>()).relation]
@@ -118,22 +75,37 @@ unsafe fn relations<'a>(statement: *mut pg_sys::Node) -> Vec<&'a mut *mut pg_sys
                 .collect()
         } else if is_a(statement, Tag::T_AlterTableStmt) {
             let alter = statement.cast::<pg_sys::AlterTableStmt>();
-            let is_storage = |command: *mut pg_sys::AlterTableCmd| {
-                matches!(
-                    (*command).subtype,
-                    At::AT_SetStatistics
-                        | At::AT_SetStorage
-                        | At::AT_SetCompression
-                        | At::AT_SetOptions
-                        | At::AT_ResetOptions
-                )
-            };
-            match node::members((*alter).cmds).into_iter().all(is_storage) {
+            match node::members((*alter).cmds).into_iter().all(|command| is_storage(command)) {
                 true => vec![&mut (*alter).relation],
                 false => Vec::new(),
             }
         } else {
             Vec::new()
+        }
+    }
+}
+
+/// Whether a subcommand of ALTER TABLE sets only how a table is stored or analyzed.
+///
+/// # Safety
+/// `command` is an AlterTableCmd as the parser made it.
+pub(super) unsafe fn is_storage(command: *mut pg_sys::AlterTableCmd) -> bool {
+    use pg_sys::AlterTableType as At;
+    const VIEW_OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_invoker"];
+    // SAFETY: the definition of SET (…) and RESET (…) is a list of DefElems.
+    unsafe {
+        match (*command).subtype {
+            At::AT_SetStatistics
+            | At::AT_SetStorage
+            | At::AT_SetCompression
+            | At::AT_SetOptions
+            | At::AT_ResetOptions
+            | At::AT_DropCluster
+            | At::AT_DropOids => true,
+            At::AT_SetRelOptions | At::AT_ResetRelOptions => node::members::<pg_sys::DefElem>((*command).def.cast())
+                .into_iter()
+                .all(|option| !VIEW_OPTIONS.contains(&catalog::text((*option).defname).as_str())),
+            _ => false,
         }
     }
 }

@@ -7,7 +7,7 @@
 use coldfront_common::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{guard, hook::Plan, registry};
+use super::{analyze, guard, hook::Plan, registry};
 use crate::{
     error::{Error, OrRaise},
     pg::{
@@ -36,17 +36,18 @@ pub struct Drops {
 }
 
 /// # Safety
-/// The plan's statement is a PlannedStmt with a CreateStmt or a CreateTableAsStmt.
+/// The plan's statement is a PlannedStmt of a utility statement.
 pub unsafe fn handle(plan: &mut Plan) {
     // SAFETY: casts follow tag checks; the tree is only changed in a copy, because the original may be cached.
     unsafe {
-        let named = *method((*plan.statement).utilityStmt);
+        let Some(original) = creation(plan.statement) else { return };
+        let named = *method(original);
         let asks = if named.is_null() { pg_sys::default_table_access_method } else { named };
         if catalog::text(asks) != ICEBERG {
             return;
         }
         let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-        let utility = (*statement).utilityStmt;
+        let Some(utility) = creation(statement) else { return };
         *method(utility) = c_string("heap");
         let (relation, options, if_not_exists, is_plain) =
             match node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt) {
@@ -65,7 +66,8 @@ pub unsafe fn handle(plan: &mut Plan) {
                 }
             };
         let partition_by = take_option(options);
-        let can_be = is_plain && (*relation).relpersistence as u8 == b'p';
+        let schema = pg_sys::RangeVarGetCreationNamespace(relation);
+        let can_be = is_plain && (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
         if named.is_null() && (!can_be || is_ours(relation)) {
             // The default is for tables that can be made so. A partitioned one has no method, and its partitions are asked about.
             let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
@@ -76,6 +78,8 @@ pub unsafe fn handle(plan: &mut Plan) {
             return;
         }
         plan.statement = statement;
+        // The search path may find a different table of this name, such as a temporary one.
+        let relation = pg_sys::makeRangeVar(pg_sys::get_namespace_name(schema), (*relation).relname, -1);
         if if_not_exists && catalog::resolve(relation) != pg_sys::InvalidOid {
             return;
         }
@@ -91,6 +95,21 @@ pub unsafe fn handle(plan: &mut Plan) {
             .raise();
         }
         plan.becomes_iceberg = Some(Pending { relation, partition_by });
+    }
+}
+
+/// The CREATE TABLE or CREATE TABLE AS that a statement executes, also under EXPLAIN ANALYZE.
+unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::Node> {
+    use pg_sys::NodeTag::{T_CreateStmt, T_CreateTableAsStmt, T_ExplainStmt, T_Query};
+    // SAFETY: casts follow tag checks, which accept null.
+    unsafe {
+        let mut utility = (*statement).utilityStmt;
+        if let Some(explain) = node::cast::<pg_sys::ExplainStmt, _>(utility, T_ExplainStmt)
+            && analyze::has_analyze((*explain).options)
+        {
+            utility = (*node::cast::<pg_sys::Query, _>((*explain).query, T_Query)?).utilityStmt;
+        }
+        (is_a(utility, T_CreateStmt) || is_a(utility, T_CreateTableAsStmt)).then_some(utility)
     }
 }
 
@@ -186,9 +205,7 @@ pub fn follow(pending: &Pending) {
     let relation = unsafe { catalog::resolve(pending.relation) };
     let terms = pending.partition_by.as_deref().map(terms);
     let make = || {
-        let prepare =
-            "SELECT coldfront._refuse_for_iceberg(made, made::pg_catalog.text), coldfront._copied_to_identity(made), coldfront._identity_to_serial(made)
-                         FROM (SELECT $1::pg_catalog.regclass) AS r (made)";
+        let prepare = "SELECT coldfront._refuse_for_iceberg(made, made::pg_catalog.text) FROM (SELECT $1::pg_catalog.regclass) AS r (made)";
         Spi::run_with_args(prepare, &[relation.into()])?;
         let sql = "SELECT coldfront._become_iceberg($1::pg_catalog.regclass, $2)";
         let make = || Spi::get_one_with_args::<Vec<String>>(sql, &[relation.into(), terms.into()]);

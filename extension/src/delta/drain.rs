@@ -9,6 +9,7 @@ use roaring::RoaringTreemap;
 
 use super::{OWN_COLUMNS, ahead, gathered, overlay, read};
 use crate::{
+    ddl::stale,
     error::{Error, Result},
     fdw::{RowBatches, RowSender, targets},
     gucs, lake,
@@ -37,7 +38,8 @@ pub(super) fn property() -> String {
 pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
     txn::refuse_read_only(&cold.relation);
-    if xact::uses_one_snapshot() {
+    // DDL drains with the table locked, so it can verify that the snapshot misses nothing.
+    if xact::uses_one_snapshot() && !stale::is_locked_exclusively(foreign_table) {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
             format!("coldfront: {} cannot be drained in a transaction with one snapshot", cold.relation),
@@ -50,6 +52,7 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     txn::lock_table(&cold.table);
     session::ensure_connected()?;
     session::with(|s| s.txn.used = true);
+    stale::refuse_stale_snapshot(foreign_table)?;
     let open = joint::open_drains(&cold.table)?;
     let mut known = if open.is_empty() { RoaringTreemap::new() } else { in_lake(&cold.table, &open)? };
     ahead::refuse_drained_elsewhere(&cold.table, foreign_table, delta)?;

@@ -65,7 +65,9 @@ unsafe extern "C-unwind" fn sample(
             }
             Ok(found < wanted)
         };
-        sqlfn::read_batches(&sql, Scope::Read(0), |_| true, &mut keep).or_raise();
+        // Only the write transaction knows a table or a column that has not been committed yet.
+        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
+        sqlfn::read_batches(&sql, scope, |_| true, &mut keep).or_raise();
         found
     }
 }

@@ -307,6 +307,17 @@ pub unsafe fn forget_merge(query: *mut pg_sys::Query) {
     }
 }
 
+/// Whether a user may VACUUM or ANALYZE a relation: by the privilege MAINTAIN (PostgreSQL 17), or as its owner before that.
+pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    #[cfg(not(feature = "pg16"))]
+    // SAFETY: a catalog lookup inside a transaction.
+    return unsafe {
+        pg_sys::pg_class_aclcheck(relation, user, pg_sys::ACL_MAINTAIN.into()) == pg_sys::AclResult::ACLCHECK_OK
+    };
+    #[cfg(feature = "pg16")]
+    super::privilege::owns_relation(relation, user)
+}
+
 /// Whether an expression is `merge_action()` (PostgreSQL 17).
 ///
 /// # Safety

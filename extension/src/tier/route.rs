@@ -34,6 +34,7 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the arguments are those of this call.
     unsafe {
+        crate::ddl::identity::override_user_values(query);
         let mut whole = std::ptr::null_mut();
         let mut undecided = false;
         if may_be_tiered(query) {

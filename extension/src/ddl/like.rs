@@ -1,0 +1,86 @@
+//! CREATE TABLE … (LIKE t) of a cold table. Its view has no constraints, generated columns or indexes, so the clause is pointed
+//! at the hot table or at a temporary copy of the full definition.
+
+#![allow(unsafe_code)]
+
+use coldfront_common::{quote, sqlstate};
+use pgrx::{Spi, pg_sys, spi};
+
+use super::{
+    columns::{hot_name, registered},
+    guard,
+    hook::Plan,
+    registry::Entry,
+};
+use crate::{
+    error::{Error, OrRaise},
+    pg::{catalog, locks, node, privilege},
+    version,
+};
+
+/// # Safety
+/// The plan's statement is a PlannedStmt with a CreateStmt, or a CreateForeignTableStmt, which begins with one.
+pub unsafe fn handle(plan: &mut Plan) {
+    // SAFETY: casts follow tag checks; only a copy is changed, because the original may be cached.
+    unsafe {
+        let cold_clauses = |statement: *mut pg_sys::PlannedStmt| {
+            node::members::<pg_sys::Node>((*(*statement).utilityStmt.cast::<pg_sys::CreateStmt>()).tableElts)
+                .into_iter()
+                .filter_map(|item| node::cast::<pg_sys::TableLikeClause, _>(item, pg_sys::NodeTag::T_TableLikeClause))
+                .filter_map(|like| Some((like, registered((*like).relation).filter(|(_, by_view)| *by_view)?.0)))
+        };
+        if cold_clauses(plan.statement).next().is_none() {
+            return;
+        }
+        version::check().or_raise();
+        plan.statement = node::copy(plan.statement);
+        for (like, entry) in cold_clauses(plan.statement) {
+            locks::relation_to_read(entry.view());
+            privilege::require(entry.view(), pg_sys::ACL_SELECT);
+            if entry.hot_table.is_some() && privilege::owns_relation(entry.view(), privilege::current_user()) {
+                (*like).relation = hot_name(&entry, (*like).relation);
+                continue;
+            }
+            let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
+            create_source(&entry, &name, (*like).options).map_err(failed).or_raise();
+            (*like).relation = pg_sys::makeRangeVar(node::c_string("pg_temp"), node::c_string(&name), -1);
+            plan.like_sources.push(name);
+        }
+    }
+}
+
+fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
+    use pg_sys::TableLikeOption::{CREATE_TABLE_LIKE_INDEXES, CREATE_TABLE_LIKE_STATISTICS};
+    if let Some(hot) = &entry.hot_table {
+        let hot = format!("{}.{}", quote::ident(&entry.schema), quote::ident(hot));
+        let create = |except: &str| {
+            Spi::run(&format!("CREATE TEMPORARY TABLE {name} (LIKE {hot} INCLUDING ALL {except}) USING heap"))
+        };
+        if options & (CREATE_TABLE_LIKE_INDEXES | CREATE_TABLE_LIKE_STATISTICS) == 0 {
+            as_superuser(|| create("EXCLUDING INDEXES EXCLUDING STATISTICS"))?;
+        } else {
+            // Copying an index can run the owner's functions, which must not get more privileges than the owner has.
+            privilege::as_user(catalog::owner(entry.view()), || privilege::with_safe_search_path(|| create("")))?;
+        }
+    } else {
+        let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];
+        as_superuser(|| Spi::run_with_args("SELECT coldfront._create_shape($1, $2, $3)", &arguments))?;
+    }
+    let finish = "SELECT coldfront._finish_like_source($1::pg_catalog.regclass, $2::pg_catalog.regclass)";
+    as_superuser(|| Spi::run_with_args(finish, &[entry.view().into(), format!("pg_temp.{name}").into()]))
+}
+
+/// Drops the temporary copies once the statement has run.
+pub fn drop_sources(names: &[String]) {
+    for name in names {
+        as_superuser(|| Spi::run(&format!("DROP TABLE pg_temp.{name}"))).map_err(failed).or_raise();
+    }
+}
+
+fn as_superuser<T>(f: impl FnOnce() -> T) -> T {
+    guard::at_rest(|| privilege::as_bootstrap_superuser(f))
+}
+
+fn failed(error: spi::Error) -> Error {
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not copy the definition of a table for LIKE: {error}"))
+}

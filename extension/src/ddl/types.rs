@@ -1,0 +1,184 @@
+//! ALTER DOMAIN and ALTER TYPE for types that cold tables use. PostgreSQL considers only tables that it stores itself.
+
+#![allow(unsafe_code)]
+
+use std::ptr::null_mut;
+
+use coldfront_common::{quote, sqlstate};
+use pgrx::{Spi, pg_sys, spi};
+
+use super::{registry, stale};
+use crate::{
+    error::{Error, OrRaise},
+    pg::{interrupts, node, privilege, xact},
+};
+
+/// Values that are fetched at a time to be checked.
+const FETCH_ROWS: i64 = 1_000;
+
+/// A column of a cold table that holds values of a type.
+struct Column {
+    entry: registry::Entry,
+    name: String,
+    in_array: bool,
+}
+
+/// The OID and the serialized expression of a domain's constraint; NOT NULL has no expression.
+type Constraint = (pg_sys::Oid, Option<String>);
+
+/// A domain that is being altered, with the constraints that were valid before.
+pub struct AlteredDomain {
+    domain: pg_sys::Oid,
+    before: Vec<Constraint>,
+}
+
+/// Refuses ALTER TYPE … RENAME VALUE of an enum that cold tables use, because their files keep the old name.
+///
+/// # Safety
+/// `statement` is an AlterEnumStmt.
+pub unsafe fn refuse_renamed_value(statement: *mut pg_sys::AlterEnumStmt) {
+    // SAFETY: typeName is a list of names.
+    let type_oid = unsafe {
+        if (*statement).oldVal.is_null() || !registry::exists() {
+            return;
+        }
+        named_type((*statement).typeName)
+    };
+    if let Some(Column { entry, name, .. }) = columns_of(type_oid).first() {
+        let table = entry.relation();
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: the value cannot be renamed, because the files of {table}.{name} have it by its name"),
+            "Add the new name with ALTER TYPE … ADD VALUE, and UPDATE the rows.",
+        )
+        .raise();
+    }
+}
+
+impl AlteredDomain {
+    /// # Safety
+    /// `statement` is an AlterDomainStmt that is about to run.
+    pub unsafe fn new(statement: *mut pg_sys::AlterDomainStmt) -> Option<Self> {
+        // SAFETY: typeName is a list of names.
+        let domain = registry::exists().then(|| unsafe { named_type((*statement).typeName) })?;
+        Some(Self { domain, before: constraints_of(domain) })
+    }
+
+    /// Checks cold rows against the constraints that the statement has added or validated.
+    pub fn validate(&self) {
+        for (_, check) in constraints_of(self.domain).iter().filter(|now| !self.before.contains(now)) {
+            for column in columns_of(self.domain) {
+                column.validate(check.as_deref());
+            }
+        }
+    }
+}
+
+impl Column {
+    fn validate(&self, check: Option<&str>) {
+        let what = format!("column \"{}\" of table {}", self.name, self.entry.relation());
+        if self.in_array {
+            let message = format!("cannot alter the domain because {what} uses it in an array");
+            Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message).raise();
+        }
+        // SAFETY: any OID can be locked. The view is locked first, as writers do, and keeps the cutoff in place.
+        unsafe {
+            pg_sys::LockRelationOid(self.entry.view(), pg_sys::AccessShareLock as i32);
+            pg_sys::LockRelationOid(self.entry.cold(), pg_sys::ShareLock as i32);
+        }
+        stale::refuse_stale_snapshot(self.entry.cold()).or_raise();
+        let is_cold = select("SELECT coldfront._is_cold_row($1::pg_catalog.regclass)", self.entry.view(), |row| {
+            row.get::<String>(1)
+        });
+        let (name, table) = (quote::ident(&self.name), quote::ident(&self.entry.foreign_table));
+        let query = format!("SELECT {name} FROM coldfront_cold.{table} WHERE {}", is_cold.concat());
+        match (all_pass(&query, check), check) {
+            (true, _) => {}
+            (false, None) => Error::value("23502", format!("{what} contains null values")).raise(),
+            (false, Some(_)) => {
+                Error::value("23514", format!("{what} contains values that violate the new constraint")).raise()
+            }
+        }
+    }
+}
+
+/// Whether all values of a one-column query satisfy a constraint. The owner of a domain needs no privileges on the tables that use
+/// it, so the query is opened as a superuser; the constraint is evaluated as the current user.
+fn all_pass(query: &str, check: Option<&str>) -> bool {
+    // SAFETY: `check` comes from pg_constraint.conbin and reads the domain value of the context. Each batch is freed only after
+    // its values were checked, and is held by its own pointer because the constraint may use SPI too.
+    Spi::connect(|_| unsafe {
+        let estate = pg_sys::CreateExecutorState();
+        let context = pg_sys::MakePerTupleExprContext(estate);
+        let check =
+            check.map(|text| pg_sys::ExecPrepareExpr(pg_sys::stringToNode(node::c_string(text)).cast(), estate));
+        let (text, options) = (node::c_string(query), pg_sys::CURSOR_OPT_NO_SCROLL as i32);
+        let cursor = privilege::as_bootstrap_superuser(|| {
+            privilege::with_safe_search_path(|| {
+                pg_sys::SPI_cursor_open_with_args(
+                    null_mut(),
+                    text,
+                    0,
+                    null_mut(),
+                    null_mut(),
+                    null_mut(),
+                    false,
+                    options,
+                )
+            })
+        });
+        let passes = loop {
+            pg_sys::SPI_cursor_fetch(cursor, true, FETCH_ROWS);
+            let (batch, rows) = (pg_sys::SPI_tuptable, pg_sys::SPI_processed as usize);
+            let passes = (0..rows).all(|row| {
+                interrupts::serve();
+                pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
+                let is_null = &raw mut (*context).domainValue_isNull;
+                (*context).domainValue_datum =
+                    pg_sys::SPI_getbinval(*(*batch).vals.add(row), (*batch).tupdesc, 1, is_null);
+                check.map_or(!*is_null, |check| pg_sys::ExecCheck(check, context))
+            });
+            pg_sys::SPI_freetuptable(batch);
+            if !passes || rows == 0 {
+                break passes;
+            }
+        };
+        pg_sys::SPI_cursor_close(cursor);
+        pg_sys::FreeExecutorState(estate);
+        passes
+    })
+}
+
+unsafe fn named_type(names: *mut pg_sys::List) -> pg_sys::Oid {
+    // SAFETY: the list holds String nodes; PostgreSQL raises an error for an unknown type.
+    unsafe { pg_sys::typenameTypeId(null_mut(), pg_sys::makeTypeNameFromNameList(names)) }
+}
+
+fn constraints_of(domain: pg_sys::Oid) -> Vec<Constraint> {
+    select(include_str!("../../sql/query/domain_constraints.sql"), domain, |row| Ok(row.get(1)?.zip(Some(row.get(2)?))))
+}
+
+fn columns_of(type_oid: pg_sys::Oid) -> Vec<Column> {
+    let found = select(include_str!("../../sql/query/column_of_type.sql"), type_oid, |row| {
+        Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?))
+    });
+    let column = |((table, name), in_array)| Some(Column { entry: registry::find(table)?, name, in_array });
+    found.into_iter().filter_map(column).collect()
+}
+
+/// The rows of a catalog query about one object, including what the current statement has changed.
+fn select<T>(
+    query: &str,
+    object: pg_sys::Oid,
+    read: impl Fn(&spi::SpiHeapTupleData) -> spi::Result<Option<T>>,
+) -> Vec<T> {
+    xact::see_last_command();
+    let run = || -> spi::Result<Vec<T>> {
+        Spi::connect(|client| {
+            client.select(query, None, &[object.into()])?.filter_map(|row| read(&row).transpose()).collect()
+        })
+    };
+    privilege::as_bootstrap_superuser(run)
+        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not look up the uses of a type: {e}")))
+        .or_raise()
+}
