@@ -106,6 +106,23 @@ BEGIN
 END
 $$;
 
+-- NOT NULL constraints have names from PostgreSQL 18 on.
+CREATE OR REPLACE FUNCTION coldfront._copy_not_null_names(p_from regclass, p_to regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name record;
+BEGIN
+    FOR v_name IN WITH named AS (SELECT k.conrelid, k.conname, a.attname FROM pg_constraint AS k
+                                   JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
+                                  WHERE k.contype = 'n' AND k.conrelid IN (p_from, p_to))
+                  SELECT t.conname AS present, f.conname AS wanted FROM named AS f JOIN named AS t USING (attname)
+                   WHERE f.conrelid = p_from AND t.conrelid = p_to
+                     AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = p_to AND conname = f.conname) LOOP
+        EXECUTE format('ALTER TABLE %s RENAME CONSTRAINT %I TO %I', p_to, v_name.present, v_name.wanted);
+    END LOOP;
+END
+$$;
+
 -- The engine needs at least one column. A table without columns has this one, of type text, everywhere but in its view.
 CREATE OR REPLACE FUNCTION coldfront._filler_column() RETURNS name
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -167,6 +184,7 @@ BEGIN
     END IF;
     PERFORM coldfront._keys_to_checks(p_relation);
     PERFORM coldfront._copy_checks(p_relation, format('coldfront_cold.%I', v_foreign)::regclass);
+    PERFORM coldfront._copy_not_null_names(p_relation, format('coldfront_cold.%I', v_foreign)::regclass);
     IF v_is_given THEN
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OWNER TO %I', v_foreign, v_owner);
         -- Default privileges are those of the owner, which the heap table has, and not of whoever runs this.

@@ -391,6 +391,7 @@ BEGIN
     FOR v_action IN SELECT action FROM coldfront._constraint_changes(p_hot, p_cold) LOOP
         EXECUTE format('ALTER FOREIGN TABLE %s %s', p_cold, v_action);
     END LOOP;
+    PERFORM coldfront._copy_not_null_names(p_hot, p_cold);
     PERFORM coldfront._guard_references(p_hot);
 END
 $$;

@@ -10,7 +10,7 @@ use super::{constraint_names, guard, hook::Plan, registry, shape, stale, table_o
 use crate::{
     error::{Error, OrRaise, Result},
     pg::{catalog, locks, node, privilege},
-    session, txn,
+    session, txn, version,
 };
 
 /// What has to follow once the statement ran.
@@ -293,6 +293,7 @@ pub(super) fn claim(entry: &registry::Entry) -> Result<bool> {
     if !privilege::owns_relation(hot.unwrap_or(view), privilege::current_user()) {
         return Ok(false);
     }
+    version::check()?;
     locks::relation_xact(view);
     hot.into_iter().for_each(locks::relation_xact);
     locks::relation_xact(relation("coldfront_cold", &entry.foreign_table));
