@@ -5,6 +5,7 @@
 #![allow(unsafe_code)]
 
 pub mod read;
+pub mod row;
 pub mod write;
 
 use coldfront_common::{

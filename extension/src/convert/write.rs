@@ -78,6 +78,10 @@ impl Column {
         Self { ty, name: name.into(), builder }
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Appends one value and returns about how many bytes it takes.
     ///
     /// # Safety
@@ -148,7 +152,8 @@ impl Column {
                     let elements = io::real_elements(datum).ok_or_else(|| dimensions(name))?;
                     let n = elements.len();
                     c.append_value(elements.into_iter().map(|e| e.map(|v| v + 0.0)));
-                    return Ok(4 * n);
+                    // Each element also takes a bit that says whether it is NULL.
+                    return Ok(4 * n + n / 8);
                 }
                 (Builder::Utf8(c), ColumnType::Uuid) => c.append_value(uuid_text(&io::uuid_bytes(datum))),
                 (Builder::Utf8(c), ColumnType::Jsonb | ColumnType::Nested) => {

@@ -94,7 +94,7 @@ unsafe fn is_closed(node: *mut pg_sys::PlanState) -> bool {
 unsafe fn start(
     info: *mut pg_sys::ResultRelInfo,
     estate: *mut pg_sys::EState,
-    plan: ModifyPlan,
+    mut plan: ModifyPlan,
     alone: bool,
     lock: bool,
 ) -> &'static mut Modify {
@@ -111,6 +111,8 @@ unsafe fn start(
             }
         } else if plan.kind != ModifyKind::Insert {
             txn::lock_rows(&plan.table, &plan.relation).or_raise();
+            // A drain sends the whole new row, so the columns that the statement leaves alone count towards its size.
+            plan.columns = targets(relation, |_| true).or_raise();
         }
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         let delta = delta.map(|delta| context.switch_to(|_| Writer::open(relation, delta)));

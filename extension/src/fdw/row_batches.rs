@@ -19,7 +19,7 @@ use pgrx::{pg_sys, pg_sys::Datum};
 
 use super::{modify_plan::Target, rowid};
 use crate::{
-    convert::write::Column,
+    convert::{row, write::Column},
     error::{Error, Result},
     session,
 };
@@ -38,6 +38,7 @@ pub struct RowBatches {
     ids: Option<Vec<u64>>,
     rows: usize,
     bytes: usize,
+    last_row_bytes: usize,
     writer: Option<StreamWriter<Vec<u8>>>,
     schema: SchemaRef,
     /// What is sent, kept for a savepoint that is rolled back to; None for rows that are only read.
@@ -62,6 +63,7 @@ impl RowBatches {
             ids: with_ids.then(Vec::new),
             rows: 0,
             bytes: 0,
+            last_row_bytes: 0,
             writer: None,
             schema: Arc::new(Schema::new(fields)),
             sent: None,
@@ -109,11 +111,10 @@ impl RowBatches {
     /// # Safety
     /// They have the types of the targets.
     unsafe fn convert_values(&mut self, value: impl Fn(i16) -> Option<Datum>) -> Result<()> {
-        for (target, column) in self.targets.iter().zip(&mut self.columns) {
-            let value = value(target.attribute);
-            // SAFETY: the caller's promise.
-            self.bytes += unsafe { column.append(value.unwrap_or(Datum::null()), value.is_none()) }?;
-        }
+        let values = self.targets.iter().map(|target| value(target.attribute));
+        // SAFETY: each column was created for the type of its target, which the value has.
+        self.last_row_bytes = unsafe { row::append(&mut self.columns, values) }?;
+        self.bytes += self.last_row_bytes;
         Ok(())
     }
 
@@ -203,8 +204,18 @@ impl RowBatches {
     /// Sends the present batch.
     pub fn send(&mut self) -> Result<()> {
         let batch = self.take()?;
+        let rows = batch.num_rows();
+        if self.last_row_bytes < BATCH_TARGET_BYTES || rows < 2 {
+            return self.send_batch(&batch);
+        }
+        // A row may fill a whole frame, so a large one does not share it with the rows before it.
+        self.send_batch(&batch.slice(0, rows - 1))?;
+        self.send_batch(&batch.slice(rows - 1, 1))
+    }
+
+    fn send_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         if let Some(writer) = &mut self.writer {
-            writer.write(&batch).map_err(|e| unwritable(&e))?;
+            writer.write(batch).map_err(|e| unwritable(&e))?;
             let message = std::mem::take(writer.get_mut());
             session::with(|s| s.connection()?.send_input(Kind::InputData, self.input, &[&message]))?;
             if let Some(sent) = &mut self.sent {
@@ -219,8 +230,14 @@ impl RowBatches {
         session::with(|s| s.connection()?.send_input(Kind::InputEnd, self.input, &[]))
     }
 
+    /// Discards rows that were converted only to validate them. They have no identities, so they do not form a batch.
+    pub fn discard(&mut self) {
+        self.columns.iter_mut().for_each(|column| drop(column.finish()));
+        (self.rows, self.bytes) = (0, 0);
+    }
+
     /// Takes the present batch, which then begins anew.
-    pub fn take(&mut self) -> Result<RecordBatch> {
+    fn take(&mut self) -> Result<RecordBatch> {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.columns.len() + 2);
         if let Some(ids) = &mut self.ids {
             let (names, positions): (Vec<String>, Vec<i64>) =

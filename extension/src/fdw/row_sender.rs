@@ -110,7 +110,7 @@ impl RowSender {
         // SAFETY: the caller's promise.
         unsafe { self.batches.convert(slot) }?;
         if self.batches.complete_row() {
-            self.batches.take()?;
+            self.batches.discard();
         }
         Ok(())
     }

@@ -16,13 +16,16 @@ use pgrx::{PgMemoryContexts, pg_extern, pg_guard, pg_sys};
 use crate::{
     convert::{self, KEPT_BUFFER_BYTES, write::Column},
     error::{Error, OrRaise, Result},
-    pg::catalog,
+    pg::{catalog, io},
 };
 
 /// Most rows after which the size of the batch is looked at: a cursor can be stopped between two fetches only.
 const ROWS_AT_ONCE: usize = 128;
 /// Rows after which others may have the processor.
 const ROWS_OF_A_TURN: usize = 64;
+/// An error identifies a row by this many of its leading values, skipping those longer than this.
+const SHOWN_VALUES_MAX: usize = 8;
+const SHOWN_VALUE_MAX_BYTES: usize = 64;
 
 /// The next rows of a cursor, as an Arrow IPC stream with one batch of about `max_bytes`; NULL at its end.
 #[pg_extern]
@@ -122,9 +125,9 @@ impl Receiver {
             if usize::try_from((*slot).tts_nvalid).unwrap_or(0) < self.columns.len() {
                 pg_sys::slot_getsomeattrs_int(slot, self.columns.len() as i32);
             }
-            for (at, column) in self.columns.iter_mut().enumerate() {
-                self.bytes += column.append(*(*slot).tts_values.add(at), *(*slot).tts_isnull.add(at))?;
-            }
+            let value = |at| (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at));
+            let values = (0..self.columns.len()).map(value);
+            self.bytes += convert::row::append(&mut self.columns, values).map_err(|error| with_row(error, slot))?;
         }
         self.rows += 1;
         if self.rows.is_multiple_of(ROWS_OF_A_TURN) {
@@ -149,6 +152,30 @@ impl Receiver {
             Error::value(sqlstate::INTERNAL, format!("coldfront: rows could not be encoded: {error}"))
         })
     }
+}
+
+/// Adds the row's leading values to an error, because whoever reads the archiver's log did not write the row and has to find it.
+///
+/// # Safety
+/// The slot holds a row with all attributes deformed.
+unsafe fn with_row(mut error: Error, slot: *mut pg_sys::TupleTableSlot) -> Error {
+    // SAFETY: the slot has a value of the attribute's type for each attribute of its descriptor.
+    let shown: Vec<String> = unsafe {
+        let descriptor = (*slot).tts_tupleDescriptor;
+        let show = |at: i32| {
+            let attribute = &*crate::pg::compat::attribute(descriptor, at);
+            let value = *(*slot).tts_values.add(at as usize);
+            let is_short = attribute.attlen != -1 || pg_sys::toast_raw_datum_size(value) <= SHOWN_VALUE_MAX_BYTES;
+            let name = catalog::text(attribute.attname.data.as_ptr());
+            is_short.then(|| format!("{name} = {}", io::output(value, attribute.atttypid)))
+        };
+        let not_null = (0..(*descriptor).natts).filter(|at| !*(*slot).tts_isnull.add(*at as usize));
+        not_null.filter_map(show).take(SHOWN_VALUES_MAX).collect()
+    };
+    if let Error::Refused { message, .. } = &mut error {
+        message.push_str(&format!("; the failing row has {}", shown.join(", ")));
+    }
+    error
 }
 
 /// Called before the first row of each fetch.
