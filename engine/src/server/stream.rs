@@ -134,6 +134,10 @@ impl Stream {
             self.collect(chunk.slice(0, rows / 2))?;
             return self.collect(chunk.slice(rows / 2, rows - rows / 2));
         }
+        if bytes > 2 * BATCH_TARGET_BYTES {
+            // A single row may fill a whole frame.
+            self.close_batch()?;
+        }
         self.chunk_bytes += bytes;
         self.chunks.push(chunk);
         if self.batch_is_full() { self.close_batch() } else { Ok(()) }
