@@ -339,6 +339,9 @@ pub struct Query {
     pub pick: Option<Pick>,
     #[serde(default)]
     pub delivery: Delivery,
+    /// Tables for which the engine records the snapshot that this query reads as the newest; [`Stats::served`] returns it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tracked: Vec<TableRef>,
     /// Read snapshots that are no longer needed.
     #[serde(default)]
     pub release: Vec<u64>,
@@ -450,7 +453,7 @@ pub struct Stats {
     /// Iceberg's `table-uuid`, as in [`Bound`].
     #[serde(default)]
     pub uuid: Option<String>,
-    /// Ask nobody: only `sequence` is wanted, of the state that this session read last.
+    /// Ask nobody: only `sequence` and `snapshot` are wanted, of the state that this session read last.
     #[serde(default)]
     pub served: bool,
 }
@@ -467,6 +470,9 @@ pub struct TableStats {
     /// Whether the table has the snapshot that was asked for.
     #[serde(default)]
     pub has: bool,
+    /// Ancestors of that snapshot from which only appends lead to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub appended_to: Vec<i64>,
     /// Version of the table's format.
     #[serde(default)]
     pub format: u32,

@@ -275,6 +275,7 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
             sql: "SELECT 1".into(),
             shortcut: Some(shortcut),
             pick: None,
+            tracked: Vec::new(),
             delivery: frame::Delivery::Streamed,
             release: s.take_released(),
         };
@@ -439,6 +440,11 @@ impl Session {
     /// Number of the state of a table that the session's last read saw at least.
     pub fn served_sequence(&mut self, table: &TableRef) -> Result<i64> {
         Ok(self.request_stats(table, frame::Stats { served: true, ..frame::Stats::default() })?.sequence)
+    }
+
+    /// The newest snapshot of a table as seen by the last query that tracked it.
+    pub fn served_snapshot(&mut self, table: &TableRef) -> Result<Option<i64>> {
+        Ok(self.request_stats(table, frame::Stats { served: true, ..frame::Stats::default() })?.snapshot)
     }
 
     fn ask_stats(&mut self, table: &TableRef, fresh: bool, has: Option<i64>) -> Result<frame::TableStats> {

@@ -41,6 +41,11 @@ impl SessionConnection {
         Ok(false)
     }
 
+    /// The snapshot that the transaction reads as a table's newest. It is the second word of the state.
+    pub fn current_snapshot(&mut self, table: &TableRef) -> Result<Option<i64>, Error> {
+        Ok(self.state(table)?.and_then(|state| state.split(' ').nth(1)?.parse().ok()).filter(|id| *id != -1))
+    }
+
     /// The state of a table that the transaction reads, as the gateway names it.
     fn state(&mut self, table: &TableRef) -> Result<Option<String>, Error> {
         let (table, key) = (quote::literal(&table.to_string()), quote::literal(STATE));

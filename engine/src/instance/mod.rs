@@ -188,7 +188,11 @@ impl Instance {
             let table = catalog.table(metadata).map_err(|e| failure::from_embedded(&e))?;
             registration.refuse_other(&name, &table.table_uuid).map_err(|e| failure::from_catalog(&e))?;
             let has = asked.has.is_some_and(|id| table.snapshot(id).is_some());
-            return Ok(TableStats { has, ..stats::of_table(&table) });
+            return Ok(TableStats {
+                has,
+                appended_to: stats::appended_to(&table, asked.has),
+                ..stats::of_table(&table)
+            });
         }
         self.stats.get(registration, asked).map_err(|e| failure::from_catalog(&e))
     }

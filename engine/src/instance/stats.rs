@@ -14,6 +14,8 @@ use crate::gateway::observe::CommitEvent;
 
 /// How long a size is believed when nobody committed through this engine.
 const MAX_AGE: Duration = Duration::from_secs(10);
+/// Limit of [`appended_to`], which keeps the response small.
+const ANCESTORS_MAX: usize = 100;
 
 /// Sizes by namespace and table.
 #[derive(Default)]
@@ -45,7 +47,12 @@ impl StatsCache {
         let stats = of_table(&metadata);
         self.lock().insert(key, (asked_at, stats.clone()));
         let Some(snapshot) = asked.has.and_then(|id| metadata.snapshot(id)) else { return Ok(stats) };
-        Ok(TableStats { has: true, sequence: snapshot.sequence_number, ..stats })
+        Ok(TableStats {
+            has: true,
+            appended_to: appended_to(&metadata, asked.has),
+            sequence: snapshot.sequence_number,
+            ..stats
+        })
     }
 
     fn forget(&self, event: &CommitEvent) {
@@ -77,6 +84,13 @@ pub fn of_table(metadata: &TableMetadata) -> TableStats {
         sequence: metadata.last_sequence_number,
         ..size
     }
+}
+
+/// The nearest ancestors of a snapshot from which only appends lead to it.
+pub fn appended_to(metadata: &TableMetadata, snapshot: Option<i64>) -> Vec<i64> {
+    let is_append = |snapshot: &&Snapshot| snapshot.summary.get("operation").is_some_and(|name| name == "append");
+    let parent = |id: &i64| metadata.snapshot(*id).filter(is_append)?.parent;
+    std::iter::successors(snapshot, parent).skip(1).take(ANCESTORS_MAX).collect()
 }
 
 /// Writers may leave totals out; a missing one counts as zero.

@@ -32,6 +32,8 @@ pub struct Worker {
     pub places: Vec<Place>,
     /// By table, a state that the session's last read of it saw at least.
     pub served: HashMap<TableRef, i64>,
+    /// The newest snapshot of each table as seen by the last query that tracked it.
+    pub tracked: HashMap<TableRef, Option<i64>>,
     /// A commit to the embedded lake that PostgreSQL has not confirmed yet.
     pub prepared: Option<Prepared>,
     generation: u64,
@@ -57,6 +59,7 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         instance: None,
         places: Vec::new(),
         served: HashMap::new(),
+        tracked: HashMap::new(),
         prepared: None,
         generation,
     };

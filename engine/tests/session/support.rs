@@ -200,7 +200,16 @@ impl Client {
         let stream = self.next_stream;
         self.next_stream += 1;
         let (sql, release) = (sql.into(), Vec::new());
-        let query = Query { stream, scope, sql, shortcut: None, pick: None, delivery: Default::default(), release };
+        let query = Query {
+            stream,
+            scope,
+            sql,
+            shortcut: None,
+            pick: None,
+            tracked: Vec::new(),
+            delivery: Default::default(),
+            release,
+        };
         (stream, self.send(Kind::Query, &query))
     }
 

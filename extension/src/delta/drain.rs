@@ -3,11 +3,11 @@
 //! The commit names the rows it brought in a property of the table, so that the two are never apart. Where PostgreSQL did not
 //! learn of an earlier commit, these rows are taken out of the delta and not sent again.
 
-use coldfront_common::{ident::TableRef, quote, ranges, sqlstate};
+use coldfront_common::{frame::Scope, ident::TableRef, quote, ranges, sqlstate};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{OWN_COLUMNS, ahead, gathered, overlay, read};
+use super::{OWN_COLUMNS, ahead, bases, conflicts, gathered, overlay, read};
 use crate::{
     ddl::stale,
     error::{Error, Result},
@@ -34,9 +34,8 @@ pub(super) fn property() -> String {
     gucs::node().map_or_else(|| PROPERTY.to_owned(), |node| format!("{PROPERTY}.{}", node.number()))
 }
 
-/// Drains a delta in this transaction; returns how many rows left it.
-pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
-    let cold = catalog::cold_table(foreign_table);
+/// Takes the locks of a drain. If an earlier drain was interrupted, returns the numbers of the rows that it brought to the lake.
+fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<Option<RoaringTreemap>> {
     txn::refuse_read_only(&cold.relation);
     // DDL drains with the table locked, so it can verify that the snapshot misses nothing.
     if xact::uses_one_snapshot() && !stale::is_locked_exclusively(foreign_table) {
@@ -54,12 +53,37 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     session::with(|s| s.txn.used = true);
     stale::refuse_stale_snapshot(foreign_table)?;
     let open = joint::open_drains(&cold.table)?;
-    let mut known = if open.is_empty() { RoaringTreemap::new() } else { in_lake(&cold.table, &open)? };
+    let known = if open.is_empty() { None } else { Some(in_lake(&cold.table, &open)?) };
     ahead::refuse_drained_elsewhere(&cold.table, foreign_table, delta)?;
+    Ok(known)
+}
+
+/// Numbers of the changes at which a drain in this transaction would fail.
+pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<RoaringTreemap> {
+    let cold = catalog::cold_table(foreign_table);
+    let mut known = prepare(&cold, foreign_table, delta)?.unwrap_or_default();
+    // SAFETY: the snapshot is registered while it is used.
+    unsafe {
+        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        let found = conflicts::find(delta, snapshot, &cold.table.to_string(), Scope::Write, &mut known);
+        pg_sys::UnregisterSnapshot(snapshot);
+        found
+    }
+}
+
+/// Drains a delta in this transaction; returns how many rows left it.
+pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
+    let cold = catalog::cold_table(foreign_table);
+    let interrupted = prepare(&cold, foreign_table, delta)?;
+    // An interrupted drain has to be settled once, even if its rows have been set aside since.
+    let has_drained = session::with(|s| s.txn.dirty.iter().any(|d| d.table == cold.table && d.write == Write::Drained));
+    let must_settle = interrupted.is_some() && !has_drained;
+    let mut known = interrupted.unwrap_or_default();
     let mut begun = gathered::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
     let moved = unsafe { move_rows(cold.clone(), delta, &mut known) }?;
-    if moved > 0 {
+    bases::clear(&cold.table);
+    if moved > 0 || must_settle {
         let value = format!("{}:{}", xact::current_id(), ranges::encode(&known));
         let set =
             format!("ALTER TABLE {} SET ({} = {})", cold.table, quote::literal(&property()), quote::literal(&value));
@@ -139,20 +163,11 @@ fn delete(cold: &ColdTable, input: u64, rows: u64) -> Result<()> {
     if deleted == rows {
         return Ok(());
     }
-    if gucs::node().is_some() {
+    if session::with(|s| s.txn.shared_rows.contains(&cold.table)) {
         // Nothing of this transaction stays here, so that there is nothing to mend either.
         return Err(joint::out_of_reach("Another server did so while this one was taken for dead."));
     }
-    Err(Error::Refused {
-        sqlstate: sqlstate::NOT_IN_PREREQUISITE_STATE,
-        message: format!(
-            "coldfront: {} cannot be drained: {} of {rows} rows that were changed are not where they were in the lake",
-            cold.relation,
-            rows - deleted
-        ),
-        detail: Some("Another program has rewritten files of the table. Nothing was changed.".into()),
-        hint: Some("Set the Iceberg table back to the snapshot from before that, and drain again.".into()),
-    })
+    Err(conflicts::error(&cold.relation, rows.abs_diff(deleted)))
 }
 
 /// Numbers of the rows that open drains have brought to the lake, in the state that this transaction will build on.

@@ -12,6 +12,7 @@
 //!   for rows to change them asks about each one that the files have ([`gone`]).
 //! * **Positions** have to stay as long as somebody may use them. Who changes or locks rows shares a lock from the beginning
 //!   of the statement to the end of the transaction ([`crate::txn::lock_rows`]); a drain has it to itself.
+//!   Other programs do not take that lock, so each read verifies that the positions are still valid ([`read_check`]).
 //! * **A drain** ([`drain`]) moves what has gathered, in one transaction: the rows leave the delta, and one Iceberg commit
 //!   brings them to the files, with their numbers in a property of the table. If PostgreSQL fails after the lake has
 //!   committed, a row of `coldfront.joint_commit` stands that says so ([`crate::txn::joint`]): readers stay with the state
@@ -26,7 +27,9 @@
 #![allow(unsafe_code)]
 
 mod ahead;
+mod bases;
 mod commit_wait;
+mod conflicts;
 mod drain;
 mod failing;
 pub mod gathered;
@@ -34,17 +37,18 @@ mod gone;
 mod lock;
 mod overlay;
 mod read;
+mod read_check;
 mod report;
 mod sql;
 mod writer;
 
-pub use ahead::refuse_ahead;
 pub use drain::drain_shared;
 pub use gathered::{Amount, Begun as Drain};
 pub use gone::Gone;
 pub use lock::Locker;
 pub use overlay::Overlay;
 pub use read::Rows;
+pub use read_check::ReadCheck;
 pub use report::{state, tell};
 pub use writer::{Found, Writer};
 

@@ -2,12 +2,18 @@
 
 use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, pg_sys};
 
-use super::{drain, gathered, of, read};
+use super::{bases, drain, gathered, of, read};
 use crate::{error::OrRaise, pg::locks, sqlfn, txn::joint};
 
 #[pg_extern]
 fn _drain(foreign_table: pg_sys::Oid) -> i64 {
     of(foreign_table).map_or(0, |delta| drain::run(foreign_table, delta).or_raise() as i64)
+}
+
+#[pg_extern]
+fn _conflicts(foreign_table: pg_sys::Oid) -> Vec<i64> {
+    let found = of(foreign_table).map(|delta| drain::find_conflicts(foreign_table, delta).or_raise());
+    found.into_iter().flatten().map(|number| number as i64).collect()
 }
 
 #[pg_extern]
@@ -56,7 +62,9 @@ fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
 
 #[pg_extern]
 fn _forget_drains(table_ref: &str) {
-    joint::forget_drains(&sqlfn::parse(table_ref)).or_raise();
+    let table = sqlfn::parse(table_ref);
+    joint::forget_drains(&table).or_raise();
+    bases::clear(&table);
 }
 
 #[pg_extern]

@@ -33,6 +33,7 @@ mod whole;
 
 pub use alone::forget_plans;
 pub use expressions::meets_conditions;
+pub use fill::Source;
 pub use modify_plan::targets;
 pub use row_batches::RowBatches;
 pub use row_sender::RowSender;

@@ -28,7 +28,7 @@ pub use callbacks::{begin, end, iterate, rescan};
 use crate::{
     client::{Interrupts, decode},
     convert::KEPT_BUFFER_BYTES,
-    delta::{self, Overlay},
+    delta::{self, Overlay, ReadCheck},
     embedded,
     error::{Error, Result},
     lake,
@@ -350,6 +350,10 @@ impl Scan {
             true => unsafe { keys::pick(&self.plan, version, &sql, &self.values, econtext) },
             false => None,
         };
+        let (foreign_table, writes) = (self.plan.foreign_table.into(), self.plan.is_target || self.plan.locks);
+        let check =
+            self.delta.map(|delta| ReadCheck::new(&self.plan.table, foreign_table, delta, version, scope, writes));
+        let tracked = check.iter().filter_map(ReadCheck::tracked).collect();
         self.decoder = StreamDecoder::new();
         let stream = session::with(|s| {
             s.refuse_doomed()?;
@@ -361,7 +365,7 @@ impl Scan {
             let stream = s.new_stream();
             let release = s.take_released();
             let delivery = if self.plan.is_half { Delivery::Ahead } else { Delivery::Streamed };
-            let request = Query { stream, scope, sql, shortcut, pick, delivery, release };
+            let request = Query { stream, scope, sql, shortcut, pick, delivery, tracked, release };
             let call =
                 |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
             let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
@@ -371,11 +375,9 @@ impl Scan {
         })?;
         self.stream = Some(stream);
         watermark::served(&self.plan.table, version);
-        if let Some(delta) = self.delta.filter(|_| version == Version::Head) {
+        if let Some(check) = check {
             // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
-            let snapshot = unsafe { (*(self.estate as *mut pg_sys::EState)).es_snapshot };
-            // SAFETY: as above.
-            unsafe { delta::refuse_ahead(&self.plan.table, self.plan.foreign_table.into(), delta, snapshot) }?;
+            unsafe { check.run((*(self.estate as *mut pg_sys::EState)).es_snapshot) }?;
         }
         Ok(())
     }

@@ -337,6 +337,7 @@ pub fn read_batches(
             sql: sql.to_owned(),
             shortcut: None,
             pick: None,
+            tracked: Vec::new(),
             delivery: Default::default(),
             release,
         };

@@ -9,7 +9,7 @@
 //! A drain moves rows that PostgreSQL has to the lake. If PostgreSQL fails once the lake has committed, both have them. So a
 //! drain leaves a second row, which counts as committed at once, and deletes it in its transaction: only if that fails, the
 //! row stands. Every reader goes by it, until the next drain has settled what the lake has. A third row names the last drain, by
-//! which a copy of the database is known that others have drained since ([`crate::delta::refuse_ahead`]).
+//! which a copy of the database is known that others have drained since ([`crate::delta::ReadCheck`]).
 
 #![allow(unsafe_code)]
 

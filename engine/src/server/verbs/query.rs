@@ -1,6 +1,7 @@
 //! `Query` opens a result stream, `Fetch` takes its next batch.
 
 use coldfront_common::frame::{Delivery, End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
+use coldfront_common::ident::TableRef;
 use coldfront_common::{lake_names, sqlstate};
 
 use super::{json, make_ready, parse};
@@ -37,6 +38,10 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<An
     }
     if let Some((pick, sql)) = asked {
         let (opened, same_state) = transaction.open_on_files(request, &pick, &sql);
+        if let Some(pinned) = transaction.pinned.get(&pick.table).filter(|_| opened.is_some() || same_state.is_some()) {
+            query.tracked.retain(|table| *table != pick.table);
+            worker.tracked.insert(pick.table, pinned.current_snapshot_id());
+        }
         if let Some((live, files)) = opened {
             return answer(worker, request, &query, live, |end| end.files = Some(files));
         }
@@ -44,7 +49,12 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<An
     }
     transaction.reads_tables = true;
     let sql = transaction.prepare(&query.sql)?;
+    let located = |table| transaction.lease.as_ref().map_or_else(|| TableRef::clone(table), |lease| lease.table(table));
+    let tracked: Vec<_> = query.tracked.iter().map(|table| (table.clone(), located(table))).collect();
     let opened = transaction.call(request, |connection| {
+        for (table, located) in tracked {
+            worker.tracked.insert(table, connection.current_snapshot(&located)?);
+        }
         let shortcut = match &query.shortcut {
             Some(shortcut) if !connection.has_row(&shortcut.table, &shortcut.unless)? => Some(&*shortcut.sql),
             _ => None,

@@ -11,7 +11,8 @@ pub fn stats(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
     if stats.served {
         let table = TableRef::new(stats.namespace, stats.table);
         let sequence = worker.served.get(&table).copied().unwrap_or_default();
-        return json(Kind::TableStats, &TableStats { sequence, ..TableStats::default() });
+        let snapshot = worker.tracked.get(&table).copied().flatten();
+        return json(Kind::TableStats, &TableStats { sequence, snapshot, ..TableStats::default() });
     }
     let instance = instance(worker)?;
     json(Kind::TableStats, &instance.table_stats(&stats)?)

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     client::{Interrupts, decode},
     convert::KEPT_BUFFER_BYTES,
-    delta::{self, Overlay},
+    delta::{self, Overlay, ReadCheck},
     embedded,
     error::{Error, Result},
     fdw::{
@@ -201,6 +201,8 @@ impl Scan {
         allocator::keep_buffers(KEPT_BUFFER_BYTES);
         self.decoder = StreamDecoder::new();
         let scope = Scope::Read(shared::scope(self.estate));
+        let checks = ReadCheck::of_query(&self.answer.tables, &self.answer.foreign_tables, versions, scope);
+        let tracked = checks.iter().filter_map(ReadCheck::tracked).collect();
         let stream = session::with(|s| {
             s.refuse_doomed()?;
             s.txn.used = true;
@@ -212,24 +214,19 @@ impl Scan {
                 (true, true) => Delivery::Buffered,
                 (true, false) => Delivery::Streamed,
             };
-            let request = Query { stream, scope, sql, shortcut: None, pick: None, delivery, release };
+            let request = Query { stream, scope, sql, shortcut: None, pick: None, delivery, tracked, release };
             let frame = s.connection()?.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)?;
             let mut buffer = Buffer::from_vec(frame.payload);
             self.decoder.decode(&mut buffer).map_err(|e| scan::unreadable(&e))?;
             Ok::<_, Error>(stream)
         })?;
         self.stream = Some(stream);
-        let foreign_tables = self.answer.foreign_tables.iter().map(|table| (*table).into());
-        for ((table, foreign_table), version) in self.answer.tables.iter().zip(foreign_tables).zip(versions) {
+        for (table, version) in self.answer.tables.iter().zip(versions) {
             watermark::served(table, *version);
-            if *version == Version::Head
-                && let Some(delta) = delta::of(foreign_table)
-            {
-                // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
-                let snapshot = unsafe { (*(self.estate as *mut pg_sys::EState)).es_snapshot };
-                // SAFETY: as above.
-                unsafe { delta::refuse_ahead(table, foreign_table, delta, snapshot) }?;
-            }
+        }
+        for check in checks {
+            // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
+            unsafe { check.run((*(self.estate as *mut pg_sys::EState)).es_snapshot) }?;
         }
         Ok(())
     }

@@ -1,0 +1,147 @@
+//! Verifies, before a scan returns its first row, that a delta fits the state of the lake that the scan has opened.
+//!
+//! A delta names changed rows by file and position. If another program has moved such a row, a scan would return its old version.
+//! The positions are valid if the scan reads the snapshot in which they were found ([`bases`]), or one that only appends to it.
+//! Only otherwise are they looked up in the files ([`conflicts`]).
+
+use std::{cell::RefCell, collections::HashMap};
+
+use coldfront_common::{frame::Scope, ident::TableRef};
+use pgrx::pg_sys;
+use roaring::RoaringTreemap;
+
+use super::{ahead, bases, conflicts, overlay};
+use crate::{
+    embedded,
+    error::Result,
+    fdw::Source,
+    pg::catalog,
+    session,
+    txn::joint::{self, Version},
+};
+
+thread_local! {
+    /// For each delta, the state in which its changes were last looked up, and the numbers of those that were found.
+    static VERIFIED: RefCell<HashMap<pg_sys::Oid, (Version, RoaringTreemap)>> = RefCell::default();
+}
+
+/// The check of one table. It is created before the query is sent, and run once the stream is open.
+pub struct ReadCheck {
+    table: TableRef,
+    foreign_table: pg_sys::Oid,
+    delta: pg_sys::Oid,
+    version: Version,
+    /// The statement may change or lock the rows that it finds.
+    writes: bool,
+    may_have_changes: bool,
+    /// The scan reads the transaction's own writes to the lake, which have no snapshot id yet.
+    reads_uncommitted: bool,
+}
+
+impl ReadCheck {
+    pub fn new(
+        table: &TableRef,
+        foreign_table: pg_sys::Oid,
+        delta: pg_sys::Oid,
+        version: Version,
+        scope: Scope,
+        writes: bool,
+    ) -> Self {
+        // SAFETY: the delta is open while its index is measured.
+        let may_have_changes = unsafe {
+            let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
+            let found = overlay::names_rows_of_files(relation);
+            pg_sys::table_close(relation, pg_sys::NoLock as i32);
+            found
+        };
+        let reads_uncommitted =
+            version == Version::Head && scope == Scope::Write && session::with(|s| s.txn.changes_of(table)) > 0;
+        Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, reads_uncommitted }
+    }
+
+    /// The checks for those tables of a read-only query that have a delta.
+    pub fn of_query(tables: &[TableRef], foreign_tables: &[u32], versions: &[Version], scope: Scope) -> Vec<Self> {
+        let check = |at: usize| {
+            let foreign_table = foreign_tables[at].into();
+            Some(Self::new(&tables[at], foreign_table, super::of(foreign_table)?, versions[at], scope, false))
+        };
+        (0..tables.len()).filter_map(check).collect()
+    }
+
+    /// The table, if the engine has to record which of its snapshots the query reads.
+    pub fn tracked(&self) -> Option<TableRef> {
+        let is_needed = self.writes || self.may_have_changes;
+        (is_needed && self.version == Version::Head && !self.reads_uncommitted).then(|| self.table.clone())
+    }
+
+    /// # Errors
+    /// 55000 if the delta does not fit the lake; 40001 if a retry may succeed.
+    ///
+    /// # Safety
+    /// `snapshot` is the scan's registered MVCC snapshot.
+    pub unsafe fn run(&self, snapshot: pg_sys::Snapshot) -> Result<()> {
+        let read = match self.tracked() {
+            Some(table) => Version::of_snapshot(session::with(|s| s.served_snapshot(&table))?),
+            None => self.version,
+        };
+        // SAFETY: the snapshot is a registered MVCC snapshot.
+        unsafe {
+            if self.version == Version::Head {
+                ahead::refuse_ahead(&self.table, self.foreign_table, self.delta, snapshot)?;
+            }
+            if self.may_have_changes
+                && !self.extends(read, bases::seen_by(&self.table, snapshot))?
+                && conflicts::are_possible(self.delta, snapshot)
+            {
+                self.refuse_conflicts(read, snapshot)?;
+            }
+        }
+        match read {
+            Version::At(id) if self.writes => bases::add(&self.table, self.delta, Some(id)),
+            Version::Head if self.writes => bases::add(&self.table, self.delta, None),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether the state that is read is known to have all rows of these bases at the same positions.
+    fn extends(&self, read: Version, bases: Vec<Option<i64>>) -> Result<bool> {
+        let bases = bases.into_iter().collect::<Option<Vec<i64>>>().filter(|bases| !bases.is_empty());
+        let (Version::At(id), Some(mut bases)) = (read, bases) else { return Ok(false) };
+        bases.retain(|base| *base != id);
+        if bases.is_empty() {
+            return Ok(true);
+        }
+        let ancestors = session::with(|s| s.snapshot_stats(&self.table, id))?.appended_to;
+        Ok(bases.iter().all(|base| ancestors.contains(base)))
+    }
+
+    /// # Safety
+    /// As for [`Self::run`].
+    unsafe fn refuse_conflicts(&self, read: Version, snapshot: pg_sys::Snapshot) -> Result<()> {
+        // A drain that the snapshot misses has moved rows too. The scan notices that next, and opens the state before it.
+        // SAFETY: the snapshot is valid.
+        if self.tracked().is_some()
+            && !embedded::is_used()
+            && unsafe { joint::version(&self.table, snapshot) }? != Version::Head
+        {
+            return Ok(());
+        }
+        let cached = VERIFIED.with_borrow_mut(|all| all.remove(&self.delta));
+        let cached = cached.filter(|(version, _)| *version == read && !self.reads_uncommitted);
+        let mut verified = cached.map(|(_, numbers)| numbers).unwrap_or_default();
+        let source = Source { version: read, overlay: None }.of(&self.table.to_string());
+        let scope = if self.reads_uncommitted { Scope::Write } else { Scope::Read(0) };
+        // SAFETY: the snapshot is registered.
+        let conflicts = unsafe { conflicts::find(self.delta, snapshot, &source, scope, &mut verified) }?;
+        VERIFIED.with_borrow_mut(|all| all.insert(self.delta, (read, verified)));
+        match conflicts.len() {
+            0 => Ok(()),
+            // With several servers, the only undrained changes are those of this transaction.
+            _ if session::with(|s| s.txn.shared_rows.contains(&self.table)) => {
+                Err(joint::out_of_reach("This transaction has changed some of them too."))
+            }
+            count => Err(conflicts::error(&catalog::cold_table(self.foreign_table).relation, count)),
+        }
+    }
+}
