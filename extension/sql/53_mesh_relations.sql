@@ -311,10 +311,12 @@ $$;
 -- The default of a column for rows that were there before it, NULL if that runs functions of users: who follows news may do all.
 CREATE OR REPLACE FUNCTION coldfront._own_default(p_relation regclass, p_column smallint) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_get_expr(d.adbin, d.adrelid) FROM pg_attrdef AS d JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
-     WHERE d.adrelid = p_relation AND d.adnum = p_column AND a.attgenerated = ''
+    -- A delta has the base type of a domain, so the domain's default has to be stated too.
+    SELECT coalesce(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(y.typdefaultbin, 0))
+      FROM pg_attribute AS a JOIN pg_type AS y ON y.oid = a.atttypid LEFT JOIN pg_attrdef AS d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+     WHERE a.attrelid = p_relation AND a.attnum = p_column AND a.attgenerated = ''
        AND NOT EXISTS (SELECT FROM pg_depend AS u LEFT JOIN pg_type AS t ON u.refclassid = 'pg_type'::regclass AND t.oid = u.refobjid
-                        WHERE u.classid = 'pg_attrdef'::regclass AND u.objid = d.oid
+                        WHERE u.classid = CASE WHEN d.oid IS NULL THEN 'pg_type'::regclass ELSE 'pg_attrdef'::regclass END AND u.objid = coalesce(d.oid, y.oid)
                           AND (u.refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass) OR t.typtype <> 'e'));
 $$;
 
