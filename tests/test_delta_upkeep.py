@@ -54,6 +54,24 @@ def test_domains_that_refuse_null(db, name):
         db.execute("SELECT coldfront.drain('d')")
 
 
+def test_an_extension_update_removes_domains_from_deltas(bare, db):
+    db.execute("CREATE DATABASE released")
+    with bare.connect(dbname="released") as old:
+        old.execute("CREATE EXTENSION coldfront VERSION '0.2.0'; SET search_path = public")
+        old.execute("CREATE DOMAIN code AS char(4) NOT NULL; CREATE DOMAIN short AS varchar(5) NOT NULL")
+        # This library creates no table for an older extension, so the test creates the parts that the update reads.
+        delta = 'coldfront_delta."public.d"'
+        old.execute(f"CREATE TABLE {delta} (rowid bigint, filename text, file_row_number bigint, c code, s short)")
+        old.execute(f"INSERT INTO {delta} VALUES (1, NULL, NULL, 'a', 'b')")
+        old.execute(
+            "INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)"
+            """ VALUES ('public', 'd', '"ice"."public"."d"', 'public.d', true)"""
+        )
+        old.execute("ALTER EXTENSION coldfront UPDATE")
+        old.execute(f"INSERT INTO {delta} VALUES (-2, 'file', 0)")
+        assert old.execute(f"SELECT c, s FROM {delta} ORDER BY rowid").fetchall() == [(None, None), ("a   ", "b")]
+
+
 @pytest.mark.parametrize(
     ("t", "blocker"),
     [("unbuilt", "BEGIN; INSERT INTO unbuilt VALUES (0)"), ("unvalidated", "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")],
