@@ -73,6 +73,7 @@ TEMPLATES = {
         "(<=T1> IS NULL OR <T> = <=T1>)", "(<int> <cmp> <bigint>)", "(<small> <cmp> <numeric>)", "(<date> <cmp> <timestamp>)",
         "(<date> <cmp> <timestamptz>)", "(<timestamp> <cmp> <=timestamptz>)", "(<text> <not>LIKE <like>)", "(<text> ILIKE <like>)", "(<text> ~ <regex>)",
         "(<text> !~ <regex>)", "starts_with(<text>, <=text>)", "(<text> <op> <text> COLLATE <collation>)", "!((<T>, <small>) <op> (<T>, <small>))",
+        "(<=text1> !~ '^[0-9]$' OR <small> = (<=text1>)::int)", "(<T1> = <T2> OR <T1> IS NULL AND <T2> IS NULL)",
     ],
     "date": ["(<date> <sign> <small>)", "(<timestamp>)::date", "(<timestamptz>)::date"],
     "timestamp": [
@@ -89,8 +90,8 @@ TEMPLATES = {
 # Expressions that fail for some inputs, each after a condition under which it does not.
 PARTIAL = {
     "small": [
-        ("<small1> <> 0", "(<small> / <small1>)"), ("<=small1> <> 0", "(<=small> % <=small1>)"), ("<=text1> ~ '^[0-9]$'", "(<=text1>)::int"),
-        ("<bigint1> BETWEEN -9 AND 9", "((<bigint1>)::int % 10)"),
+        ("<small1> <> 0", "(<small> / <small1>)"), ("<=small1> <> 0", "(<small> + 12 / <=small1>)"),
+        ("<=text1> ~ '^[0-9]$'", "(<small> - (<=text1>)::int)"), ("<bigint1> BETWEEN -9 AND 9", "((<bigint1>)::int % 10)"),
     ],
     "int": [
         ("<small1> BETWEEN -2 AND 2", "(<small1> * 1000000000)"), ("<int1> < 1000", "(<int1> + 1000)"), ("<int1> > -9", "abs(<int1>)"),
@@ -143,6 +144,8 @@ class Expressions(ABC):
         self.parameters: list[tuple[str, str, str]] = []
         # A statement prefers one type, so that its parts meet on the same columns.
         self.favourite = self.weighted(KINDS)
+        # Optimizers rewrite joins, subqueries and windows only if their operands are plain, so some statements have little else.
+        self.is_plain = not self.exotic and self.chance(0.4)
 
     @abstractmethod
     def subquery(self, kind: str, scope: Scope) -> Sql | None:
@@ -156,7 +159,7 @@ class Expressions(ABC):
 
     def kind(self, scope: Scope | None = None) -> str:
         """Returns a type, usually one that a column of the scope has."""
-        kind = self.favourite if self.chance(0.3) else self.weighted(KINDS)
+        kind = self.favourite if self.chance(0.7 if self.is_plain else 0.3) else self.weighted(KINDS)
         if scope and scope.columns and (self.chance(0.2) or all(column.kind != kind for column in scope.columns)):
             return self.dice.choice(scope.columns).kind
         return self.dice.choice(RARE_KINDS) if self.exotic and self.chance(0.1) else kind
@@ -181,7 +184,7 @@ class Expressions(ABC):
         return self.dice.choice(matching) if matching else None
 
     def leaf(self, kind: str, scope: Scope) -> Sql:
-        found = scope.computed(kind) if scope.computed and self.chance(0.6) else None
+        found = scope.computed(kind) if scope.computed and self.chance(0.9 if kind == "bigint" else 0.5) else None
         if not found and self.chance(0.2):
             found = self.column(kind, scope.outer)
         if not found and self.chance(0.95):
@@ -189,8 +192,8 @@ class Expressions(ABC):
         return found or self.constant(kind)
 
     def expression(self, kind: str, scope: Scope, depth: int | None = None) -> Node:
-        depth = self.dice.choice([0, 0, 0, 1, 1, 2]) + (kind == "bool") if depth is None else depth
-        found = self.subquery(kind, scope) if scope.subqueries and self.chance(0.3 if kind == "bool" else 0.07) else None
+        depth = self.dice.choice([0] if self.is_plain else [0, 0, 1, 1, 2]) + (kind == "bool") if depth is None else depth
+        found = self.subquery(kind, scope) if scope.subqueries and self.chance(0.3 + 0.3 * self.is_plain if kind == "bool" else 0.07) else None
         if not found and depth <= 0:
             found = self.leaf(kind, scope)
         if not found and kind in PARTIAL and self.chance(0.12):
@@ -252,10 +255,10 @@ class Expressions(ABC):
         if not common:
             return self.expression("bool", Scope(left + right, subqueries=False))
         terms = []
-        for equalities in [0.7, 0.1][: self.dice.choice([1, 1, 2])]:
+        for equalities in [0.7, 0.1][: self.dice.choice([1, 2] if self.is_plain else [1, 1, 2])]:
             kind, operator = self.weighted(common), "=" if self.chance(equalities) else self.dice.choice(WORDS["cmp"])
             terms.append(Node(self.column(kind, left), f" {operator} ", self.column(kind, right)))
-        return Node("(", listed(terms, " AND "), ")", simpler=["true", *terms[: 2 * (len(terms) - 1)]])
+        return Node("(", listed(terms, " AND "), ")", simpler=["true", *(terms if len(terms) > 1 else [])])
 
     def aggregate(self, kind: str, scope: Scope, is_window: bool = False) -> Node | None:
         # An aggregate of outer columns alone would belong to the outer query, so they only occur beside a local column.

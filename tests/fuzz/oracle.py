@@ -91,9 +91,14 @@ class Session:
             outcome.types = [result.ftype(column) for column in columns]
             if not outcome.is_expensive():
                 outcome.rows += [(number, *[result.get_value(row, column) for column in columns]) for row in range(result.ntuples)]
-        if len(statements) > 1 and not self.db.closed:
-            connection.exec_(b"ROLLBACK; " * (connection.transaction_status != pq.TransactionStatus.IDLE) + b"DEALLOCATE ALL; RESET ALL")
+        if len(statements) > 1:
+            # On a busy machine the statement timeout can cancel this too.
+            wait_until("the session to be reset", lambda: self.db.closed or self.reset())
         return outcome
+
+    def reset(self) -> bool:
+        self.db.rollback()
+        return self.db.pgconn.exec_(b"DEALLOCATE ALL; RESET ALL").status == pq.ExecStatus.COMMAND_OK
 
 
 def difference(query: Query, heap: Outcome, cold: Outcome) -> str | None:

@@ -172,7 +172,7 @@ class Selects(Expressions):
     def where(self, scope: Scope) -> Sql:
         if scope.outer and self.chance(0.7):
             return optional(" WHERE ", self.comparison(scope.columns, scope.outer), self.conjunct(scope, 0.25, self.dice.choice(["AND", "AND", "OR"])))
-        return self.conjunct(scope, 0.5, "WHERE")
+        return self.conjunct(scope, 0.2 if self.is_plain and self.budget <= 0 else 0.5, "WHERE")
 
     def sort_keys(self, keys: list[Sql]) -> Node:
         return listed(Node(key, optional(self.dice.choice(DIRECTIONS))) for key in keys)
@@ -207,7 +207,7 @@ class Selects(Expressions):
         return Node(limit, optional(" OFFSET ", self.row_count(scope, [1, 0, 1, 2])) if not limit or self.chance(0.25) else "")
 
     def order(self, scope: Scope, keys: list[Sql], required: bool) -> Sql:
-        if not required and not self.chance(0.28):
+        if not required and not self.chance(0.15 if scope.outer else 0.28):
             return ""
         if not required and self.exotic and self.chance(0.2):
             return optional(" ORDER BY ", self.sort_keys(keys[:1]), " FETCH FIRST 2 ROWS WITH TIES")
@@ -244,7 +244,7 @@ class Selects(Expressions):
             call, frame = self.aggregate(kind, rows, is_window=True), self.template(PEER_FRAMES) if order else ""
             if remaining and self.chance(0.55):
                 remaining -= 1
-                order = order[:1] + self.dice.choice([source.key, *source.nullable_keys])
+                order = order[: self.dice.randrange(2)] + self.dice.choice([source.key, *source.nullable_keys])
                 frame = f" ROWS {self.dice.choice(ROW_FRAMES)}"
                 if kind == "bigint" and self.chance(0.75):
                     call, frame = "row_number()", ""
@@ -267,14 +267,14 @@ class Selects(Expressions):
         return self.block(scope, kinds, ordered)
 
     def output_kinds(self, scope: Scope) -> list[str]:
-        count = self.dice.choice([1, 2, 2, 3, 3, 4])
+        count = self.dice.choice([1, 1, 2, 3] if self.is_plain else [1, 2, 2, 3, 3, 4])
         return [self.dice.choice(["bigint", "bigint", "numeric"]) if scope.computed and self.chance(0.45) else self.kind(scope) for _ in range(count)]
 
     def block(self, scope: Scope, kinds: list[str] | None, ordered: bool, shape: str | None = None) -> Select:
         source = self.source(scope)
         output = rows = replace(scope, columns=source.columns)
         where, group = self.where(rows), ""
-        shape = shape or self.weighted({"plain": 48, "grouped": 22, "single": 16, "windowed": 14})
+        shape = shape or self.weighted({"plain": 90 if scope.outer else 48, "grouped": 22, "single": 16, "windowed": 14})
         if shape in ("grouped", "single"):
             group, output = self.group(rows, shape == "single")
         if shape == "windowed" or (group and self.chance(0.08)):
