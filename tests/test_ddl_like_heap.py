@@ -14,6 +14,7 @@ import psycopg
 import pytest
 from archive import Archiver
 from bare import Bare
+from compact import Compactor
 from conftest import SCRATCH
 from probe import fails
 
@@ -353,6 +354,18 @@ def test_ddl_does_not_overlook_rows_that_are_newer_than_its_snapshot(side, drain
     else:
         side.db.execute("TRUNCATE a; COMMIT")
         assert side.db.execute("TABLE a").fetchall() == []
+
+
+def test_files_that_hold_the_placeholder_of_a_list_are_read_and_compacted(bare, side, tmp_path):
+    side.db.execute("ALTER TABLE a ADD e real[], ADD n int DEFAULT 5")
+    side.db.execute("INSERT INTO a (id, e) VALUES (1, '{1.5}')")
+    side.step("DRAIN")
+    query, rows = "SELECT e, n FROM a WHERE id = 1 ORDER BY v", [(None, 5), ([1.5], 5)]
+    assert side.db.execute(query).fetchall() == rows
+    before = bare.files()
+    Compactor(bare, tmp_path).compact(f"{side.schema}.a", "--min-input-files", "2", "--delete-files", "1")
+    assert any(name.endswith(".parquet") for name in bare.files() - before)
+    assert side.db.execute(query).fetchall() == rows
 
 
 def test_a_rest_catalog_and_another_engine(db, env, schema):
