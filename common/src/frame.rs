@@ -418,6 +418,9 @@ pub struct Places {
     pub places: Vec<Place>,
     #[serde(default)]
     pub bound: Vec<Bound>,
+    /// From now on, no request may be served from table metadata that was cached before (`coldfront.head_refresh_ms`).
+    #[serde(default)]
+    pub refresh_heads: bool,
 }
 
 /// Which Iceberg table a relation has.

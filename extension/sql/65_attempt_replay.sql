@@ -90,6 +90,8 @@ DECLARE
     v_rows     bigint;
     v_checksum numeric;
 BEGIN
+    -- The archiver commits directly to the catalog. This makes the engine's cached metadata follow, for all sessions.
+    PERFORM coldfront._lake_head(v.iceberg_table);
     EXECUTE format('SELECT %s FROM %s WHERE %s', coldfront._checksum(v.root), v.cold, v.range) INTO v_rows, v_checksum;
     IF (v_rows, v_checksum) IS DISTINCT FROM (p_rows, p_checksum) THEN
         RAISE EXCEPTION 'coldfront: Iceberg holds % rows of %.% between % and %, the heap % (or their contents differ)', v_rows,

@@ -13,6 +13,7 @@ use crate::{
     error::Result,
     pg::xact,
     session::Session,
+    watermark,
 };
 
 impl Session {
@@ -30,7 +31,7 @@ impl Session {
     }
 
     fn tell(&mut self, tables: &[TableRef], place: fn(&TableRef) -> Result<Option<String>>) -> Result<()> {
-        let mut told = Places::default();
+        let mut told = Places { refresh_heads: watermark::take_refresh(), ..Places::default() };
         for table in tables {
             if embedded::is_used() {
                 told.places.extend(place(table)?.map(|metadata| Place { table: table.clone(), metadata }));

@@ -13,21 +13,28 @@ use super::table::TableKey;
 
 pub struct Heads {
     max_age: Duration,
-    answers: Mutex<HashMap<TableKey, (Instant, Bytes)>>,
+    cache: Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    answers: HashMap<TableKey, (Instant, Bytes)>,
+    /// When the cache was last emptied. The response to a request that was in flight then may be just as outdated.
+    emptied: Option<Instant>,
 }
 
 impl Heads {
     /// Zero keeps nothing.
     pub fn new(max_age: Duration) -> Self {
-        Self { max_age, answers: Mutex::default() }
+        Self { max_age, cache: Mutex::default() }
     }
 
     pub fn get(&self, table: &TableKey) -> Option<Bytes> {
         if self.max_age.is_zero() {
             return None;
         }
-        let answers = self.lock();
-        let (asked, answer) = answers.get(table)?;
+        let cache = self.lock();
+        let (asked, answer) = cache.answers.get(table)?;
         (asked.elapsed() <= self.max_age).then(|| answer.clone())
     }
 
@@ -36,18 +43,22 @@ impl Heads {
         if self.max_age.is_zero() {
             return;
         }
-        let mut answers = self.lock();
-        answers.retain(|_, (asked, _)| asked.elapsed() <= self.max_age);
-        answers.insert(table, (asked, answer.clone()));
+        let mut cache = self.lock();
+        if cache.emptied.is_some_and(|emptied| asked <= emptied) {
+            return;
+        }
+        cache.answers.retain(|_, (asked, _)| asked.elapsed() <= self.max_age);
+        cache.answers.insert(table, (asked, answer.clone()));
     }
 
     pub fn forget(&self) {
         if !self.max_age.is_zero() {
-            self.lock().clear();
+            let mut cache = self.lock();
+            *cache = Cache { answers: HashMap::new(), emptied: Some(Instant::now()) };
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<TableKey, (Instant, Bytes)>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

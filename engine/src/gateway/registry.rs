@@ -85,6 +85,8 @@ impl Registry {
     }
 
     pub fn add(&self, upstream: Upstream) -> Result<Arc<Entry>, getrandom::Error> {
+        // The embedded catalog gives each transaction the state of its own snapshot, which no cached response may replace.
+        let head_age = if upstream.embedded().is_some() { Duration::ZERO } else { self.head_age };
         let entry = Arc::new(Entry {
             id: format!("l{}", self.last_id.fetch_add(1, Ordering::Relaxed) + 1),
             token: random_token()?,
@@ -93,7 +95,7 @@ impl Registry {
             commits: Commits::default(),
             acknowledged: Acknowledged::default(),
             purges: Purges::default(),
-            heads: Heads::new(self.head_age),
+            heads: Heads::new(head_age),
             bound: BoundTables::default(),
             missing: MissingNamespaces::default(),
             config: OnceCell::new(),

@@ -23,6 +23,7 @@ use crate::{
     mesh,
     pg::{interrupts, locks, xact},
     session::{self, Dirty, Doom, Session, Transaction, Write},
+    watermark,
 };
 use coldfront_common::ident::TableRef;
 use joint::Change;
@@ -35,6 +36,8 @@ pub fn lock_table(table: &TableRef) {
     }
     locks::advisory_xact(locks::key_of(&table.to_string()));
     mesh::claim(table).or_raise();
+    // The holder of the lock must read what the previous holder committed, which may be another server or program.
+    watermark::refresh_heads();
     if xact::uses_one_snapshot() {
         session::with(|s| s.check_head(table)).or_raise();
     }
@@ -66,6 +69,8 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
     }
     // In the order of a drain.
     locks::rows_xact(&table.to_string(), is_shared);
+    // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
+    watermark::refresh_heads();
     if is_shared {
         lock_to_change(table, relation)?;
         session::ensure_connected()?;

@@ -2,7 +2,7 @@
 //!
 //! * A **token** ([`Watermark`]) stands for a position in PostgreSQL's WAL. On the server itself each later snapshot has all
 //!   that came before it. A standby waits until it has replayed that far, before the statement's snapshot is taken. Another
-//!   server can only be sure of what was in the lake when the token was made, and reads the newest state of that anyway.
+//!   server can only be sure of what was in the lake when the token was made, so it discards its cached table metadata.
 //! * A **number** tells people how far one relation has come: for one that is written to the lake of another catalog at once,
 //!   the sequence number of its Iceberg table; otherwise the position in the WAL.
 
@@ -34,6 +34,8 @@ const PAUSE_MS: i64 = 2;
 thread_local! {
     /// `coldfront.min_watermark` has a value that nobody has checked yet.
     static IS_WANTED: Cell<bool> = const { Cell::new(false) };
+    /// The next request must not be served from the engine's cached table metadata.
+    static NEEDS_REFRESH: Cell<bool> = const { Cell::new(false) };
     /// The session has committed rows that were not in the lake by then.
     static IS_AHEAD_OF_LAKE: Cell<bool> = const { Cell::new(false) };
 }
@@ -64,11 +66,15 @@ pub fn is_wanted() -> bool {
 /// # Errors
 /// 57014 if that takes too long; 40001 if the transaction has its one snapshot already.
 pub fn reach_wanted() -> Result<bool> {
-    if let Ok(wanted) = gucs::min_watermark().parse() {
+    let mut is_too_late = xact::is_on_standby() && xact::has_its_snapshot();
+    if let Ok(wanted) = gucs::min_watermark().parse::<Watermark>() {
         reach(&wanted)?;
+        refresh_heads();
+        // At REPEATABLE READ, a table keeps the state in which the transaction first read it.
+        is_too_late |= wanted.server != server() && session::with(|s| !s.txn.heads.is_empty());
     }
     IS_WANTED.set(false);
-    if xact::is_on_standby() && xact::has_its_snapshot() {
+    if is_too_late {
         return Err(Error::refused(
             sqlstate::SERIALIZATION_FAILURE,
             "coldfront: the transaction's snapshot may be older than coldfront.min_watermark",
@@ -76,6 +82,17 @@ pub fn reach_wanted() -> Result<bool> {
         ));
     }
     Ok(xact::is_on_standby())
+}
+
+/// Makes the session's next read see everything that the catalog has now, regardless of `coldfront.head_refresh_ms`.
+pub fn refresh_heads() {
+    NEEDS_REFRESH.set(true);
+}
+
+/// Whether the engine must discard its cached table metadata before the next request. On a standby it always must: replay
+/// removes drained and archived rows from the heap, and the standby's engine does not learn of the commits that moved them.
+pub fn take_refresh() -> bool {
+    NEEDS_REFRESH.take() || xact::is_on_standby()
 }
 
 /// Waits until each new snapshot has what a token stands for.

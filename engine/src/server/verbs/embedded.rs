@@ -8,13 +8,16 @@ use crate::server::worker::Worker;
 /// Where tables are and which they are, for the request that follows.
 pub fn places(worker: &mut Worker, frame: &Frame) {
     match frame.json::<Places>() {
-        Ok(Places { places, bound }) => {
+        Ok(Places { places, bound, refresh_heads }) => {
             worker.places = places;
             // Without an instance the request fails.
             if let Ok(instance) = instance(worker)
                 && let Some(lake) = instance.registration()
             {
                 lake.bind(bound);
+                if refresh_heads {
+                    lake.forget_heads();
+                }
             }
         }
         // The request will miss its tables.
