@@ -69,6 +69,8 @@ pub struct Transaction {
     pub shared_rows: Vec<TableRef>,
     /// Rows of deltas, by table and place, that are there only because they were locked in the files.
     pub lock_copies: HashSet<(u32, u64)>,
+    /// Hashes of the rows of the files that are locked in the lock manager instead.
+    pub file_locks: HashSet<u64>,
     /// Snapshot of each table when it was read first, in a transaction with one snapshot.
     pub heads: Vec<(TableRef, Option<i64>)>,
     /// State in which each table is read, in a transaction with one snapshot.
@@ -123,7 +125,13 @@ impl Transaction {
 
     /// Statements of this transaction that may have changed a table.
     pub fn changes_of(&self, table: &TableRef) -> u32 {
-        self.raw_writes + self.dirty.iter().find(|dirty| dirty.table == *table).map_or(0, |dirty| dirty.statements)
+        self.changes_before(table, u32::MAX)
+    }
+
+    /// Those of them that a snapshot with this command ID sees.
+    pub fn changes_before(&self, table: &TableRef, command: u32) -> u32 {
+        let changes = self.dirty.iter().filter(|dirty| dirty.table == *table).flat_map(|dirty| &dirty.visible_from);
+        self.raw_writes + changes.filter(|from| **from <= command).count() as u32
     }
 }
 
@@ -132,7 +140,8 @@ impl Transaction {
 pub struct Dirty {
     pub table: TableRef,
     pub write: Write,
-    pub statements: u32,
+    /// For each change, the lowest command ID of a snapshot that sees it.
+    pub visible_from: Vec<u32>,
 }
 
 /// What a transaction changed in a cold table.
@@ -254,7 +263,7 @@ pub fn exec(sql: &str, changes: &TableRef, write: Write) -> Result<u64> {
         let answer = s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
         // What else it reads may have changed by the time it is repeated, unless it is a definition.
         s.wrote((write == Write::Unseen).then(|| Statement::new(sql, "").of(changes)));
-        s.mark_dirty(changes, write);
+        s.mark_dirty(changes, write, xact::writing_command());
         Ok(decode::<Done>(&answer)?.rows)
     })
 }
@@ -357,15 +366,17 @@ impl Session {
         }
     }
 
-    pub fn mark_dirty(&mut self, table: &TableRef, write: Write) {
+    pub fn mark_dirty(&mut self, table: &TableRef, write: Write, command: u32) {
         let write = if write == Write::Rows && self.txn.unseen.contains(table) { Write::Unseen } else { write };
+        // As in PostgreSQL, a change of the definition also applies to older snapshots.
+        let visible_from = if write == Write::Unseen { 0 } else { command + 1 };
         match self.txn.dirty.iter_mut().find(|dirty| dirty.table == *table) {
             Some(dirty) => {
                 dirty.write = write.max(dirty.write);
-                dirty.statements += 1;
+                dirty.visible_from.push(visible_from);
             }
             None => {
-                self.txn.dirty.push(Dirty { table: table.clone(), write, statements: 1 });
+                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from: vec![visible_from] });
                 fdw::forget_plans();
             }
         }

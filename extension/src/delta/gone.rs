@@ -38,27 +38,38 @@ impl Gone {
         if self.is_empty {
             return false;
         }
-        rowid::resolve(id, |file, position| {
-            // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
-            unsafe {
-                let mut keys: [pg_sys::ScanKeyData; 2] = std::mem::zeroed();
-                // In the order of the index.
-                let values =
-                    [(POSITION, pg_sys::F_INT8EQ, position.into_datum()), (FILE, pg_sys::F_TEXTEQ, file.into_datum())];
-                for (key, (column, equals, value)) in keys.iter_mut().zip(values) {
-                    let (column, equals) = (column as i16 + 1, pg_sys::Oid::from(equals));
-                    let is_equal = pg_sys::BTEqualStrategyNumber as u16;
-                    pg_sys::ScanKeyInit(key, column, is_equal, equals, value.unwrap_or(pg_sys::Datum::null()));
-                }
-                // `ScanKeyInit` assumes the C collation, but the index is ordered by that of the database.
-                keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
-                let (index, has_index) = (self.index.unwrap_or(pg_sys::InvalidOid), self.index.is_some());
-                let scan =
-                    pg_sys::systable_beginscan(self.delta, index, has_index, self.snapshot, 2, keys.as_mut_ptr());
-                let is_there = !pg_sys::systable_getnext(scan).is_null();
-                pg_sys::systable_endscan(scan);
-                is_there
-            }
-        })
+        // SAFETY: the delta is open and the snapshot is registered until `close`.
+        rowid::resolve(id, |file, position| unsafe { is_named(self.delta, self.index, self.snapshot, file, position) })
+    }
+}
+
+/// Whether a snapshot sees a row of the delta that names this row of the files.
+///
+/// # Safety
+/// The delta is open, `index` is its unique index, and the snapshot is valid.
+pub unsafe fn is_named(
+    delta: pg_sys::Relation,
+    index: Option<pg_sys::Oid>,
+    snapshot: pg_sys::Snapshot,
+    file: &str,
+    position: i64,
+) -> bool {
+    // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
+    unsafe {
+        let mut keys: [pg_sys::ScanKeyData; 2] = std::mem::zeroed();
+        // In the order of the index.
+        let values = [(POSITION, pg_sys::F_INT8EQ, position.into_datum()), (FILE, pg_sys::F_TEXTEQ, file.into_datum())];
+        for (key, (column, equals, value)) in keys.iter_mut().zip(values) {
+            let (column, equals) = (column as i16 + 1, pg_sys::Oid::from(equals));
+            let is_equal = pg_sys::BTEqualStrategyNumber as u16;
+            pg_sys::ScanKeyInit(key, column, is_equal, equals, value.unwrap_or(pg_sys::Datum::null()));
+        }
+        // `ScanKeyInit` assumes the C collation, but the index is ordered by that of the database.
+        keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
+        let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
+        let scan = pg_sys::systable_beginscan(delta, index, has_index, snapshot, 2, keys.as_mut_ptr());
+        let is_there = !pg_sys::systable_getnext(scan).is_null();
+        pg_sys::systable_endscan(scan);
+        is_there
     }
 }

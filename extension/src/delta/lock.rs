@@ -10,7 +10,8 @@ use crate::{
     fdw::{self, rowid},
 };
 
-/// Locks the rows that a scan delivers. A row of the files goes to the delta as it is, where it can be locked.
+/// Locks the rows that a scan delivers. If the lock manager has no room for a row of the files, the row is copied to the
+/// delta, which locks it exclusively.
 pub struct Locker {
     writer: Writer,
     /// A scan may deliver a row again.
@@ -19,10 +20,16 @@ pub struct Locker {
 
 impl Locker {
     /// # Safety
-    /// As for [`Writer::open`].
-    pub unsafe fn open(foreign_table: pg_sys::Relation, delta: pg_sys::Oid) -> Self {
-        // SAFETY: the caller's promise.
-        Self { writer: unsafe { Writer::open(foreign_table, delta) }, locked: HashSet::new() }
+    /// As for [`Writer::open`]; `node` scans the foreign table, which the statement has a row mark for.
+    pub unsafe fn open(node: *mut pg_sys::ForeignScanState, delta: pg_sys::Oid) -> Self {
+        // SAFETY: the scan has its relation open, and the executor sets up row marks before plan nodes.
+        unsafe {
+            let index = (*(*node).ss.ps.plan.cast::<pg_sys::Scan>()).scanrelid;
+            let mark = pg_sys::ExecFindRowMark((*node).ss.ps.state, index, false);
+            let mut writer = Writer::open((*node).ss.ss_currentRelation, delta);
+            writer.shares_locks = (*mark).strength <= pg_sys::LockClauseStrength::LCS_FORSHARE;
+            Self { writer, locked: HashSet::new() }
+        }
     }
 
     pub fn close(self) {
@@ -39,7 +46,7 @@ impl Locker {
         unsafe {
             let row = (*node).ss.ss_ScanTupleSlot;
             let id = rowid::from_item_pointer(&raw const (*row).tts_tid);
-            if !self.locked.insert(id) {
+            if !self.locked.insert(id) || self.writer.lock_in_file(id) {
                 return Ok(true);
             }
             match self.writer.hold(id, (*node).ss.ps.state)? {

@@ -32,6 +32,7 @@ mod commit_wait;
 mod conflicts;
 mod drain;
 mod failing;
+mod file_lock;
 pub mod gathered;
 mod gone;
 mod lock;

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use coldfront_common::{quote, sqlstate};
 use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
-use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, places};
+use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, places};
 use crate::{
     error::{Error, Result},
     fdw::rowid::{self, Place},
@@ -26,6 +26,8 @@ pub struct Writer {
     /// The row that is going to be changed, locked, as it stands in the delta.
     held: *mut pg_sys::TupleTableSlot,
     written: Amount,
+    /// Rows are locked FOR SHARE, not FOR UPDATE.
+    pub(super) shares_locks: bool,
 }
 
 /// What became of a row that a statement found.
@@ -54,6 +56,7 @@ impl Writer {
                 numbers: owned.get_oid(0).unwrap_or(pg_sys::InvalidOid),
                 held: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
                 written: Amount::default(),
+                shares_locks: false,
             }
         }
     }
@@ -183,6 +186,13 @@ impl Writer {
         }
     }
 
+    /// Locks a row of the files without copying it to the delta. If this returns false, [`Self::hold`] must lock the row.
+    pub fn lock_in_file(&self, id: u64) -> bool {
+        let Place::File(file, position) = rowid::place(id) else { return false };
+        // SAFETY: the delta is open until `close`.
+        unsafe { FileLock::new(self.delta, &file, position, self.shares_locks) }.acquire_to_keep()
+    }
+
     /// Locks the row with this identity for the rest of the transaction, in the version that is there now. Waits for whoever is
     /// changing it.
     ///
@@ -197,11 +207,17 @@ impl Writer {
             Place::File(file, position) => {
                 // SAFETY: the relation is open.
                 let statements = unsafe { Statements::of((*self.delta).rd_id) }?;
+                // SAFETY: the delta is open until `close`.
+                let lock = unsafe { FileLock::new(self.delta, &file, position, false) };
+                let is_locked = lock.acquire();
                 // SAFETY: only a ctid, which is a copy, leaves the context. It is deleted so that memory does not grow with each row.
                 let claimed = unsafe {
                     PgMemoryContexts::new("coldfront tombstone")
                         .switch_to(|_| statements.claim(self.tombstone(&file, position)))
                 };
+                if is_locked {
+                    lock.release();
+                }
                 if let Some(at) = claimed? {
                     // SAFETY: this transaction has just inserted it.
                     unsafe { self.fetch(at) };
@@ -262,7 +278,10 @@ impl Writer {
                     (*estate).es_snapshot,
                     self.held,
                     (*estate).es_output_cid,
-                    pg_sys::LockTupleMode::LockTupleExclusive,
+                    match self.shares_locks {
+                        true => pg_sys::LockTupleMode::LockTupleShare,
+                        false => pg_sys::LockTupleMode::LockTupleExclusive,
+                    },
                     pg_sys::LockWaitPolicy::LockWaitBlock,
                     last,
                     &raw mut failure,

@@ -19,6 +19,7 @@ mod modify_plan;
 mod newer;
 mod pairs;
 mod paths;
+pub mod pending;
 mod private;
 mod row_batches;
 mod row_sender;

@@ -11,7 +11,9 @@ use roaring::RoaringTreemap;
 use super::{
     constraints, expressions,
     modify_plan::{ModifyKind, ModifyPlan, targets},
-    newer, private,
+    newer,
+    pending::Pending,
+    private,
     row_sender::RowSender,
     rowid,
 };
@@ -25,9 +27,8 @@ use crate::{
 
 /// State of one modification, owned by the executor's memory context.
 pub struct Modify {
-    rows: RowSender,
-    /// Where the rows go in place of the lake.
-    delta: Option<Writer>,
+    plan: ModifyPlan,
+    destination: Destination,
     /// Every identity so far: a row that is met twice is changed once, as in a heap. All modifications of a relation in one
     /// statement have this together.
     seen: Rc<RefCell<RoaringTreemap>>,
@@ -38,9 +39,28 @@ pub struct Modify {
     named: *mut constraints::Named,
 }
 
+/// Where the rows of a modification go.
+enum Destination {
+    /// `replaced` is the identity of the row that an UPDATE replaces next.
+    Lake {
+        rows: Rc<Pending>,
+        replaced: Option<u64>,
+    },
+    /// `checker` verifies that the lake could store each row.
+    Delta {
+        writer: Writer,
+        checker: Box<RowSender>,
+    },
+    Closed,
+}
+
 impl Modify {
-    fn kind(&self) -> ModifyKind {
-        self.rows.plan.kind
+    /// Skips a row that a concurrent transaction deleted, or changed so that it no longer meets the conditions.
+    fn skip(&self, found: Found) -> *mut pg_sys::TupleTableSlot {
+        if let Some(others) = self.plan.merge {
+            others.check_skip(found == Found::Gone, &self.plan.relation);
+        }
+        std::ptr::null_mut()
     }
 
     /// Adds the row in `slot`.
@@ -50,29 +70,34 @@ impl Modify {
     unsafe fn add(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
         // SAFETY: the caller's promise; the check deforms all attributes.
         unsafe {
-            match &mut self.delta {
-                Some(delta) => {
-                    self.rows.check(slot)?;
-                    match self.rows.plan.kind {
-                        ModifyKind::Update => delta.update(slot),
-                        _ => delta.insert(slot),
+            match &mut self.destination {
+                Destination::Delta { writer, checker } => {
+                    checker.check(slot)?;
+                    match self.plan.kind {
+                        ModifyKind::Update => writer.update(slot),
+                        _ => writer.insert(slot),
                     }
                     Ok(())
                 }
-                None => self.rows.add(slot),
+                Destination::Lake { rows, replaced } => rows.add(|sender| {
+                    if let Some(id) = replaced.take() {
+                        sender.identify(id);
+                    }
+                    sender.add(slot)
+                }),
+                Destination::Closed => unreachable!("no row follows the end of the statement"),
             }
         }
     }
 
     /// Completes the statement.
     fn finish(&mut self) -> Result<()> {
-        match self.delta.take() {
-            Some(delta) => {
-                delta.close();
-                Ok(())
-            }
-            None => self.rows.finish(),
+        match std::mem::replace(&mut self.destination, Destination::Closed) {
+            Destination::Delta { writer, .. } => writer.close(),
+            Destination::Lake { rows, .. } => rows.apply()?,
+            Destination::Closed => {}
         }
+        Ok(())
     }
 }
 
@@ -117,9 +142,18 @@ unsafe fn start(
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         let delta = delta.map(|delta| context.switch_to(|_| Writer::open(relation, delta)));
         let named = constraints::named(info, estate, &plan.relation);
+        let sender = RowSender::new(plan.clone(), alone);
+        let destination = match delta {
+            Some(writer) => Destination::Delta { writer, checker: Box::new(sender) },
+            None => {
+                // COPY has no plan, and does not set the executor's command ID.
+                let command = if (*estate).es_plannedstmt.is_null() { sender.command } else { (*estate).es_output_cid };
+                Destination::Lake { rows: Pending::register(sender, command), replaced: None }
+            }
+        };
         let state = Modify {
-            rows: RowSender::new(plan, alone),
-            delta,
+            plan,
+            destination,
             seen: Rc::default(),
             ctid_attribute: 0,
             wholerow_attribute: 0,
@@ -152,7 +186,7 @@ pub unsafe extern "C-unwind" fn begin(
             planned.is_null() || PgList::<std::ffi::c_void>::from_pg((*planned).resultRelations.cast()).len() <= 1;
         let lock = !plan.lock_late && !is_closed((*mtstate).ps.lefttree);
         let state = start(info, estate, plan, alone, lock);
-        if state.kind() != ModifyKind::Insert {
+        if state.plan.kind != ModifyKind::Insert {
             if let Some(other) = other_modification(info, estate) {
                 state.seen = other.seen.clone();
             }
@@ -188,7 +222,7 @@ pub unsafe extern "C-unwind" fn begin_insert(mtstate: *mut pg_sys::ModifyTableSt
         let cold = catalog::cold_table((*relation).rd_id);
         let columns = targets(relation, |_| true).or_raise();
         let (table, relation) = (cold.table, cold.relation);
-        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merges: false };
+        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merge: None };
         start(info, (*mtstate).ps.state, plan, true, true);
     }
 }
@@ -225,7 +259,7 @@ unsafe extern "C-unwind" fn add_row(info: *mut pg_sys::ResultRelInfo, slot: *mut
     // SAFETY: as in `exec_insert`.
     unsafe {
         if let Some(state) = state(info) {
-            state.add(slot).map_err(|e| e.on_relation(&state.rows.plan.relation)).or_raise();
+            state.add(slot).map_err(|e| e.on_relation(&state.plan.relation)).or_raise();
         }
     }
 }
@@ -241,7 +275,7 @@ unsafe fn claim_row(state: &mut Modify, plan_slot: *mut pg_sys::TupleTableSlot) 
         }
         let id = rowid::from_item_pointer(datum.cast_mut_ptr());
         let is_new = state.seen.borrow_mut().insert(id);
-        if !is_new && state.rows.plan.merges {
+        if !is_new && state.plan.merge.is_some() {
             Error::refused(
                 "21000",
                 "MERGE command cannot affect row a second time",
@@ -300,16 +334,16 @@ unsafe extern "C-unwind" fn claim_old_row(
         let nothing = std::ptr::null_mut();
         let Some(state) = state(info) else { return nothing };
         let Some(id) = claim_row(state, plan_slot) else { return nothing };
-        let Some(delta) = &mut state.delta else {
-            state.rows.identify(id);
-            return slot;
-        };
+        if let Destination::Lake { replaced, .. } = &mut state.destination {
+            *replaced = Some(id);
+        }
+        let Destination::Delta { writer: delta, .. } = &mut state.destination else { return slot };
         match delta.hold(id, estate).or_raise() {
             Found::Same => slot,
-            Found::Gone => nothing,
+            Found::Gone => state.skip(Found::Gone),
             Found::Newer => match newer::check(state.node, info, delta) {
                 Some(plan_slot) => newer::updated(estate, info, delta, plan_slot).or_raise(),
-                None => nothing,
+                None => state.skip(Found::Newer),
             },
         }
     }
@@ -327,19 +361,22 @@ pub unsafe extern "C-unwind" fn exec_delete(
         let Some(state) = state(info) else { return slot };
         let Some(id) = claim_row(state, plan_slot) else { return std::ptr::null_mut() };
         let mut plan_slot = plan_slot;
-        if let Some(delta) = &mut state.delta {
+        if let Destination::Delta { writer: delta, .. } = &mut state.destination {
             match delta.hold(id, estate).or_raise() {
                 Found::Same => {}
-                Found::Gone => return std::ptr::null_mut(),
+                Found::Gone => return state.skip(Found::Gone),
                 Found::Newer => match newer::check(state.node, info, delta) {
                     Some(now) => plan_slot = now,
-                    None => return std::ptr::null_mut(),
+                    None => return state.skip(Found::Newer),
                 },
             }
             delta.delete();
-        } else {
-            state.rows.identify(id);
-            state.rows.row_added().map_err(|e| e.on_relation(&state.rows.plan.relation)).or_raise();
+        } else if let Destination::Lake { rows, .. } = &state.destination {
+            let added = rows.add(|sender| {
+                sender.identify(id);
+                sender.row_added()
+            });
+            added.map_err(|e| e.on_relation(&state.plan.relation)).or_raise();
         }
         if state.wholerow_attribute > 0 {
             let mut is_null = false;
@@ -356,6 +393,6 @@ pub unsafe extern "C-unwind" fn exec_delete(
 pub unsafe extern "C-unwind" fn end(_estate: *mut pg_sys::EState, info: *mut pg_sys::ResultRelInfo) {
     // SAFETY: ri_FdwState is null or what `start` put there.
     if let Some(state) = unsafe { state(info) } {
-        state.finish().map_err(|e| e.on_relation(&state.rows.plan.relation)).or_raise();
+        state.finish().map_err(|e| e.on_relation(&state.plan.relation)).or_raise();
     }
 }

@@ -33,8 +33,8 @@ pub struct ModifyPlan {
     /// The statement may turn out not to concern the relation: its lock is taken by the scan that finds the rows, or with
     /// the first rows that are inserted.
     pub lock_late: bool,
-    /// It is part of a MERGE, which may not meet a row twice.
-    pub merges: bool,
+    /// Set for a part of a MERGE, which may not affect a row twice.
+    pub merge: Option<tier::OtherActions>,
 }
 
 /// One column that is written.
@@ -138,7 +138,7 @@ pub unsafe extern "C-unwind" fn plan(
             kind,
             columns: columns.or_raise(),
             lock_late,
-            merges: tier::is_part_of_merge((*root).parse),
+            merge: tier::OtherActions::of(&*(*root).parse),
         };
         private::pack(&plan)
     }

@@ -28,6 +28,8 @@ use crate::{
 /// Sends the rows of one statement.
 pub struct RowSender {
     pub plan: ModifyPlan,
+    /// The ID of the command that writes the rows.
+    pub command: u32,
     batches: RowBatches,
     rows: u64,
     /// Number of the `Exec` request that reads the input while it arrives.
@@ -40,7 +42,12 @@ impl RowSender {
     pub fn new(plan: ModifyPlan, alone: bool) -> Self {
         let mut batches = RowBatches::new(plan.columns.clone(), plan.kind != ModifyKind::Insert);
         batches.sent = Some(Messages::default());
-        Self { plan, batches, rows: 0, streaming: None, alone }
+        Self { plan, command: xact::writing_command(), batches, rows: 0, streaming: None, alone }
+    }
+
+    /// Prepares for more rows of the same command after [`Self::finish`].
+    pub fn reopen(&mut self) {
+        *self = Self { command: self.command, ..Self::new(self.plan.clone(), self.alone) };
     }
 
     /// For an INSERT of rows that a table of PostgreSQL has in the columns behind the first `skipped`.
@@ -51,7 +58,7 @@ impl RowSender {
         // SAFETY: the caller's promise.
         let columns = unsafe { targets(source, |attribute| attribute as usize > skipped) }?;
         let (table, relation) = (cold.table, cold.relation);
-        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merges: false };
+        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merge: None };
         Ok(Self::new(plan, true))
     }
 
@@ -210,7 +217,7 @@ impl RowSender {
             statement.changed = done.rows;
             statement.written = done.files.iter().cloned().collect();
             s.wrote(Some(statement));
-            s.mark_dirty(&table, Write::Rows);
+            s.mark_dirty(&table, Write::Rows, self.command);
             Ok(done)
         })
     }

@@ -508,7 +508,7 @@ fn changed_since() -> Error {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         "coldfront: the transaction changed the table after this statement began, and before it read the cold rows",
-        "Read the rows into a temporary table first.",
+        "Read the rows into a temporary table first, or use the write path wal.",
     )
 }
 

@@ -276,6 +276,20 @@ pub unsafe fn merge_match(action: *mut pg_sys::MergeAction) -> Match {
     return if unsafe { (*action).matched } { Match::Both } else { Match::SourceOnly };
 }
 
+/// The executor's states of the WHEN NOT MATCHED BY TARGET actions of a result relation.
+///
+/// # Safety
+/// `info` is an initialized result relation.
+pub unsafe fn not_matched_actions(info: *mut pg_sys::ResultRelInfo) -> *mut pg_sys::List {
+    // SAFETY: the field is null or a list in every result relation.
+    unsafe {
+        #[cfg(not(feature = "pg16"))]
+        return (*info).ri_MergeActions[pg_sys::MergeMatchKind::MERGE_WHEN_NOT_MATCHED_BY_TARGET as usize];
+        #[cfg(feature = "pg16")]
+        return (*info).ri_notMatchedMergeAction;
+    }
+}
+
 /// The condition of ON in a MERGE.
 ///
 /// # Safety

@@ -104,3 +104,9 @@ pub fn check_for_serialization_failure() {
     // SAFETY: called in a transaction that is about to commit; the boundary turns an ERROR into an unwinding panic.
     unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| PreCommit_CheckForSerializationFailure()) }
 }
+
+/// Returns the current command ID and marks it as used, so that the snapshots of later statements have a greater one.
+pub fn writing_command() -> u32 {
+    // SAFETY: writes happen inside a transaction, and never in a parallel worker.
+    unsafe { pg_sys::GetCurrentCommandId(true) }
+}

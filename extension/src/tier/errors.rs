@@ -8,7 +8,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{route, view::Tiered};
+use super::{interleave, merge_conflict, route, view::Tiered};
 use crate::pg::{catalog, node};
 
 /// `executor/execPartition.c`.
@@ -58,6 +58,8 @@ unsafe extern "C-unwind" fn run(
         let before = pg_sys::error_context_stack;
         let mut callback = reword_errors_of(description);
         if concerns(description) {
+            interleave::connect((*description).estate);
+            merge_conflict::arm_guards((*description).estate);
             pg_sys::error_context_stack = &raw mut callback;
         }
         PREVIOUS_RUN.unwrap_or(raw::standard_ExecutorRun)(

@@ -8,10 +8,7 @@
 
 use pgrx::pg_sys;
 
-use super::{
-    parts::{all, columns_of, select_from, select_list, sub_query},
-    quals,
-};
+use super::parts::{all, columns_of, select_from, select_list, sub_query};
 use crate::pg::node;
 
 /// Makes `SELECT … FROM` into `SELECT row_number() OVER () AS position, … FROM`.
@@ -43,7 +40,7 @@ pub unsafe fn number(query: *mut pg_sys::Query) {
 /// clause is from both.
 ///
 /// # Safety
-/// `positions` reads an entry of the WITH clause, and gives one row for each of `rows`.
+/// `positions` reads the WITH clause one level up, and gives one row for each of `rows`.
 pub unsafe fn with_positions(
     rows: *mut pg_sys::Query,
     positions: *mut pg_sys::Query,
@@ -52,7 +49,7 @@ pub unsafe fn with_positions(
     // SAFETY: the caller's promise; fresh nodes.
     unsafe {
         let positions: *mut pg_sys::Query = node::copy(positions);
-        (*quals::entry(positions, 1)).ctelevelsup = levels;
+        pg_sys::IncrementVarSublevelsUp(positions.cast(), levels as i32 - 1, 1);
         number(rows);
         number(positions);
         let (returned, placed) = (columns_of(rows), columns_of(positions));

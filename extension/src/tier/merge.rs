@@ -3,7 +3,10 @@
 //! PostgreSQL takes MERGE neither for a foreign table nor for a view of one. So analysis aims the statement at the foreign table
 //! ([`aim`]), the rewriter adds defaults as ever, and the planner gets the parts. All of them see the state before the statement.
 //! An action is for the rows that its kind of match has and no earlier action of that kind took. A row that is changed for a second
-//! time is an error, as in a heap: parts are marked ([`is_part`]), so that the wrapper knows.
+//! time is an error, as in a heap: parts are marked ([`OtherActions`]), so that the wrapper knows.
+//!
+//! If the MERGE was written on a view of the relation, the rewriter has put the view's condition into the WHERE clause, or for a
+//! security barrier into the target's range table entry. Rows that fail it do not exist for any action.
 
 #![allow(unsafe_code)]
 
@@ -11,6 +14,8 @@ use coldfront_common::sqlstate;
 use pgrx::{IntoDatum, pg_guard, pg_sys};
 
 use super::{
+    merge_conflict::OtherActions,
+    merge_when::When,
     once,
     parts::{Names, Part, Parts},
     quals, split,
@@ -24,18 +29,6 @@ use crate::{
         node::{self, Step},
     },
 };
-
-/// What marks a part of a MERGE. PostgreSQL has no use for it.
-const PART: pg_sys::QuerySource::Type = pg_sys::QuerySource::QSRC_PARSER;
-
-/// Whether a planned query is a part of a MERGE.
-///
-/// # Safety
-/// A Query.
-pub unsafe fn is_part(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe { (*query).querySource == PART }
-}
 
 /// Makes the foreign table the target in place of its view, which stays in the range table with the privileges that the user needs.
 ///
@@ -86,7 +79,8 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
         let actions = node::members::<pg_sys::MergeAction>((*query).mergeActionList);
         let condition = compat::merge_condition(query);
         if actions.len() > 1 {
-            let conditions = actions.iter().map(|action| (**action).qual).chain([condition]);
+            let conditions =
+                actions.iter().map(|action| (**action).qual).chain([condition, (*(*query).jointree).quals]);
             if conditions.into_iter().any(|condition| pg_sys::contain_volatile_functions(condition)) {
                 return Err(refused(relation, "with a volatile condition and several actions"));
             }
@@ -99,6 +93,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
             })?,
         };
         for change in changes(query) {
+            change.when.apply(change.query);
             parts.push(Part::result(names.make(change.label), split::detached(change.query)));
         }
         if !parts.iter().any(|part| part.returned.is_some()) {
@@ -118,6 +113,8 @@ pub struct Change {
     pub kind: Match,
     pub label: &'static str,
     pub query: *mut pg_sys::Query,
+    /// The conditions that the query still lacks.
+    pub when: When,
 }
 
 /// What there is to do for each action, without the rows that an earlier one of its kind took.
@@ -134,13 +131,12 @@ pub unsafe fn changes(query: *mut pg_sys::Query) -> Vec<Change> {
             let kind = compat::merge_match(action);
             if (*action).commandType != pg_sys::CmdType::CMD_NOTHING {
                 let part = part(query, action, condition);
+                let mut when = When::default();
                 for (_, earlier) in taken.iter().filter(|(other, _)| *other == kind) {
-                    quals::restrict(part, quals::is_not_true(node::copy(*earlier)));
+                    when.require(part, quals::is_not_true(*earlier));
                 }
-                if !(*action).qual.is_null() {
-                    quals::restrict(part, node::copy((*action).qual));
-                }
-                changes.push(Change { kind, label: label(action), query: part });
+                when.require(part, (*action).qual);
+                changes.push(Change { kind, label: label(action), query: part, when });
             }
             if !(*action).qual.is_null() {
                 taken.push((kind, (*action).qual));
@@ -189,7 +185,7 @@ unsafe fn part(
         let target = (*out).resultRelation;
         let source = node::members::<pg_sys::Node>((*(*out).jointree).fromlist);
         (*out).commandType = (*action).commandType;
-        (*out).querySource = PART;
+        OtherActions::mark(out, query);
         compat::forget_merge(out);
         (*out).targetList = node::copy((*action).targetList);
         (*out).override_ = (*action).override_;
@@ -202,6 +198,9 @@ unsafe fn part(
             Match::SourceOnly => (vec![source[0]], is_absent(out, target_side(query, condition, target))),
         };
         (*out).jointree = pg_sys::makeFromExpr(node::list(from), matched);
+        if kind != Match::SourceOnly {
+            (*(*out).jointree).quals = pg_sys::make_and_qual(node::copy((*(*query).jointree).quals), matched);
+        }
         let mut context = Returning {
             action: label(action).to_ascii_uppercase(),
             alone: (kind == Match::TargetOnly).then_some(target),
@@ -229,7 +228,10 @@ unsafe fn part(
 }
 
 /// `NOT EXISTS (rows)`
-unsafe fn is_absent(query: *mut pg_sys::Query, rows: *mut pg_sys::Query) -> *mut pg_sys::Node {
+///
+/// # Safety
+/// `rows` is a SELECT whose references count their levels from a subquery of `query`.
+pub unsafe fn is_absent(query: *mut pg_sys::Query, rows: *mut pg_sys::Query) -> *mut pg_sys::Node {
     // SAFETY: fresh nodes.
     unsafe {
         let link: *mut pg_sys::SubLink = node::make(pg_sys::NodeTag::T_SubLink);
@@ -259,11 +261,12 @@ unsafe fn target_side(query: *mut pg_sys::Query, condition: *mut pg_sys::Node, t
     // SAFETY: copies are changed.
     unsafe {
         let from = pg_sys::makeFromExpr(node::list([node::table_ref(1)]), std::ptr::null_mut());
-        let out = select(query, from, condition);
+        let out = select(query, from, pg_sys::make_and_qual((*(*query).jointree).quals, condition));
         let entry: *mut pg_sys::RangeTblEntry = node::copy(quals::entry(query, target));
         let permissions = node::copy(pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry));
         (*permissions).requiredPerms = pg_sys::AclMode::from(pg_sys::ACL_SELECT);
         (*entry).perminfoindex = 1;
+        pg_sys::ChangeVarNodes((*entry).securityQuals.cast(), target, 1, 0);
         (*out).rtable = node::list([entry]);
         (*out).rteperminfos = node::list([permissions]);
         quals::lift_cte_references(out);

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 
 use super::{
     merge::{self, Change},
-    once,
+    merge_conflict, once,
     parts::{Names, Part, Parts},
     quals,
     route::{self, Which},
@@ -64,6 +64,7 @@ pub unsafe fn parts(
             let below = quals::condition_on_column(&tiered.cold, (*cold).resultRelation);
             if values.may_have_rows(change.query, node::copy(below)) {
                 quals::restrict(change.query, below);
+                change.when.apply(change.query);
                 parts.push(Part::result(names.make(&format!("cold {}", change.label)), detached(change.query)));
             }
         }
@@ -100,6 +101,7 @@ unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_s
     unsafe {
         let hot: *mut pg_sys::Query = node::copy(query);
         let mut actions = node::members::<pg_sys::MergeAction>((*hot).mergeActionList);
+        let insert = actions.iter().copied().find(|action| (**action).commandType == pg_sys::CmdType::CMD_INSERT);
         actions.retain(|action| compat::merge_match(*action) != Match::SourceOnly);
         if actions.iter().all(|action| (**action).commandType == pg_sys::CmdType::CMD_NOTHING) {
             return None;
@@ -107,6 +109,10 @@ unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_s
         for action in &actions {
             let above = quals::condition_on_column(&tiered.hot, (*hot).resultRelation);
             (**action).qual = pg_sys::make_and_qual(above, (**action).qual);
+        }
+        if let Some(insert) = insert {
+            // The INSERT is unreachable. It makes the join an outer one, without which PostgreSQL drops a row that stops matching.
+            actions.extend([merge_conflict::guard_action(insert), insert]);
         }
         (*hot).mergeActionList = node::list(actions);
         Some(detached(hot))
@@ -124,6 +130,7 @@ unsafe fn insert(
     // SAFETY: copies are changed.
     unsafe {
         let out: *mut pg_sys::Query = node::copy(change.query);
+        let mut when = change.when.clone();
         // Without a key a row belongs nowhere, which the hot table says.
         let side = match key_of((*out).targetList, tiered) {
             Some(key) => values.side_of(key, tiered),
@@ -140,10 +147,10 @@ unsafe fn insert(
             }
             let below = quals::condition_on(&tiered.cold, node::copy(key));
             let belongs = if tier == Which::Cold { below } else { quals::is_not_true(below) };
-            let belongs = quals::where_passed(out, belongs);
-            quals::restrict(out, belongs);
+            when.require(out, belongs);
             route::mark_for_some_rows(out, query);
         }
+        when.apply(out);
         if tier == Which::Cold {
             route::to_cold(out, tiered);
         }

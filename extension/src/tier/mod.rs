@@ -8,9 +8,12 @@
 pub mod bounds;
 mod errors;
 mod in_order;
+mod interleave;
 mod locks;
 mod merge;
+mod merge_conflict;
 mod merge_tiers;
+mod merge_when;
 mod new_row;
 mod once;
 mod partial;
@@ -26,7 +29,7 @@ mod view;
 
 use pgrx::pg_sys;
 
-pub use merge::is_part as is_part_of_merge;
+pub use merge_conflict::OtherActions;
 pub use reads::{LOOK_AT_HOT, reads_cold_tier};
 pub use route::{is_for_some_rows, is_view};
 pub use view::Tiered;

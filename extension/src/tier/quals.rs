@@ -5,7 +5,7 @@
 use pgrx::pg_sys;
 
 use super::view::Side;
-use crate::pg::{catalog, node};
+use crate::pg::{catalog, compat, node};
 
 /// Bitmaps of columns begin at this attribute.
 const FIRST: i32 = pg_sys::FirstLowInvalidHeapAttributeNumber;
@@ -75,6 +75,43 @@ pub unsafe fn retarget(query: *mut pg_sys::Query, from: &[i16], side: &Side) {
         (*info).requiredPerms = permissions.requiredPerms;
         (*info).insertedCols = columns(permissions.insertedCols);
         (*info).updatedCols = columns(permissions.updatedCols);
+        if whole_row && (*target).relkind as u8 == b'f' {
+            expand_whole_rows(query);
+        }
+    }
+}
+
+/// Replaces whole-row references to the target by `ROW(…)`, as the rewriter does for a view. The planner adds a whole-row Var
+/// of type `record` for a foreign target, and confuses it with one of the table's row type above a join. RETURNING does not
+/// read the join's row and stays as it is.
+unsafe fn expand_whole_rows(query: *mut pg_sys::Query) {
+    // SAFETY: the callback's argument is the target's entry, which the mutator copies and does not free.
+    unsafe {
+        let (varno, returning) = ((*query).resultRelation, (*query).returningList);
+        let (target, sublinks) = (entry(query, varno).cast(), std::ptr::null_mut());
+        let expanded = pg_sys::replace_rte_variables(query.cast(), varno, 0, Some(expand_var), target, sublinks);
+        *query = *expanded.cast::<pg_sys::Query>();
+        (*query).returningList = returning;
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn expand_var(
+    var: *mut pg_sys::Var,
+    context: *mut pg_sys::replace_rte_variables_context,
+) -> *mut pg_sys::Node {
+    // SAFETY: the argument is the entry that the Var refers to. Its expansion includes dropped columns, as a row type requires.
+    unsafe {
+        if (*var).varattno != 0 {
+            return node::copy(var).cast();
+        }
+        let row: *mut pg_sys::RowExpr = node::make(pg_sys::NodeTag::T_RowExpr);
+        (*row).args = compat::expand((*context).callback_arg.cast(), (*var).varno).1;
+        (*row).row_typeid = (*var).vartype;
+        (*row).row_format = pg_sys::CoercionForm::COERCE_IMPLICIT_CAST;
+        (*row).location = (*var).location;
+        pg_sys::IncrementVarSublevelsUp(row.cast(), (*var).varlevelsup as i32, 0);
+        row.cast()
     }
 }
 
@@ -161,9 +198,17 @@ pub unsafe fn where_passed(query: *mut pg_sys::Query, condition: *mut pg_sys::No
         if passed.is_null() || pg_sys::contain_volatile_functions(passed) {
             return condition;
         }
+        and_then(node::copy(passed), condition)
+    }
+}
+
+/// `CASE WHEN first THEN second ELSE false END`
+pub fn and_then(first: *mut pg_sys::Node, second: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: only new nodes are written to.
+    unsafe {
         let when: *mut pg_sys::CaseWhen = node::make(pg_sys::NodeTag::T_CaseWhen);
-        (*when).expr = node::copy(passed).cast();
-        (*when).result = condition.cast();
+        (*when).expr = first.cast();
+        (*when).result = second.cast();
         (*when).location = -1;
         let case: *mut pg_sys::CaseExpr = node::make(pg_sys::NodeTag::T_CaseExpr);
         (*case).casetype = pg_sys::BOOLOID;

@@ -8,7 +8,7 @@
 use pgrx::{is_a, pg_sys};
 
 use super::{
-    in_order,
+    in_order, interleave,
     new_row::{NewRow, Unknown},
     once,
     parts::{self, Names, Part, Parts, Returned},
@@ -136,7 +136,9 @@ pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Nam
             route::mark_for_some_rows(insert, query);
             condition.into_iter().for_each(|condition| quals::restrict(insert, condition));
             let positions = is_returning.then(|| from.positions(condition));
-            Part { positions, ..Part::result(names.make(label), insert) }
+            let result = Part { positions, ..Part::result(names.make(label), insert) };
+            interleave::mark(&result, SOURCE, query);
+            result
         });
         parts.push(part);
         parts.extend(results);

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use pgrx::{pg_guard, pg_sys};
 
 use super::undo::Start;
-use crate::session;
+use crate::{fdw::pending, session};
 
 thread_local! {
     /// Open subtransactions, innermost last.
@@ -14,6 +14,22 @@ thread_local! {
 
 pub fn reset() {
     OPEN.with_borrow_mut(Vec::clear);
+    pending::discard_from(0);
+}
+
+/// Whether an open subtransaction inside `outer` has written to the lake.
+pub fn has_writes_inside(outer: u32) -> bool {
+    let writes = session::with(|s| s.txn.writes);
+    OPEN.with_borrow(|open| open.iter().any(|start| start.id() > outer && start.writes() != writes))
+}
+
+/// Attributes all writes so far to `outer`, so that rolling back an open subtransaction inside it keeps them.
+pub fn exclude_writes_inside(outer: u32) {
+    OPEN.with_borrow_mut(|open| {
+        for start in open.iter_mut().filter(|start| start.id() > outer) {
+            session::with(|s| start.exclude_writes(s));
+        }
+    });
 }
 
 fn started(id: u32) {
@@ -28,6 +44,7 @@ fn ended(id: u32, aborted: bool) {
         open.drain(at..).next()
     });
     if aborted && let Some(start) = start {
+        pending::discard_from(id);
         session::try_with(|s| {
             // Everything that began after it began is in it.
             s.txn.drains.retain(|drain| drain.subxact < id);

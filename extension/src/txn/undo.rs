@@ -46,6 +46,16 @@ impl Start {
     pub fn id(&self) -> u32 {
         self.id
     }
+
+    pub fn writes(&self) -> u32 {
+        self.writes
+    }
+
+    /// Treats all writes so far as preceding the subtransaction.
+    pub fn exclude_writes(&mut self, session: &Session) {
+        self.writes = session.txn.writes;
+        self.dirty.clone_from(&session.txn.dirty);
+    }
 }
 
 impl Session {

@@ -9,7 +9,7 @@ use super::{Delivered, Scan, batch_context, plan_of, state};
 use crate::{
     delta,
     error::OrRaise,
-    fdw::{expressions::comes_from_nodes, kept::Keeper, keys, shared},
+    fdw::{expressions::comes_from_nodes, kept::Keeper, keys, pending, shared},
     session, txn,
 };
 
@@ -30,7 +30,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             true => delta::to_change(plan.foreign_table.into(), &plan.table),
             false => delta::of(plan.foreign_table.into()),
         };
-        let changes_before = session::with(|s| s.txn.changes_of(&plan.table));
+        let changes_before = pending::visible_changes(&plan.table, (*(*estate).es_snapshot).curcid).or_raise();
         let keeper = Keeper::of(&plan);
         shared::join(estate as usize);
         let state = Scan {
@@ -67,7 +67,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         if let Some(delta) = delta.filter(|_| (scan.plan.is_target || scan.plan.locks) && !is_second) {
             txn::lock_rows(&scan.plan.table, &scan.plan.relation).or_raise();
             if scan.plan.locks && !session::with(|s| s.txn.shared_rows.contains(&scan.plan.table)) {
-                scan.locker = Some(context.switch_to(|_| delta::Locker::open((*node).ss.ss_currentRelation, delta)));
+                scan.locker = Some(context.switch_to(|_| delta::Locker::open(node, delta)));
             }
         }
         if (scan.reads_for_write() || scan.was_dirty() || is_half) && !comes_late && !is_second {

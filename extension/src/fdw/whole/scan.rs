@@ -370,6 +370,9 @@ impl Scan {
     /// fails, the slower forms of the statement are tried, and then PostgreSQL's plan.
     fn start(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
         if self.stream.is_none() {
+            if self.sees_own_changes()? {
+                return self.fall_back(FallbackCause::Bind, "the transaction changed a table after planning");
+            }
             if !self.has_usable_values(econtext) {
                 return self.fall_back(FallbackCause::Parameter, "a parameter cannot be sent to the engine");
             }
@@ -396,6 +399,14 @@ impl Scan {
                 _ => return self.fall_back(cause, &error.to_string()),
             }
         }
+    }
+
+    /// Whether the snapshot sees uncommitted changes in the lake, which a pushed-down query cannot read.
+    fn sees_own_changes(&self) -> Result<bool> {
+        // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
+        let command = unsafe { (*(*(self.estate as *mut pg_sys::EState)).es_snapshot).curcid };
+        let changes = self.answer.tables.iter().map(|table| crate::fdw::pending::visible_changes(table, command));
+        Ok(changes.sum::<Result<u32>>()? > 0)
     }
 
     /// Fetches the first batch, or starts the fallback.

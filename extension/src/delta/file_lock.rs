@@ -1,0 +1,82 @@
+//! Locks on rows of the lake's files, which have no tuple header to hold one.
+//!
+//! They are tuple locks in PostgreSQL's lock manager. SELECT FOR UPDATE and FOR SHARE keep theirs until the transaction ends. A
+//! writer holds one only until it has added a row to the delta, which carries all locks from then on.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use pgrx::{PgMemoryContexts, pg_sys};
+
+use super::{INDEX_COLUMNS, gone};
+use crate::{pg::index, session};
+
+/// The lock of one row.
+pub struct FileLock<'a> {
+    delta: pg_sys::Relation,
+    file: &'a str,
+    position: i64,
+    hash: u64,
+    mode: i32,
+}
+
+impl<'a> FileLock<'a> {
+    /// # Safety
+    /// `delta` stays open for as long as the value is used.
+    pub unsafe fn new(delta: pg_sys::Relation, file: &'a str, position: i64, is_shared: bool) -> Self {
+        // All backends of a server run the same library, so they compute the same hash.
+        let mut hasher = DefaultHasher::new();
+        (file, position).hash(&mut hasher);
+        let mode = if is_shared { pg_sys::RowShareLock } else { pg_sys::ExclusiveLock };
+        Self { delta, file, position, hash: hasher.finish(), mode: mode as i32 }
+    }
+
+    /// No real tuple has an offset this high.
+    fn tag(&self) -> pg_sys::ItemPointerData {
+        let ip_blkid = pg_sys::BlockIdData { bi_hi: (self.hash >> 32) as u16, bi_lo: (self.hash >> 16) as u16 };
+        pg_sys::ItemPointerData { ip_blkid, ip_posid: self.hash as u16 | 0x8000 }
+    }
+
+    /// Waits for the lock. Returns false, without holding it, if a row of the delta has replaced the row of the files.
+    pub fn acquire(&self) -> bool {
+        // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
+        unsafe {
+            loop {
+                pg_sys::LockTuple(self.delta, &mut self.tag(), self.mode);
+                let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
+                dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
+                let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {
+                    let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
+                    gone::is_named(self.delta, index, &raw mut dirty, self.file, self.position)
+                });
+                if !is_replaced {
+                    return true;
+                }
+                self.release();
+                if dirty.xmin == pg_sys::InvalidTransactionId {
+                    return false;
+                }
+                // The transaction that replaced the row may still roll back.
+                pg_sys::XactLockTableWait(dirty.xmin, self.delta, std::ptr::null_mut(), pg_sys::XLTW_Oper::XLTW_None);
+            }
+        }
+    }
+
+    /// Like [`Self::acquire`], for a lock that is kept. The shared lock table is small, so this also returns false once the
+    /// transaction has used half of `max_locks_per_transaction` for such locks.
+    pub fn acquire_to_keep(&self) -> bool {
+        // SAFETY: the setting is constant after server start.
+        let limit = unsafe { pg_sys::max_locks_per_xact } as usize / 2;
+        let has_room = session::with(|s| s.txn.file_locks.len() < limit || s.txn.file_locks.contains(&self.hash));
+        let is_held = has_room && self.acquire();
+        if is_held {
+            session::with(|s| s.txn.file_locks.insert(self.hash));
+        }
+        is_held
+    }
+
+    /// Undoes one successful [`Self::acquire`].
+    pub fn release(&self) {
+        // SAFETY: the delta is open.
+        unsafe { pg_sys::UnlockTuple(self.delta, &mut self.tag(), self.mode) };
+    }
+}

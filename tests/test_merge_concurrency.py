@@ -1,0 +1,95 @@
+"""A MERGE that waits for a row gives the result of a heap table or a serialization failure, and never loses its write."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from archive import Archiver, make, month
+from bare import Bare
+from conftest import SCRATCH
+from probe import Running, fails, waits_for
+
+pytestmark = pytest.mark.coldfront
+
+COLUMNS = "id int, ts timestamptz NOT NULL, v int"
+COLD, HOT = month(-5), month(0)
+# The table, and the timestamp of the contested row.
+PLACES = {
+    "lake": ("lake", COLD),
+    "drained": ("wal", COLD),
+    "undrained": ("wal", COLD),
+    "hot": ("tiered", HOT),
+    "cold lake": ("tiered", COLD),
+    "cold wal": ("tiered_wal", COLD),
+}
+ADD, REKEY, DELETE = "UPDATE {t} SET v = v + 100", "UPDATE {t} SET id = 2", "DELETE FROM {t}"
+SMALL = "WHEN MATCHED AND v / 10 < 5 THEN UPDATE SET v = v + 1"
+UPSERT = "WHEN MATCHED AND 1000 / v > 0 THEN UPDATE SET v = v + 1 WHEN NOT MATCHED THEN INSERT VALUES (s.id, {ts}, 0)"
+# The concurrent change, the actions, and whether a different action applies after the wait.
+CASES = [
+    (ADD, SMALL + " WHEN MATCHED THEN UPDATE SET v = v + 2", True),
+    (ADD, "WHEN MATCHED AND v < 50 THEN DELETE WHEN MATCHED THEN UPDATE SET v = v + 2", True),
+    (DELETE, UPSERT, True),
+    (REKEY, UPSERT, True),
+    (REKEY, SMALL + " WHEN NOT MATCHED BY SOURCE THEN DELETE", True),
+    (REKEY, UPSERT + " WHEN NOT MATCHED BY SOURCE THEN DELETE", True),
+    (ADD, UPSERT, False),
+    (ADD, SMALL, False),
+    (DELETE, SMALL + " WHEN MATCHED THEN DELETE", False),
+]
+
+
+@pytest.fixture(scope="module")
+def bare(tmp_path_factory):
+    with Bare(SCRATCH / f"merge-{os.getpid()}", **{"fsync": "off", "coldfront.drain_ms": "0"}) as made, made.connect() as db:
+        archiver = Archiver(made, tmp_path_factory.mktemp("archiver"))
+        db.execute(f"CREATE TABLE heap ({COLUMNS})")
+        for path, tiered in (("lake", "tiered"), ("wal", "tiered_wal")):
+            db.execute(f"CREATE TABLE {path} ({COLUMNS}) USING iceberg")
+            name = make(db, "public", tiered, [-5, 0], COLUMNS, rows=0)
+            archiver.call("register", "--table", name, "--period", "monthly", "--hot-period", "2 months")
+            archiver.run(name)
+            for table in (path, tiered):
+                db.execute("SELECT coldfront.set_write_path('public', %s, %s)", [table, path])
+        db.execute("CREATE ROLE app; GRANT ALL ON heap, lake, wal, tiered, tiered_wal TO app; CREATE ROLE outsider")
+        yield made
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_merge_after_a_wait(bare, place):
+    table, ts = PLACES[place]
+    with bare.connect() as db, bare.connect() as other:
+        other.execute("SET ROLE app")
+        for change, actions, may_fail in CASES:
+            results = []
+            for t in ("heap", table):
+                db.execute(f"DELETE FROM {t}; INSERT INTO {t} VALUES (1, {ts}, 10)")
+                if t.endswith("wal") and place != "undrained":
+                    db.execute(f"SELECT coldfront.drain('{t}')")
+                merge = f"MERGE INTO {t} AS t USING (VALUES (1)) AS s (id) ON t.id = s.id " + actions.format(ts=ts)
+                with db.transaction(), bare.connect() as watcher:
+                    db.execute(change.format(t=t))
+                    waiting = Running(other, merge)
+                    waits_for(watcher, waiting.pid, "Lock")
+                if may_fail and waiting.join().error:
+                    waiting.fails("40001")
+                    waiting = Running(other, merge)
+                results.append((waiting.works().rowcount, db.execute(f"SELECT id, v FROM {t} ORDER BY 1, 2").fetchall()))
+            assert results[1] == results[0], (change, actions)
+
+
+@pytest.mark.parametrize("table", ["lake", "wal", "tiered"])
+def test_privileges_on_a_view_do_not_reach_hidden_rows(bare, table):
+    with bare.connect() as db:
+        db.execute(f"DELETE FROM {table}; INSERT INTO {table} VALUES (1, {COLD}, 30), (2, {COLD}, 10), (3, {HOT}, 20)")
+        db.execute(f"CREATE VIEW big_{table} AS SELECT * FROM {table} WHERE v >= 20; GRANT ALL ON big_{table} TO outsider")
+        db.execute("SET ROLE outsider")
+        merge = f"MERGE INTO big_{table} AS b USING (VALUES (1)) AS s (id) ON b.id = s.id WHEN NOT MATCHED BY SOURCE THEN DELETE RETURNING b.id"
+        if table == "tiered":
+            for statement in (merge, "UPDATE big_tiered SET v = 0", "DELETE FROM big_tiered"):
+                fails(db, statement, "0A000")
+        else:
+            assert db.execute(merge).fetchall() == [(3,)]
+        db.execute("RESET ROLE")
+        assert db.execute(f"SELECT id, v FROM {table} WHERE id < 3 ORDER BY id").fetchall() == [(1, 30), (2, 10)]
