@@ -64,6 +64,8 @@ pub enum Kind {
     Deltas = 16,
     /// JSON [`FallbackCause`], for the metrics. It is never answered.
     Fallback = 32,
+    /// JSON [`crate::upkeep::Upkeep`]. Answer: `Done`, with the JSON result of the request.
+    Upkeep = 20,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -104,6 +106,7 @@ impl TryFrom<u8> for Kind {
             Undo,
             Deltas,
             Fallback,
+            Upkeep,
             Ready,
             Kind::Error,
             Schema,

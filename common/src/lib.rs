@@ -24,5 +24,6 @@ pub mod repeat;
 pub mod sqlstate;
 pub mod turns;
 pub mod types;
+pub mod upkeep;
 pub mod watermark;
 pub mod zone;

@@ -101,3 +101,14 @@ pub async fn pins(connection: &mut PgConnection, relation: &Relation) -> Result<
     let pins = sqlx::query_scalar("SELECT coldfront._pinned_snapshots($1)").bind(&relation.reference);
     Ok(pins.fetch_all(connection).await.during(format!("asking which snapshots of {relation} are needed"))?)
 }
+
+/// Fails in a copy of the database, which does not know what files the original needs. `token` is the table's owner token. It is
+/// ignored for a read-only relation, whose table another database archives to.
+pub async fn require_owner(connection: &mut PgConnection, relation: &Relation, token: Option<&String>) -> Result<()> {
+    let check = sqlx::query(
+        "SELECT coldfront._require_file_owner($1, (SELECT $2 FROM coldfront.tiered_views WHERE iceberg_table = $1 AND is_writable))",
+    );
+    let checked = check.bind(&relation.reference).bind(token.cloned()).execute(connection).await;
+    checked.during(format!("checking that this database owns the files of {relation}"))?;
+    Ok(())
+}

@@ -131,7 +131,7 @@ impl Session<'_> {
         let (outcome, requests) = match work {
             Err(error) => (Err(error), 0),
             Ok(mut work) => {
-                let outcome = perform(&mut work, task, args).await;
+                let outcome = perform(&mut self.connection, &mut work, task, args).await;
                 let requests = work.requests() - before;
                 if let (Some(seen), false) = (work.measured.take(), dry_run) {
                     state::record(&mut self.connection, &work, seen, args).await?;
@@ -183,8 +183,11 @@ impl Session<'_> {
     }
 }
 
-async fn perform(work: &mut Work<'_>, task: Task, args: &PolicyArgs) -> Result<Outcome> {
+async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task, args: &PolicyArgs) -> Result<Outcome> {
     let head = work.load().await?;
+    if !work.dry_run {
+        db::require_owner(connection, work.relation, head.metadata.properties().get("coldfront.owner")).await?;
+    }
     let policy = Policy::new(args, &work.relation.configured, &head.metadata)?;
     match task {
         Task::Compact => compact::run(work, &policy, head).await,

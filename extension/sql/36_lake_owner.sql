@@ -14,8 +14,10 @@ CREATE TABLE IF NOT EXISTS coldfront.lake_token (
     iceberg_table text PRIMARY KEY,
     -- Those that the table may have; it is to have the last one.
     tokens        text[] NOT NULL,
-    noted_by      text NOT NULL DEFAULT coldfront._database_id(pg_catalog.current_database())
+    noted_by      text NOT NULL DEFAULT coldfront._owner_id()
 );
+-- Releases before 0.3.0 had another default.
+ALTER TABLE coldfront.lake_token ALTER noted_by SET DEFAULT coldfront._owner_id();
 COMMENT ON TABLE coldfront.lake_token IS 'By what this database knows its own tables in the lake';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.lake_token', '');
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.lake_token TO coldfront_admin;
@@ -32,6 +34,9 @@ CREATE OR REPLACE FUNCTION coldfront._unbind(p_ref text) RETURNS boolean
 DECLARE
     v_uuid text := (SELECT table_uuid FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
 BEGIN
+    IF coldfront._is_lost(p_ref) THEN
+        RETURN false;
+    END IF;
     UPDATE coldfront.tiered_views SET table_uuid = NULL WHERE iceberg_table = p_ref;
     RETURN coalesce(v_uuid <> coldfront._lake_uuid(p_ref), false);
 EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
@@ -61,6 +66,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._lake_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    PERFORM coldfront._await_relocation();
     RETURN (SELECT nullif(r ->> 'value', '') FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.owner''', p_ref)) AS r);
 EXCEPTION WHEN undefined_table THEN
     RETURN NULL;
@@ -72,7 +78,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._is_foreign(p_ref text, p_token text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p_token IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.lake_token AS t WHERE t.iceberg_table = p_ref AND p_token = ANY (t.tokens)
-        AND NOT EXISTS (SELECT FROM pg_database AS d WHERE d.datname <> current_database() AND coldfront._database_id(d.datname) = t.noted_by));
+        AND NOT EXISTS (SELECT FROM pg_database AS d WHERE d.datname <> current_database() AND starts_with(t.noted_by || '/', coldfront._database_id(d.datname) || '/')));
 $$;
 
 -- Raises if a table is another database's; returns its token.
@@ -104,8 +110,8 @@ BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
     RAISE EXCEPTION 'coldfront: the Iceberg table of %.% belongs to another database: this one is a copy, or was restored from a backup',
         quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-        USING ERRCODE = '55000', DETAIL = 'Each of the two would remove what the other one archives.',
-            HINT = format('Leave archiving to the other one, and drop the relation here with coldfront.drop_iceberg_table(%L, %L, false), which spares the lake. '
+        USING ERRCODE = '55000', DETAIL = 'Each of the two would remove rows and files that the other one needs.',
+            HINT = format('Leave archiving and maintenance to the other one, and drop the relation here with coldfront.drop_iceberg_table(%L, %L, false), which spares the lake. '
                 'If this database takes the place of the other one: SELECT coldfront.take_over(%1$L, %2$L), or coldfront-archiver take-over.',
                 v_entry.schema_name, v_entry.table_name);
 END
@@ -139,7 +145,7 @@ BEGIN
     -- What the last token is can change until the claim is there.
     PERFORM coldfront._claim_iceberg_lock(p_ref);
     PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET %s', p_ref, coldfront._token_option(p_ref)));
-    UPDATE coldfront.lake_token SET tokens = tokens[cardinality(tokens):], noted_by = DEFAULT WHERE iceberg_table = p_ref;
+    UPDATE coldfront.lake_token SET tokens = tokens[cardinality(tokens):] WHERE iceberg_table = p_ref;
 END
 $$;
 
@@ -148,9 +154,9 @@ CREATE OR REPLACE FUNCTION coldfront._disown(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other boolean := coldfront._unbind(p_ref);
-    v_token text := coldfront._lake_token(p_ref);
+    v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._lake_token(p_ref) END;
 BEGIN
-    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token) THEN
+    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token) AND coldfront._owns_files(p_ref) THEN
         PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET (''coldfront.owner'' = '''')', p_ref));
     END IF;
     DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
@@ -158,13 +164,14 @@ END
 $$;
 
 -- Whether a drop leaves the lake's table alone, as another relation's or database's. Raises if its objects were to go. A drop cannot be
--- undone, so a restored dump may not do it either while it and the original still look alike.
+-- undone, so a copy may not do it either while it and the original still look alike.
 CREATE OR REPLACE FUNCTION coldfront._drop_spares(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other   boolean := coldfront._unbind(p_ref);
-    v_foreign boolean := v_other OR coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) OR EXISTS (SELECT FROM coldfront.lake_token
-        WHERE iceberg_table = p_ref AND noted_by <> coldfront._database_id(current_database()));
+    -- Without its metadata file a table names no files, so any database may drop it from its own catalog.
+    v_foreign boolean := NOT coldfront._is_lost(p_ref)
+        AND (v_other OR coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) OR NOT coldfront._owns_files(p_ref));
 BEGIN
     IF v_other AND p_purge THEN
         RAISE EXCEPTION 'coldfront: the Iceberg catalog has another table % than the one that the relation was made from', p_ref USING ERRCODE = '55000',
@@ -192,6 +199,7 @@ BEGIN
         -- Another program's.
         PERFORM coldfront._unbind(v_ref);
         UPDATE coldfront.tiered_views SET table_uuid = coldfront._lake_uuid(v_ref) WHERE iceberg_table = v_ref;
+        PERFORM coldfront._take_files(v_ref);
         RETURN;
     END IF;
     -- The end of the transaction binds it to the table that is there now.
@@ -204,6 +212,7 @@ BEGIN
     PERFORM coldfront._put_aside(p_schema, p_table, v_ref);
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._give_token(v_ref);
+    PERFORM coldfront._take_files(v_ref);
 END
 $$;
 COMMENT ON FUNCTION coldfront.take_over IS 'Makes the Iceberg table of a relation this database''s own, where a copy or a backup of the database goes on in its place';

@@ -42,7 +42,8 @@ DECLARE
 BEGIN
     LOOP
         v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_name);
-        EXIT WHEN NOT coldfront._drops_lake_table(v_ref) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = v_ref);
+        EXIT WHEN NOT coldfront._drops_lake_table(v_ref) AND NOT coldfront._is_being_dropped(v_ref)
+              AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = v_ref);
         v_name := coldfront._lake_name(p_table) || '_' || p_number;
         p_number := p_number + 1;
     END LOOP;
@@ -222,6 +223,7 @@ BEGIN
 
     v_partition := coldfront._partition_clause(coalesce(p_partition_cols, '{}'), v_names, v_types);
     PERFORM coldfront._claim_iceberg_lock(v_ref);
+    PERFORM coldfront._free_lake_name(v_ref);
     PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._exec_iceberg_with_claim(v_ref,

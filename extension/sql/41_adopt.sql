@@ -97,7 +97,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: the Iceberg table % is %.% already', v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
             USING ERRCODE = '42710', HINT = 'coldfront.release_iceberg_table() lets it go.';
     END IF;
-    PERFORM coldfront._check_new_relation(p_schema, p_table);
+    PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref), coldfront._await_relocation();
     SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null), coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
       INTO v_names, v_types, v_required, v_nested
       FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}')) AS c;
@@ -125,6 +125,7 @@ BEGIN
       INTO v_select, v_definition FROM coldfront._column_types(v_names, v_types) AS t;
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, table_uuid)
     VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref));
+    INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (v_ref, '{}') ON CONFLICT DO NOTHING;
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L, padded ''true'')',
         v_foreign, v_definition, v_namespace, p_table, p_schema || '.' || p_table);
     FOREACH v_column IN ARRAY v_nested LOOP
@@ -156,7 +157,10 @@ BEGIN
         RAISE EXCEPTION 'coldfront: relation %.% is tiered, and its Iceberg table has some of its rows only', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'coldfront-archiver restore brings its cold rows back.';
     END IF;
-    IF coldfront._delta(v_entry.foreign_table) IS NOT NULL THEN
+    IF coldfront._is_lost(v_entry.iceberg_table) THEN
+        -- This is refused if undrained rows would be lost.
+        PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
+    ELSIF coldfront._delta(v_entry.foreign_table) IS NOT NULL THEN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     PERFORM coldfront._disown(v_entry.iceberg_table);

@@ -279,6 +279,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF v_ref IS NULL THEN
+        PERFORM coldfront._free_lake_name(v_new);
         PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
         v_token := coldfront._lake_token(v_new);
         IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN

@@ -262,7 +262,7 @@ BEGIN
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_spares(p_entry.iceberg_table, p_purge);
-    IF NOT (p_purge OR v_spared) THEN
+    IF NOT (p_purge OR v_spared OR coldfront._is_lost(p_entry.iceberg_table)) THEN
         PERFORM coldfront._refuse_to_lose_rows(p_entry);
     END IF;
     FOR v_attempt IN SELECT attempt_id FROM coldfront.archive_attempt

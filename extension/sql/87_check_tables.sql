@@ -28,13 +28,21 @@ BEGIN
         v_error := coldfront._error_of(format('SELECT coldfront._lake_head(%L)', v_entry.iceberg_table), p_wait);
         IF v_error.state = '42P01' THEN
             v_lost := v_lost || v_entry;
+        ELSIF v_error.state = '58030' THEN
+            -- The files of this table cannot be read, which says nothing about the others.
+            RETURN QUERY SELECT * FROM coldfront._check_lost_table(v_entry);
+            RETURN QUERY SELECT 'error', concat_ws(': ', format('%I.%I', v_entry.schema_name, v_entry.table_name), v_error.message, nullif(v_error.detail, '')), v_error.hint
+                          WHERE NOT FOUND;
         ELSIF v_error.state IS NOT NULL THEN
             RETURN QUERY SELECT 'error', concat_ws(': ', v_error.message, nullif(v_error.detail, '')), v_error.hint;
             EXIT;
         ELSE
             v_seen := v_seen + 1;
-            IF NOT v_entry.is_iceberg_only THEN
-                v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)', v_entry.iceberg_table), p_wait);
+            IF v_entry.is_writable THEN
+                v_error := coldfront._error_of(format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()', v_entry.iceberg_table), p_wait);
+                IF v_error.state IS NULL AND NOT v_entry.is_iceberg_only THEN
+                    v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)', v_entry.iceberg_table), p_wait);
+                END IF;
                 RETURN QUERY SELECT 'error', format('%s. If this database is to go on in its place', v_error.message),
                     format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name) WHERE v_error.state = '55000';
             END IF;

@@ -53,6 +53,7 @@ pub fn current() -> Result<Lake> {
         read_secrets()
     })?;
     if embedded::is_used() {
+        crate::worker::upkeep::await_relocation();
         let lake = Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
         if lake.has_directory() {
             return Ok(lake);

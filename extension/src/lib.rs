@@ -13,6 +13,7 @@ mod error;
 mod fdw;
 mod guc_checks;
 mod gucs;
+mod identity;
 mod lake;
 mod log_mask;
 mod mesh;
@@ -47,6 +48,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     // SAFETY: the postmaster has a single thread.
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     gucs::init();
+    identity::init();
     worker::init();
     delta::init();
     txn::init();

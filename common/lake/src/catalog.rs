@@ -288,7 +288,7 @@ impl Catalog {
     pub async fn place(&self, table: &TableId) -> Result<TablePlace> {
         let what = table.to_string();
         let bytes = match &self.embedded {
-            Some(embedded) => embedded.load(table).await?.into(),
+            Some(embedded) => embedded.load_location(table).await?.into(),
             None => self.read(&self.table_path(table).await?, &what).await?,
         };
         Ok(self.parse::<PlaceAnswer>(&what, &bytes)?.metadata)

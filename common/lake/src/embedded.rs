@@ -36,6 +36,24 @@ impl Embedded {
         Ok(answer(&at, &metadata))
     }
 
+    /// As [`Self::load`], for a caller that needs only the table's location and properties. If the metadata file is lost or outside
+    /// the warehouse, the location is derived from its path, so that one broken table does not stop the maintenance of the others.
+    pub async fn load_location(&self, table: &TableId) -> Result<Vec<u8>> {
+        let at = self.place(table).await?;
+        let (files, location) = (self.files.clone(), at.clone());
+        let metadata = run(table, move || match files.read(&location) {
+            Ok(content) if serde_json::from_slice::<serde::de::IgnoredAny>(&content).is_ok() => Ok(content),
+            Err(error) if files.contains(&location) && !matches!(error, Error::Lost(_)) => Err(error),
+            _ => {
+                let resolved = files.resolve(&location);
+                let directory = resolved.rsplit_once('/').map_or("", |(directory, _)| directory);
+                let location = directory.strip_suffix("/metadata").unwrap_or(directory);
+                Ok(serde_json::json!({"location": location, "properties": {}}).to_string().into_bytes())
+            }
+        });
+        Ok(answer(&at, &metadata.await?))
+    }
+
     /// What a REST catalog answers to a commit. Nothing is ever half committed: PostgreSQL's table has the new name or not.
     pub async fn commit(
         &self,
@@ -87,7 +105,7 @@ async fn run<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(work).await.map_err(LakeError::Task)?;
     done.map_err(|error| match error {
         Error::Conflict(_) => LakeError::Conflict { what: table.to_string() },
-        Error::Refused(why) | Error::Denied(why) | Error::Broken(why) => LakeError::Refused(why),
+        Error::Refused(why) | Error::Denied(why) | Error::Broken(why) | Error::Lost(why) => LakeError::Refused(why),
     })
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
 
 use crate::files::outside;
+use crate::layout::{descendants, entries};
 use crate::{Error, Result};
 
 /// Directories of each table.
@@ -74,34 +75,54 @@ impl Directory {
         new.into_iter().try_for_each(|directory| sync_directory(&directory))
     }
 
-    /// Removes a file that no transaction of PostgreSQL will ever know.
-    pub fn forget(&self, location: &str) {
-        if let Ok(path) = self.path(location)
-            && let Err(error) = fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
+    /// Writes a file atomically, whether or not it exists. Its name is safe from a power cut only after [`Self::sync`].
+    pub fn replace(&self, location: &str, content: &[u8]) -> Result<()> {
+        let path = self.path(location)?;
+        // Base backups skip names with this prefix.
+        let temporary = path.with_file_name(format!("pgsql_tmp.{}", uuid::Uuid::new_v4().simple()));
+        let write = || {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            let mut file = File::create_new(&temporary)?;
+            file.write_all(content)?;
+            if path.exists() {
+                file.sync_all()?;
+            }
+            fs::rename(&temporary, &path)
+        };
+        write().map_err(|error| {
+            let _ = fs::remove_file(&temporary);
+            unwritable(&path, &error)
+        })
+    }
+
+    /// Removes a file if it exists.
+    pub fn remove(&self, location: &str) -> Result<()> {
+        let path = self.path(location)?;
+        // A link may lead out of the warehouse.
+        if let (Some(Ok(parent)), Ok(root)) = (path.parent().map(fs::canonicalize), fs::canonicalize(&self.root))
+            && !parent.starts_with(root)
         {
-            tracing::warn!(path = %path.display(), %error, "cannot remove a file that no table uses");
+            return Ok(());
+        }
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unwritable(&path, &error)),
+            _ => Ok(()),
         }
     }
 
-    /// Removes a table's directory with all that is in it.
-    pub fn remove_table(&self, location: &str) -> Result<()> {
-        let path = self.path(location)?;
-        fs::remove_dir_all(&path).map_err(|e| unwritable(&path, &e))
-    }
-
-    /// Removes the directories of a table that was never made, unless something is in them.
-    pub fn forget_table(&self, location: &str) {
-        if let Ok(path) = self.path(location) {
-            for directory in PARTS.iter().map(|part| path.join(part)).chain([path.clone()]) {
-                let _ = fs::remove_dir(directory);
-            }
+    /// Removes the directories of a table if they hold no file. Another table in the same location needs even the empty ones.
+    pub fn remove_empty_table(&self, location: &str) {
+        if let Ok(path) = self.path(location)
+            && path != self.root
+            && descendants(&path).is_ok_and(|files| files.is_empty())
+        {
+            remove_empty_directories(&path);
         }
     }
 
     /// Where a location is on this machine.
-    fn path(&self, location: &str) -> Result<PathBuf> {
-        let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
+    pub fn path(&self, location: &str) -> Result<PathBuf> {
+        let path = local(location);
         let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
         match is_plain && path.starts_with(&self.root) {
             true => Ok(path.to_owned()),
@@ -114,15 +135,29 @@ impl Directory {
     }
 }
 
+/// The path of a location, which clients write as `/path`, `file:/path` or `file:///path`.
+pub fn local(location: &str) -> &Path {
+    Path::new(location.strip_prefix("file://").or_else(|| location.strip_prefix("file:")).unwrap_or(location))
+}
+
+pub fn remove_empty_directories(directory: &Path) {
+    entries(directory).unwrap_or_default().iter().for_each(|entry| remove_empty_directories(entry));
+    let _ = fs::remove_dir(directory);
+}
+
 fn sync_directory(path: &Path) -> Result<()> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(|e| unwritable(path, &e))
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Error {
-    Error::Broken(format!("cannot read {} in the warehouse: {}", path.display(), reason(error)))
+pub fn unreadable(path: &Path, error: &io::Error) -> Error {
+    let message = format!("cannot read {} in the warehouse: {}", path.display(), reason(error));
+    match error.kind() {
+        io::ErrorKind::NotFound => Error::Lost(format!("{message}; see coldfront.check()")),
+        _ => Error::Broken(message),
+    }
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> Error {
+pub fn unwritable(path: &Path, error: &io::Error) -> Error {
     Error::Broken(format!("cannot write {} in the warehouse: {}", path.display(), reason(error)))
 }
 
@@ -173,7 +208,7 @@ mod tests {
         let files = Directory::new(place.path());
         let location = place.path().join("n/t").display().to_string();
         files.make_table(&location).unwrap();
-        files.forget_table(&location);
+        files.remove_empty_table(&location);
         assert!(!Path::new(&location).exists());
     }
 }

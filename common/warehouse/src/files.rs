@@ -11,7 +11,9 @@ use crate::{Error, Result};
 
 /// Nothing outside of the warehouse is opened, whatever a location says.
 pub struct Files {
-    root: String,
+    pub(crate) root: String,
+    /// Whether base backups copy the warehouse.
+    pub(crate) is_in_data_directory: bool,
     place: Place,
 }
 
@@ -31,12 +33,16 @@ impl Files {
             true => Place::Directory(Directory::new(Path::new(&root))),
             false => Place::Objects(Box::new(Objects::new(lake))),
         };
-        Self { root, place }
+        let is_in_data_directory =
+            lake.has_directory() && Path::new(&root).ancestors().any(|directory| directory.join("PG_VERSION").exists());
+        Self { root, is_in_data_directory, place }
     }
 
-    /// Where a new table may be.
-    pub fn location(&self, namespace: &str, directory: &str) -> String {
-        format!("{}/{namespace}/{directory}", self.root)
+    pub fn contains(&self, location: &str) -> bool {
+        match &self.place {
+            Place::Directory(directory) => directory.path(location).is_ok(),
+            Place::Objects(objects) => objects.contains(location),
+        }
     }
 
     /// The whole of a file.
@@ -72,66 +78,44 @@ impl Files {
     }
 
     /// Removes what [`Self::make_table`] made, unless there is something in it.
-    pub fn forget_table(&self, location: &str) {
+    pub fn remove_empty_table(&self, location: &str) {
         if let Place::Directory(directory) = &self.place {
-            directory.forget_table(location);
+            directory.remove_empty_table(location);
         }
     }
 
     /// Removes a file that no transaction of PostgreSQL will ever know.
     pub fn forget(&self, location: &str) {
-        match &self.place {
-            Place::Directory(directory) => directory.forget(location),
-            Place::Objects(objects) => objects.forget(location),
+        if let Err(error) = self.remove(&BTreeSet::from([location.to_owned()])) {
+            tracing::warn!(location, %error, "cannot remove a file that no table uses");
         }
     }
 
-    /// Removes a table's files, all that are below its location.
-    pub fn remove_table(&self, location: &str) {
-        // Namespace and table: a location that is less deep may hold other tables.
-        let plain = location.strip_prefix("file://").unwrap_or(location);
-        let below = plain.strip_prefix(&self.root).unwrap_or_default();
-        if below.split('/').filter(|part| !matches!(*part, "" | ".")).count() < 2 {
-            return tracing::warn!(location, "the files of a dropped table stay: others may be there too");
+    /// Removes those of the files that exist and are inside the warehouse.
+    pub(crate) fn remove(&self, locations: &BTreeSet<String>) -> Result<()> {
+        let inside: Vec<&str> = locations.iter().map(String::as_str).filter(|file| self.contains(file)).collect();
+        match &self.place {
+            Place::Directory(directory) => inside.iter().try_for_each(|file| directory.remove(file)),
+            Place::Objects(objects) => objects.remove(&inside),
         }
-        let removed = match &self.place {
-            Place::Directory(directory) => directory.remove_table(location),
-            Place::Objects(objects) => objects.remove_table(location),
-        };
-        match removed {
-            Ok(()) => tracing::info!(location, "removed the files of a dropped table"),
-            Err(error) => tracing::warn!(location, %error, "cannot remove the files of a dropped table"),
+    }
+
+    /// Writes a file atomically, whether or not it exists. It is safe from a power cut only after [`Self::sync`].
+    pub(crate) fn replace(&self, location: &str, content: &[u8]) -> Result<()> {
+        match &self.place {
+            Place::Directory(directory) => directory.replace(location, content),
+            Place::Objects(objects) => objects.write(location, content),
         }
     }
 }
 
 pub(crate) fn outside(location: &str, root: &str) -> Error {
-    Error::Refused(format!(
-        "{location} is not in the warehouse {root}, and nothing else is opened: set coldfront.warehouse to the place that has it"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_files_of_one_table_are_removed_however_its_location_is_written() {
-        let place = tempfile::tempdir().unwrap();
-        let root = place.path().join("warehouse");
-        let files = Files::of(&Lake { warehouse: root.display().to_string(), ..Lake::default() });
-        for table in ["a", "b", "c"] {
-            files.make_table(&files.location("n", table)).unwrap();
+    // A restored backup must not be sent to the files of its original.
+    let advice = match location.contains(crate::layout::DEFAULT_WAREHOUSE) {
+        true => {
+            "the table has not been relocated to this warehouse; retry in a new session on the primary, or see coldfront.check()"
         }
-        for location in ["", "/", "/n", "/n/", "/n/."] {
-            files.remove_table(&format!("{}{location}", root.display()));
-            files.remove_table(&format!("file://{}{location}", root.display()));
-        }
-        assert!(root.join("n/a").exists() && root.join("n/b").exists());
-
-        files.remove_table(&files.location("n", "a"));
-        files.remove_table(&format!("file://{}", files.location("n", "b")));
-        assert!(!root.join("n/a").exists() && !root.join("n/b").exists());
-        assert!(root.join("n/c").exists());
-    }
+        false => "set coldfront.warehouse to the place that has it",
+    };
+    Error::Refused(format!("{location} is not in the warehouse {root}, and nothing else is opened: {advice}"))
 }

@@ -1,11 +1,19 @@
 //! The warehouse of the embedded lake: Iceberg tables in a directory or an object store. The engine and the programs write it,
 //! each commit as a new metadata file. Which file counts is not known here: PostgreSQL's table says so.
 
+mod avro;
+mod contents;
 mod directory;
 mod files;
+mod flatten;
+mod layout;
 pub mod manifest;
 mod next;
 mod objects;
+mod owner;
+mod purge;
+mod relocate;
+mod rewrite;
 
 pub use files::Files;
 pub use next::{Next, Written};
@@ -24,6 +32,9 @@ pub enum Error {
     /// The object store does not know the credentials, or does not let them do this.
     #[error("{0}")]
     Denied(String),
+    /// A file is missing or damaged, so a retry cannot help.
+    #[error("{0}")]
+    Lost(String),
     /// The disk or the store, or a file on it.
     #[error("{0}")]
     Broken(String),

@@ -7,7 +7,7 @@
 use iceberg::spec::{Manifest, Schema, SchemaRef};
 use serde_json::Value;
 
-const MAGIC: &[u8] = b"Obj\x01";
+pub(crate) const MAGIC: &[u8] = b"Obj\x01";
 
 /// A manifest with another header, and the schema of its own.
 struct Relabelled {
@@ -83,7 +83,7 @@ fn call_binary(schema: &mut Value, sources: &[i64]) {
 }
 
 /// A zigzag number of variable length.
-fn long(from: &mut &[u8]) -> Option<i64> {
+pub(crate) fn long(from: &mut &[u8]) -> Option<i64> {
     let mut number = 0u64;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = from.split_first()?;
@@ -96,7 +96,7 @@ fn long(from: &mut &[u8]) -> Option<i64> {
     None
 }
 
-fn put_long(out: &mut Vec<u8>, number: i64) {
+pub(crate) fn put_long(out: &mut Vec<u8>, number: i64) {
     let mut number = ((number << 1) ^ (number >> 63)) as u64;
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -105,7 +105,7 @@ fn put_long(out: &mut Vec<u8>, number: i64) {
     out.push(number as u8);
 }
 
-fn bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(long(from)?).ok()?;
     let (bytes, rest) = from.split_at_checked(length)?;
     *from = rest;

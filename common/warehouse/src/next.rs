@@ -6,6 +6,7 @@ use iceberg::spec::{FormatVersion, ManifestList, ManifestStatus, TableMetadata, 
 use iceberg::{ErrorKind, TableRequirement, TableUpdate};
 use uuid::Uuid;
 
+use crate::layout::METADATA_PATH;
 use crate::{Error, Files, Result, manifest};
 
 /// A metadata file that was written. It does not count yet.
@@ -52,7 +53,11 @@ impl Files {
         let metadata = builder.build().map_err(refused)?.metadata;
         let content = serde_json::to_vec(&metadata).map_err(|e| Error::Broken(e.to_string()))?;
         let version = from.map_or(0, |from| version(from) + 1);
-        let location = format!("{}/metadata/{version:05}-{}.metadata.json", metadata.location(), Uuid::new_v4());
+        let directory = match metadata.properties().get(METADATA_PATH) {
+            Some(directory) => directory.trim_end_matches('/').to_owned(),
+            None => format!("{}/metadata", metadata.location()),
+        };
+        let location = format!("{directory}/{version:05}-{}.metadata.json", Uuid::new_v4());
         self.write(&location, &content)?;
         Ok(Next { location, content, written })
     }
@@ -86,7 +91,7 @@ impl Written {
 }
 
 /// The number that the name of a metadata file begins with (`00012-….metadata.json`, `v12.metadata.json`).
-fn version(location: &str) -> u32 {
+pub(crate) fn version(location: &str) -> u32 {
     let name = location.rsplit('/').next().unwrap_or_default();
     let name = name.strip_prefix('v').unwrap_or(name);
     let digits = name.find(|c: char| !c.is_ascii_digit()).unwrap_or(name.len());

@@ -49,21 +49,25 @@ impl Objects {
         written.map(drop).map_err(|e| failed("write", location, &e))
     }
 
-    pub fn forget(&self, location: &str) {
-        let removed = self.locate(location).and_then(|(store, path)| match self.wait(store.delete(&path)) {
+    /// Removes objects if they exist: in batches, or one by one if the store refuses a batch.
+    pub fn remove(&self, locations: &[&str]) -> Result<()> {
+        let located = locations.iter().map(|location| self.locate(location)).collect::<Result<Vec<_>>>()?;
+        if let [(store, _), _, ..] = &located[..] {
+            let paths: Vec<_> = located.iter().map(|(_, path)| Ok(path.clone())).collect();
+            let gone = store.delete_stream(futures::stream::iter(paths).boxed());
+            if self.wait(gone.try_for_each(|_| std::future::ready(Ok(())))).is_ok() {
+                return Ok(());
+            }
+        }
+        locations.iter().zip(&located).try_for_each(|(location, (store, path))| match self.wait(store.delete(path)) {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(failed("remove", location, &error)),
-        });
-        if let Err(error) = removed {
-            tracing::warn!(location, %error, "cannot remove a file that no table uses");
-        }
+        })
     }
 
-    pub fn remove_table(&self, location: &str) -> Result<()> {
-        let (store, path) = self.locate(location)?;
-        let objects = store.list(Some(&path)).map_ok(|object| object.location).boxed();
-        let gone = store.delete_stream(objects).try_for_each(|_| std::future::ready(Ok(())));
-        self.wait(gone).map_err(|e| failed("remove", location, &e))
+    pub fn contains(&self, location: &str) -> bool {
+        location.strip_prefix(&self.root).is_some_and(|below| below.starts_with('/'))
+            && !location.split('/').any(|part| part == "..")
     }
 
     fn wait<T>(&self, work: impl Future<Output = T>) -> T {
@@ -71,8 +75,7 @@ impl Objects {
     }
 
     fn locate(&self, location: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
-        let is_inside = location.strip_prefix(&self.root).is_some_and(|below| below.starts_with('/'));
-        if !is_inside || location.split('/').any(|part| part == "..") {
+        if !self.contains(location) {
             return Err(outside(location, &self.root));
         }
         let (place, refused) = (Place::parse(location), |e: coldfront_store::StoreError| Error::Refused(e.to_string()));
@@ -95,6 +98,7 @@ fn failed(action: &str, location: &str, error: &object_store::Error) -> Error {
         PermissionDenied { .. } | Unauthenticated { .. } => {
             Error::Denied(format!("{what}: the object store rejected the credentials"))
         }
+        object_store::Error::NotFound { .. } => Error::Lost(format!("{what}: {error}")),
         error => Error::Broken(format!("{what}: {error}")),
     }
 }

@@ -138,6 +138,7 @@ impl Worker {
             Kind::Rollback => verbs::rollback(self),
             Kind::Stats => verbs::stats(self, frame),
             Kind::Undo => verbs::undo(self, request, frame),
+            Kind::Upkeep => verbs::upkeep(self, frame),
             Kind::Deltas => verbs::deltas(self, frame),
             other => Err(failure::protocol(format!("{other:?} is not a request"))),
         }
@@ -170,6 +171,7 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Rollback => "rollback",
         Kind::Stats => "stats",
         Kind::Undo => "undo",
+        Kind::Upkeep => "upkeep",
         Kind::Deltas => "deltas",
         _ => "other",
     }

@@ -18,7 +18,7 @@ pub use pointer::{newest, refuse_unreadable, seen, version};
 pub use publish::{create_namespace, publish};
 
 /// The warehouse below the data directory, where none is configured.
-const FALLBACK: &str = "coldfront/warehouse";
+pub const FALLBACK: &str = "coldfront/warehouse";
 
 /// Whether the lake is this one.
 pub fn is_used() -> bool {

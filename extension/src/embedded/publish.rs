@@ -19,6 +19,9 @@ use crate::{
 /// 40001 if another writer came first.
 pub fn publish(moved: &[Moved]) -> Result<()> {
     for Moved { table, from, to, purge } in moved {
+        if *purge {
+            run("SELECT coldfront._require_file_owner($1, NULL)", &[table.to_string().into()])?;
+        }
         let (change, places): (_, &[&Option<String>]) = match (from, to) {
             (Some(_), Some(_)) => (include_str!("../../sql/query/catalog_move.sql"), &[from, to]),
             (None, _) => (include_str!("../../sql/query/catalog_add.sql"), &[to]),

@@ -85,7 +85,7 @@ fn kind_of(sql: &str) -> Write {
     if matches!(first.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows }
 }
 
-/// Drops a table in the lake; false if the lake does not have it any more.
+/// Drops a table in the lake once the transaction has committed; false if the lake does not have it any more.
 #[pg_extern]
 fn _drop_lake_table(table_ref: &str, purge: bool) -> bool {
     let table = parse(table_ref);
@@ -94,17 +94,10 @@ fn _drop_lake_table(table_ref: &str, purge: bool) -> bool {
         session::with(|s| s.drop_own(&table)).or_raise();
         return true;
     }
-    let name = table.to_string();
-    // The engine takes the purge decision from the attachment the statement names.
-    let name = if purge { name.replacen("\"ice\"", "\"ice_drop_purge\"", 1) } else { name };
-    match session::exec(&format!("DROP TABLE {name}"), &table, Write::Unseen) {
-        Ok(_) => true,
-        Err(error) if error.sqlstate() == sqlstate::UNDEFINED_TABLE => false,
-        Err(error) => error.on_relation(table_ref).raise(),
-    }
+    txn::drops::queue(&table, purge).or_raise()
 }
 
-/// Whether the transaction drops a table in the lake.
+/// Whether the transaction has dropped a table that it created.
 #[pg_extern]
 fn _drops_lake_table(table_ref: &str) -> bool {
     session::with(|s| s.txn.log.has_dropped(&parse(table_ref)))

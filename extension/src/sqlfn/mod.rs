@@ -10,6 +10,7 @@ mod rows;
 mod secrets;
 mod tables;
 mod unguarded;
+mod upkeep;
 
 pub use engine::{parse, read_batches, rows_for_write, rows_now};
 

@@ -3,6 +3,7 @@
 //! What can fail happens at PRE_COMMIT; the COMMIT and ABORT arms cannot fail, because an error there would take
 //! the backend down. PREPARE TRANSACTION is refused.
 
+pub mod drops;
 pub mod joint;
 mod restart;
 pub mod subxact;
@@ -224,6 +225,7 @@ fn name_tables(error: Error, tables: &[Dirty]) -> Error {
 
 /// Forgets the transaction; tells the engine when it still holds a part of it. Cannot fail.
 fn end(committed: bool) {
+    drops::finish(committed);
     mesh::release();
     let touched = session::try_with(|s| {
         let touched = s.txn.is_touched();
@@ -251,7 +253,7 @@ fn end(committed: bool) {
 }
 
 fn pre_prepare() -> Result<()> {
-    if mesh::has_claims() || session::with(|s| s.txn.writes > 0) {
+    if mesh::has_claims() || drops::is_queued() || session::with(|s| s.txn.writes > 0) {
         return Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             "coldfront: a transaction that wrote to a cold table cannot be prepared",
@@ -264,7 +266,7 @@ fn pre_prepare() -> Result<()> {
 #[pg_guard]
 unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: *mut std::ffi::c_void) {
     match event {
-        pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => pre_commit().or_raise(),
+        pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => drops::prepare_with(pre_commit).or_raise(),
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => pre_prepare().or_raise(),
         pg_sys::XactEvent::XACT_EVENT_COMMIT
         | pg_sys::XactEvent::XACT_EVENT_ABORT

@@ -61,6 +61,9 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
     BackgroundWorker::connect_worker_to_spi(None, None);
     gathered::launch_here();
+    if !super::upkeep::after_start(BackgroundWorker::transaction(databases)) {
+        return;
+    }
     let mut visits: HashMap<pg_sys::Oid, Visit> = HashMap::new();
     let mut last = Instant::now();
     let mut is_urgent = false;
@@ -178,6 +181,7 @@ enum Outcome {
 pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
     BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
+    super::upkeep::run(false);
     loop {
         follow_settings();
         let had_waiters = gathered::is_wanted();

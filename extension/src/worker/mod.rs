@@ -10,6 +10,7 @@
 mod commands;
 mod drains;
 mod supervisor;
+pub mod upkeep;
 
 pub use supervisor::starts_engine;
 

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use coldfront_common::frame::Moved;
 use coldfront_common::ident::TableRef;
 use coldfront_warehouse::Next;
+use iceberg::TableRequirement;
 use iceberg::spec::{FormatVersion, Schema, SortOrder, TableMetadata, TableMetadataBuilder, UnboundPartitionSpec};
-use iceberg::{TableRequirement, TableUpdate};
 use serde::Deserialize;
-use uuid::Uuid;
+use serde_json::Value;
 
 use super::lease::State;
 use super::{Catalog, Refusal};
@@ -30,16 +30,15 @@ pub struct Creation {
 pub struct Change {
     #[serde(default)]
     requirements: Vec<TableRequirement>,
-    updates: Vec<TableUpdate>,
+    updates: Vec<Value>,
 }
 
 impl Catalog {
     /// The table as it will be made; it is there once a commit says so.
     pub fn stage(&self, number: u32, table: &TableRef, creation: Creation) -> Result<TableMetadata, Refusal> {
-        // Another table may have had the name, and its files may still be needed.
-        let directory = format!("{}-{}", table.name, Uuid::new_v4().simple());
-        let location = self.files.location(&table.namespace, &directory);
         let mut properties = creation.properties;
+        // Another table may have had the name, and its files may still be needed.
+        let location = self.files.new_location(&table.namespace, &table.name, &mut properties);
         let format = match properties.remove("format-version").as_deref() {
             None | Some("2") => FormatVersion::V2,
             Some(other) => return Err(Refusal::bad_request(format!("format version {other} is not supported"))),
@@ -63,13 +62,19 @@ impl Catalog {
     }
 
     /// Writes the table's next metadata file; returns its content.
-    pub fn commit(&self, number: u32, table: &TableRef, change: Change) -> Result<Vec<u8>, Refusal> {
+    pub fn commit(&self, number: u32, table: &TableRef, mut change: Change) -> Result<Vec<u8>, Refusal> {
         let (staged, from) = {
             let mut leases = self.leases();
             let state = leases.get(number).ok_or_else(over)?;
             (state.staged.get(table).cloned(), state.tables.get(table).cloned())
         };
-        let next = self.files.write_next(&table.name, from.as_deref(), staged, &change.requirements, change.updates)?;
+        let mut flattened = Vec::new();
+        let outcome = self.files.flatten(&mut change.updates, &mut flattened);
+        self.leases().get(number).ok_or_else(over)?.flattened.extend(flattened);
+        outcome?;
+        let updates = serde_json::from_value(change.updates.into())
+            .map_err(|e| Refusal::bad_request(format!("the request is not understood: {e}")))?;
+        let next = self.files.write_next(&table.name, from.as_deref(), staged, &change.requirements, updates)?;
         let Next { location: to, content, written } = next;
         let mut leases = self.leases();
         let Some(state) = leases.get(number) else {
@@ -92,11 +97,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Removes a dropped table's files.
+    /// Removes the files of a table that raw SQL has dropped.
     pub fn purge(&self, location: &str) {
-        match self.files.metadata(location) {
-            Ok(metadata) => self.files.remove_table(metadata.location()),
-            Err(error) => tracing::warn!(%error, "the files of a dropped table stay"),
+        if let Err(error) = self.files.purge(location) {
+            tracing::warn!(%error, "the files of a dropped table stay");
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct State {
     pub moved: Vec<Moved>,
     /// The snapshots of it.
     pub written: Vec<Written>,
+    /// Files that the commit moved or rewrote, whose new names the staging journal does not have.
+    pub flattened: Vec<String>,
 }
 
 impl Leases {
@@ -82,6 +84,9 @@ impl Lease {
         let metadata = moved.iter().filter_map(|moved| moved.to.clone());
         let synced = self.catalog.files.sync_commit(&written, metadata);
         let files = synced.inspect_err(|_| self.catalog.forget(&moved))?;
+        if let Some(state) = self.catalog.leases().get(self.number) {
+            state.flattened.clear();
+        }
         Ok(Prepared { catalog: self.catalog.clone(), files, moved })
     }
 }
@@ -94,8 +99,9 @@ impl Drop for Lease {
         leases.free.push(self.number);
         drop(leases);
         self.catalog.forget(&state.moved);
+        state.flattened.iter().for_each(|file| self.catalog.files.forget(file));
         for metadata in state.staged.values() {
-            self.catalog.files.forget_table(metadata.location());
+            self.catalog.files.remove_empty_table(metadata.location());
         }
     }
 }

@@ -37,7 +37,7 @@ const BODY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// The catalog of one DuckDB instance.
 pub struct Catalog {
-    files: Files,
+    pub files: Files,
     leases: Mutex<Leases>,
 }
 
@@ -76,7 +76,7 @@ impl From<Error> for Refusal {
             Error::Refused(message) => Self::bad_request(message),
             Error::Conflict(message) => Self::new(StatusCode::CONFLICT, "CommitFailedException", message),
             Error::Denied(message) => Self::new(StatusCode::FORBIDDEN, "ForbiddenException", message),
-            Error::Broken(message) => Self::broken(message),
+            Error::Broken(message) | Error::Lost(message) => Self::broken(message),
         }
     }
 }

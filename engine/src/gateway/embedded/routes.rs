@@ -47,12 +47,12 @@ pub fn serve(catalog: &Catalog, method: &Method, path_and_query: &str, body: &[u
             let (number, table) = table_of(&decode_namespace(namespace), &decode(table))?;
             let at = catalog.leases().get(number).and_then(|state| state.tables.get(&table).cloned());
             let at = at.ok_or_else(|| Refusal::no_table(&table.name))?;
-            loaded(Some(&at), &catalog.files.read(&at)?)
+            loaded(Some(&at), &catalog.files.with_staging_path(catalog.files.read(&at)?))
         }
         ("POST", ["namespaces", namespace, "tables", table]) => {
             let (number, table) = table_of(&decode_namespace(namespace), &decode(table))?;
             let metadata = catalog.commit(number, &table, parse(body)?)?;
-            loaded(None, &metadata)
+            loaded(None, &catalog.files.with_staging_path(metadata))
         }
         ("DELETE", ["namespaces", namespace, "tables", table]) => {
             let (number, table) = table_of(&decode_namespace(namespace), &decode(table))?;
@@ -83,7 +83,8 @@ fn create(catalog: &Catalog, namespace: &[String], body: &[u8]) -> Result<Respon
     if !staged {
         catalog.commit(number, &table, parse(br#"{"requirements": [{"type": "assert-create"}], "updates": []}"#)?)?;
     }
-    loaded(None, &serde_json::to_vec(&metadata).map_err(|e| Refusal::broken(e.to_string()))?)
+    let metadata = serde_json::to_vec(&metadata).map_err(|e| Refusal::broken(e.to_string()))?;
+    loaded(None, &catalog.files.with_staging_path(metadata))
 }
 
 /// The transaction that asks, and the table as PostgreSQL knows it.

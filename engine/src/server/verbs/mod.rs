@@ -11,6 +11,7 @@ mod query;
 mod rollback;
 mod stats;
 mod undo;
+mod upkeep;
 
 pub use close::close_stream;
 pub use commit::commit;
@@ -23,6 +24,7 @@ pub use query::{fetch, query};
 pub use rollback::rollback;
 pub use stats::stats;
 pub use undo::undo;
+pub use upkeep::upkeep;
 
 use std::sync::Arc;
 

@@ -153,6 +153,10 @@ enum Place {
 unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) -> *mut pg_sys::Query {
     // SAFETY: the planner owns the tree.
     unsafe {
+        // This has to happen before the statement takes the snapshot with which it runs.
+        if crate::worker::upkeep::may_need_relocation() && reads(query, is_cold) {
+            crate::worker::upkeep::await_relocation();
+        }
         STAYED.with_borrow_mut(Vec::clear);
         if !gucs::whole_queries() || !xact::may_work() || !reads(query, is_cold) || node::is_deep(query.cast()) {
             return std::ptr::null_mut();

@@ -1,0 +1,44 @@
+//! Requests for work on the lake that is not part of an engine transaction. The extension's SQL builds them as JSON.
+
+use serde::{Deserialize, Serialize};
+
+/// Each request can be repeated safely. All but [`Upkeep::Drop`] need the embedded lake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "task", rename_all = "snake_case")]
+pub enum Upkeep {
+    /// Drops a table from a REST catalog, unless the name now belongs to a table with another UUID. `id` identifies the drop.
+    Drop {
+        id: String,
+        table: String,
+        uuid: String,
+        purge: bool,
+    },
+    /// Removes the files that a metadata file names.
+    Purge {
+        metadata: String,
+    },
+    /// Returns whether a metadata file is missing or damaged.
+    IsLost {
+        metadata: String,
+    },
+    /// Returns the database that the owner mark of a table names, or null.
+    Owner {
+        uuid: String,
+    },
+    SetOwner {
+        uuid: String,
+        owner: String,
+    },
+    /// Renames the files of a default warehouse of release 0.2.0.
+    ShortenNames,
+    /// Returns `metadata`, a new metadata file with current paths, and `files`, the current path of each given data file.
+    Relocate {
+        metadata: String,
+        files: Vec<String>,
+    },
+    /// Returns `metadata`, the newest intact predecessor of a lost metadata file, and `files`, its data files; or null.
+    NewestIntact {
+        metadata: String,
+        uuid: String,
+    },
+}

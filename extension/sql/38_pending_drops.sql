@@ -1,0 +1,104 @@
+-- A dropped table is removed from the lake only after PostgreSQL's commit record. The transaction adds a row here, and its COMMIT
+-- callback sends the request (src/txn/drops.rs). The background worker repeats the request, in case it failed, and deletes the row.
+
+-- Identifies the configured lake. The function runs as its owner to read the settings, of which it reveals only a hash.
+CREATE OR REPLACE FUNCTION coldfront._lake_key() RETURNS bytea
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT sha256(convert_to(current_setting('coldfront.lakekeeper_endpoint') || ' ' || current_setting('coldfront.warehouse'), 'UTF8'));
+$$;
+
+CREATE TABLE IF NOT EXISTS coldfront.pending_drop (
+    id                uuid PRIMARY KEY DEFAULT pg_catalog.gen_random_uuid(),
+    iceberg_table     text NOT NULL,
+    purge             boolean NOT NULL,
+    -- A table is identified by its UUID in a REST catalog, and by its last metadata file in the embedded lake.
+    table_uuid        text,
+    metadata_location text,
+    lake              bytea NOT NULL DEFAULT coldfront._lake_key(),
+    dropped_by        text NOT NULL DEFAULT coldfront._owner_id(),
+    dropped_in        xid8 NOT NULL DEFAULT pg_catalog.pg_current_xact_id(),
+    -- The error of the last attempt.
+    error             text
+);
+COMMENT ON TABLE coldfront.pending_drop IS 'Dropped tables whose removal from the lake has not been confirmed yet';
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.pending_drop TO coldfront_admin;
+
+-- Returns false if the lake does not have the table.
+CREATE OR REPLACE FUNCTION coldfront._queue_drop(p_ref text, p_purge boolean) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._lake_is_embedded() THEN
+        INSERT INTO coldfront.pending_drop (iceberg_table, purge, metadata_location)
+        SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), m FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
+    ELSE
+        INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid) VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref));
+    END IF;
+    RETURN FOUND;
+EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
+    RETURN false;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._drop_request(p coldfront.pending_drop) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p.metadata_location IS NOT NULL THEN jsonb_build_object('task', 'purge', 'metadata', p.metadata_location)
+                ELSE jsonb_build_object('task', 'drop', 'id', p.id, 'table', p.iceberg_table, 'uuid', p.table_uuid, 'purge', p.purge) END;
+$$;
+
+-- Runs just before the commit, and returns the requests to send after it. A row of the embedded catalog is deleted only now,
+-- because earlier writes of the transaction have given the table another metadata file.
+CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH gone AS (
+        DELETE FROM coldfront_catalog.iceberg_tables AS t USING coldfront.pending_drop AS d, parse_ident(d.iceberg_table) AS n
+         WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL AND (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3])
+        RETURNING d.id, t.metadata_location)
+    UPDATE coldfront.pending_drop AS d
+       -- If another client has renamed the table meanwhile, its files are still in use.
+       SET purge = d.purge AND d.id IN (SELECT id FROM gone), metadata_location = coalesce((SELECT g.metadata_location FROM gone AS g WHERE g.id = d.id), '')
+     WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL;
+    DELETE FROM coldfront.pending_drop WHERE dropped_in = pg_current_xact_id() AND metadata_location IS NOT NULL AND NOT purge;
+    SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d))) FROM coldfront.pending_drop AS d WHERE d.dropped_in = pg_current_xact_id();
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._is_being_dropped(p_ref text) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.pending_drop WHERE iceberg_table = p_ref AND dropped_in = pg_current_xact_id_if_assigned());
+$$;
+
+-- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays.
+CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._upkeep(coldfront._drop_request(p))
+     WHERE coldfront._is_this_database(p.dropped_by) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid);
+$$;
+
+-- Completes earlier drops in a REST catalog before their name is used again.
+CREATE OR REPLACE FUNCTION coldfront._free_lake_name(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._is_being_dropped(p_ref) THEN
+        RAISE EXCEPTION 'coldfront: the Iceberg table % was dropped in this transaction', p_ref USING ERRCODE = '42P01', HINT = 'Commit the transaction first.';
+    END IF;
+    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d WHERE d.iceberg_table = p_ref AND d.table_uuid IS NOT NULL AND d.lake = coldfront._lake_key();
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._finish_drops() RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_drop coldfront.pending_drop;
+BEGIN
+    FOR v_drop IN SELECT * FROM coldfront.pending_drop WHERE lake = coldfront._lake_key() AND dropped_in IS DISTINCT FROM pg_current_xact_id_if_assigned()
+                     FOR UPDATE SKIP LOCKED LOOP
+        BEGIN
+            PERFORM coldfront._repeat_drop(v_drop);
+            DELETE FROM coldfront.pending_drop WHERE id = v_drop.id;
+        EXCEPTION WHEN OTHERS THEN
+            UPDATE coldfront.pending_drop SET error = SQLERRM WHERE id = v_drop.id;
+            -- If the catalog or the engine is down, the other drops would fail too.
+            EXIT WHEN SQLSTATE IN ('08001', '58000');
+        END;
+    END LOOP;
+END
+$$;

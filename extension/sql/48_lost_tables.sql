@@ -1,0 +1,46 @@
+-- Makes a table of the embedded lake readable again after its current metadata file was lost, for example because WAL was replayed
+-- beyond the backup of the warehouse. Committed changes are given up, so this never happens automatically.
+
+CREATE OR REPLACE FUNCTION coldfront.salvage_table(p_schema text, p_table text) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name  text := format('%I.%I', p_schema, p_table);
+    v_aside text := format('%I.%I', p_schema, left(p_table, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
+    v_entry coldfront.tiered_views;
+    v_delta regclass;
+    v_found jsonb;
+    v_stray text := 'filename IS NOT NULL AND NOT $1 ? filename';
+    v_rows  bigint;
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views.';
+    END IF;
+    PERFORM coldfront._refuse_adopted(v_entry), coldfront._await_relocation();
+    PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+    IF NOT coldfront._is_lost(v_entry.iceberg_table) THEN
+        RAISE EXCEPTION 'coldfront: cannot salvage %, because it has not lost a metadata file of the embedded lake', v_name USING ERRCODE = '55000';
+    END IF;
+    v_found := coldfront._upkeep(jsonb_build_object('task', 'newest_intact', 'metadata', coldfront._metadata_location(v_entry.iceberg_table),
+                                                    'uuid', coalesce(v_entry.table_uuid, '')));
+    IF v_found = 'null' THEN
+        RAISE EXCEPTION 'coldfront: could not find an intact state of % in the warehouse directory', v_name USING ERRCODE = '58P01',
+            HINT = format('Restore its files, or give up its cold rows with coldfront.drop_iceberg_table(%L, %L, true).', p_schema, p_table);
+    END IF;
+    PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
+      WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);
+    v_delta := coldfront._delta(v_entry.foreign_table);
+    IF v_delta IS NOT NULL THEN
+        EXECUTE format('SELECT count(*) FROM %s WHERE %s', v_delta, v_stray) INTO v_rows USING v_found -> 'files';
+    END IF;
+    IF v_rows > 0 THEN
+        EXECUTE format('CREATE TABLE %s USING heap AS SELECT * FROM %s WHERE %s', v_aside, v_delta, v_stray) USING v_found -> 'files';
+        EXECUTE format('DELETE FROM %s WHERE %s', v_delta, v_stray) USING v_found -> 'files';
+        RAISE NOTICE 'coldfront: % undrained changes to lost rows of % were moved to table %', v_rows, v_name, v_aside;
+    END IF;
+    RAISE WARNING 'coldfront: % was reset to an earlier state; the changes that reached the lake after that state are lost', v_name;
+    RETURN v_found ->> 'metadata';
+END
+$$;
+COMMENT ON FUNCTION coldfront.salvage_table IS 'Resets a table whose metadata file is lost to the newest state that the warehouse still has';

@@ -1,0 +1,56 @@
+//! Functions that the SQL for drops, ownership and the default warehouse needs.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
+    path::{Component, Path},
+};
+
+use coldfront_common::{frame::Kind, sqlstate, upkeep::Upkeep};
+use pgrx::{JsonB, pg_extern};
+
+use crate::{
+    client::{Interrupts, decode},
+    embedded,
+    error::{Error, OrRaise},
+    lake, session, worker,
+};
+
+#[pg_extern]
+fn _upkeep(request: JsonB) -> JsonB {
+    let request: Upkeep = serde_json::from_value(request.0)
+        .map_err(|error| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid request: {error}")))
+        .or_raise();
+    lake::require_configured().or_raise();
+    session::ensure_connected().or_raise();
+    let response = session::with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Serve));
+    JsonB(decode(&response.or_raise()).or_raise())
+}
+
+#[pg_extern]
+fn _await_relocation() {
+    worker::upkeep::await_relocation();
+}
+
+/// Writes a part of a file of the default warehouse, unless the file already reaches to the end of that part.
+#[pg_extern]
+fn _complete_file(name: &str, offset: i64, content: &[u8]) {
+    let failed = |error| format!("coldfront: could not restore file \"{name}\" of the warehouse: {error}");
+    complete_file(name, offset.unsigned_abs(), content)
+        .map_err(|e| Error::value(sqlstate::IO_ERROR, failed(e)))
+        .or_raise();
+}
+
+fn complete_file(name: &str, offset: u64, content: &[u8]) -> io::Result<()> {
+    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let path = Path::new(embedded::FALLBACK).join(name);
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let file = File::options().create(true).truncate(false).write(true).open(&path)?;
+    if file.metadata()?.len() < offset + content.len() as u64 {
+        file.write_all_at(content, offset)?;
+    }
+    path.ancestors().filter(|path| !path.as_os_str().is_empty()).try_for_each(|path| File::open(path)?.sync_all())
+}

@@ -1,0 +1,76 @@
+//! Removes dropped tables from the lake after PostgreSQL's commit record. See `sql/38_pending_drops.sql`.
+
+use std::cell::{Cell, RefCell};
+
+use coldfront_common::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
+use pgrx::Spi;
+
+use crate::{
+    client::Interrupts,
+    embedded,
+    error::{Error, Result},
+    mesh,
+    pg::{catalog, privilege, xact},
+    session,
+};
+
+thread_local! {
+    /// Whether the transaction has queued a drop. A rollback to a savepoint may have undone it since.
+    static QUEUED: Cell<bool> = const { Cell::new(false) };
+    /// The requests that are sent if the transaction commits, each with the name of its table.
+    static REQUESTS: RefCell<Vec<(String, Upkeep)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Records that the transaction drops a table. Returns false if the lake does not have the table.
+pub fn queue(table: &TableRef, purge: bool) -> Result<bool> {
+    QUEUED.set(true);
+    let arguments = [table.to_string().into(), purge.into()];
+    Ok(Spi::get_one_with_args("SELECT coldfront._queue_drop($1, $2)", &arguments).map_err(internal)?.unwrap_or(false))
+}
+
+pub fn is_queued() -> bool {
+    QUEUED.get()
+}
+
+/// Prepares the drops and runs `commit_lake`. Nothing may fail once a REST catalog has committed, so the drops come first there.
+/// In the embedded lake they come last, because they need the final metadata file of each table.
+pub fn prepare_with(commit_lake: fn() -> Result<()>) -> Result<()> {
+    match is_queued() && embedded::is_used() {
+        true => commit_lake().and_then(|()| prepare()),
+        false => prepare().and_then(|()| commit_lake()),
+    }
+}
+
+/// Collects the requests before the commit, because no SQL can run after it.
+fn prepare() -> Result<()> {
+    if !is_queued() || catalog::relation_oid("coldfront", "pending_drop") == 0 {
+        return Ok(());
+    }
+    mesh::assert_turns()?;
+    let collect = || Spi::get_one::<String>("SELECT coldfront._prepare_drops()::pg_catalog.text");
+    if let Some(requests) = xact::with_snapshot(|| privilege::as_bootstrap_superuser(collect)).map_err(internal)? {
+        REQUESTS.set(serde_json::from_str(&requests).map_err(internal)?);
+        // A crash must not undo the commit once the files are gone.
+        xact::force_sync_commit();
+    }
+    Ok(())
+}
+
+/// Sends the requests if the transaction has committed. Cannot fail: the background worker repeats what is left.
+pub fn finish(committed: bool) {
+    if !QUEUED.replace(false) {
+        return;
+    }
+    for (table, request) in REQUESTS.take().into_iter().filter(|_| committed) {
+        let sent = session::try_with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Hold));
+        if let Some(Err(error)) = sent {
+            pgrx::warning!("coldfront: the dropped table {table} will be removed from the lake later: {error}");
+            // The wait cannot be cancelled, so an outage is waited for only once.
+            return;
+        }
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> Error {
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not record a dropped table: {error}"))
+}

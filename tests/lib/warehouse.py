@@ -1,0 +1,51 @@
+"""Helpers for tests of the embedded lake's files, and of servers that share them."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+from pyiceberg.catalog.sql import SqlCatalog
+from stack import Postgres
+
+
+@contextmanager
+def started(server: Postgres) -> Iterator[psycopg.Connection]:
+    server.start()
+    try:
+        with server.connect() as db:
+            yield db
+    finally:
+        server.kill()
+
+
+@contextmanager
+def sql_catalog(server: Postgres, **properties: str) -> Iterator[SqlCatalog]:
+    uri = f"postgresql+psycopg://{server.user}@127.0.0.1:{server.port}/{server.dbname}?options=-csearch_path%3Dcoldfront_catalog"
+    catalog = SqlCatalog("ice", uri=uri, **properties)
+    try:
+        yield catalog
+    finally:
+        catalog.engine.dispose()
+
+
+def files(directory: Path) -> set[Path]:
+    return {path for path in directory.rglob("*") if path.is_file()}
+
+
+def metadata_file(db: psycopg.Connection, table: str) -> Path:
+    return Path(db.execute("SELECT metadata_location FROM coldfront_catalog.iceberg_tables WHERE table_name = %s", [table]).fetchone()[0])
+
+
+def maintain(server: Postgres, db: psycopg.Connection, table: str, check: bool = True) -> subprocess.CompletedProcess:
+    """Runs all tasks of the compactor as the server's user, without any grace period for files."""
+    dsn = f"postgres://{server.user}@127.0.0.1:{server.port}/{db.info.dbname}"
+    options = ["--min-input-files", "2", "--older-than-hours", "0", "--orphan-age-hours", "0", "--i-know"]
+    return server.tool("coldfront-compactor", "--dsn", dsn, "run", "--table", table, *options, check=check)
+
+
+def findings(db: psycopg.Connection, part: str) -> list[tuple[str, str, str]]:
+    return db.execute("SELECT severity, problem, remedy FROM coldfront.check('1 min') WHERE part = %s", [part]).fetchall()

@@ -1,0 +1,198 @@
+"""The default warehouse is part of a base backup, and its tables open wherever the backup is restored."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tarfile
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+import stored
+from bare import Bare
+from conftest import SCRATCH
+from probe import create, fails
+from stack import PG_HOME, Postgres, wait_until
+from stored import change, differences
+from warehouse import files, findings, maintain, metadata_file, sql_catalog, started
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
+COLUMNS = "id bigint, ts timestamptz, region text, v text"
+INSERT = "INSERT INTO {} SELECT i, timestamptz '2024-01-01' + i * interval '1 day', repeat('région ', 10) || i % 2, 'v' FROM generate_series(1, 50) AS i"
+CHANGES = ["UPDATE {} SET v = v || '+' WHERE id % 3 = 0", "DELETE FROM {0} WHERE id = (SELECT min(id) FROM {0})"]
+PLAIN = "plain_" + "x" * 50
+TABLES = [PLAIN, "parts", "parts_wal"]
+
+
+def assert_equal_to_heap(db: psycopg.Connection, tables: list[str]) -> None:
+    assert {table: differences(db, table) for table in tables} == dict.fromkeys(tables, [])
+
+
+def assert_pyiceberg_agrees(server: Postgres, db: psycopg.Connection, table: str) -> None:
+    with sql_catalog(server) as catalog:
+        rows = catalog.load_table(table).scan(selected_fields=("id", "v")).to_arrow().to_pylist()
+    assert sorted((row["id"], row["v"] or "") for row in rows) == sorted(db.execute(f"SELECT id, coalesce(v, '') FROM {table}_was").fetchall())
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    """Each table has delete files, and those on the write path wal have undrained changes to rows of their files."""
+    with Bare(SCRATCH / f"default-{os.getpid()}", **SETTINGS) as made:
+        with made.connect() as db:
+            db.execute(f"CREATE TABLE {PLAIN} ({COLUMNS}) USING iceberg")
+            for table in TABLES:
+                db.execute(f"CREATE TABLE {table}_was ({COLUMNS})")
+            with db.transaction():
+                create(db, "public", "parts", COLUMNS, ["region", "month(ts)"])
+                change(db, "parts", INSERT)
+            create(db, "public", "parts_wal", COLUMNS, ["region"])
+            db.execute("SELECT coldfront.set_write_path('public', 'parts_wal', 'wal')")
+            with db.transaction():
+                change(db, "parts", INSERT, *CHANGES)
+            for table in PLAIN, "parts_wal":
+                change(db, table, INSERT)
+                for _ in range(2):
+                    with db.transaction():
+                        db.execute("SELECT coldfront.drain(%s)", [table])
+                        change(db, table, *CHANGES)
+            db.execute("CREATE ROLE app LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO app")
+            assert_equal_to_heap(db, TABLES)
+        yield made
+
+
+def test_a_backup_in_another_directory_uses_only_its_own_files(bare: Bare) -> None:
+    before = files(bare.warehouse)
+    with bare.connect() as db, db.transaction(force_rollback=True):
+        change(db, "parts", INSERT)
+        copy = bare.pg.base_backup("elsewhere", "--no-sync", synchronous_standby_names="absent", default_transaction_read_only="on")
+    with started(copy) as db:
+        db.execute("SET synchronous_commit = local; SET default_transaction_read_only = off")
+        with copy.connect(user="app") as app:
+            assert_equal_to_heap(app, TABLES)
+        for setting in "synchronous_commit", "default_transaction_read_only":
+            db.execute(f"ALTER DATABASE {copy.dbname} SET {setting} FROM CURRENT")
+        assert_pyiceberg_agrees(copy, db, "public.parts")
+        for table in TABLES:
+            change(db, table, INSERT, *CHANGES)
+        for table in TABLES[1:]:
+            maintain(copy, db, f"public.{table}")
+        assert_equal_to_heap(db, TABLES)
+        assert findings(db, "tables") == [] and [severity for severity, *_ in findings(db, "warehouse")] == ["warning"]
+        db.execute(f"DROP TABLE {', '.join(TABLES)}")
+        assert files(copy.data / "coldfront/warehouse") == set()
+    wait_until("the original to have exactly its files", lambda: files(bare.warehouse) == before)
+
+
+def test_commits_during_a_backup_are_in_it(bare: Bare) -> None:
+    copy = Postgres(bare.pg.dir / "busy", bare.run_dir, {}, SETTINGS)
+    command = [PG_HOME / "bin/pg_basebackup", "-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user, "-c", "fast", "-Ft", "-X", "fetch", "-D", "-"]
+    before = files(bare.warehouse)
+    # The backup cannot end before its output is read.
+    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd="/", **bare.pg.run_as()) as backup, bare.connect() as db:
+        wait_until("the backup to start", lambda: db.execute("SELECT 1 FROM pg_stat_progress_basebackup WHERE backup_streamed > 0").fetchall())
+        change(db, "parts", INSERT, *CHANGES)
+        db.execute("CREATE TABLE late USING iceberg AS SELECT 7 AS id")
+        db.execute("SELECT coldfront.drain('late')")
+        with tarfile.open(fileobj=backup.stdout, mode="r|") as archive:
+            archive.extractall(copy.data, filter="tar")
+        backup.stdout.read()
+    assert backup.returncode == 0
+    copy.data.chmod(0o700)
+    for path in [copy.data, *copy.data.rglob("*")]:
+        os.chown(path, bare.pg.data.stat().st_uid, -1)
+    # The order in which directories are copied is arbitrary. In the worst case, the warehouse was the first.
+    for file in files(bare.warehouse) - before:
+        (copy.data / file.relative_to(bare.pg.data)).unlink(missing_ok=True)
+    with started(copy) as db:
+        assert_equal_to_heap(db, TABLES)
+        assert db.execute("TABLE late").fetchall() == [(7,)]
+        assert db.execute("SELECT count(*) FROM coldfront.backup_file").fetchone() == (0,)
+    with bare.connect() as db:
+        db.execute("DROP TABLE late")
+
+
+def test_a_table_that_was_written_after_the_backup_can_be_salvaged(bare: Bare) -> None:
+    with bare.connect() as db:
+        db.execute("CREATE TABLE later USING iceberg AS SELECT generate_series(1, 5) AS id")
+        db.execute("SELECT coldfront.drain('later')")
+        copy = bare.pg.base_backup("replayed", "--no-sync", "-R")
+        db.execute("INSERT INTO later VALUES (6)")
+        db.execute("SELECT coldfront.drain('later')")
+        db.execute("UPDATE later SET id = -id WHERE id IN (1, 6); INSERT INTO later VALUES (7)")
+        lsn = db.execute("SELECT pg_current_wal_lsn()").fetchone()
+        with started(copy) as restored:
+            wait_until("the replay", lambda: restored.execute("SELECT pg_last_wal_replay_lsn() >= %s", lsn).fetchone()[0])
+            restored.execute("SELECT pg_promote()")
+            assert_equal_to_heap(restored, TABLES)
+            assert "coldfront.check()" in str(fails(restored, "TABLE later", "58030", "22023"))
+            ((_, problem, _),) = findings(restored, "tables")
+            assert "salvage_table('public', 'later')" in problem
+            fails(restored, "SELECT coldfront.salvage_table('public', 'parts')", "55000")
+            restored.execute("SELECT coldfront.salvage_table('public', 'later')")
+            restored.execute("SELECT coldfront.drain('later')")
+            assert restored.execute("SELECT array_agg(id ORDER BY id) FROM later").fetchone() == ([-1, 2, 3, 4, 5, 7],)
+            (aside,) = restored.execute("SELECT relname FROM pg_class WHERE relname LIKE 'later_aside%'").fetchone()
+            assert restored.execute(f"SELECT id FROM {aside}").fetchall() == [(-6,)]
+        db.execute("DROP TABLE later")
+
+
+def test_the_warehouse_moves_out_of_the_data_directory(bare: Bare) -> None:
+    copy = bare.pg.base_backup("moving", "--no-sync")
+    outside = copy.dir / "lake"
+    with started(copy) as db:
+        assert_equal_to_heap(db, TABLES)
+        (copy.data / "coldfront/warehouse" / ("x" * 80)).touch()
+        (_, problem, remedy), (severity, too_long, _) = findings(db, "warehouse")
+        assert "inside the data directory" in problem and severity == "error" and "pg_basebackup fails" in too_long
+        setting, _, move, _ = remedy.replace("<new directory>", str(outside)).splitlines()
+        db.execute(setting)
+    subprocess.run(move, shell=True, check=True)
+    with started(copy) as db:
+        change(db, "parts", INSERT, *CHANGES)
+        assert_equal_to_heap(db, TABLES)
+        assert findings(db, "warehouse") == findings(db, "tables") == [] and metadata_file(db, "parts").is_relative_to(outside)
+
+
+def test_a_warehouse_of_0_2_0_is_converted_despite_a_crash() -> None:
+    tables = ["kept.direct", "kept.undrained", "kept.events", "kept.unfinished"]
+    with stored.embedded("0.2.0", **SETTINGS) as old:
+        with old.connect(dbname="postgres") as admin:
+            admin.execute(f"CREATE DATABASE staging TEMPLATE {old.pg.dbname}")
+        with sql_catalog(old.pg) as catalog:
+            table = catalog.load_table("kept.direct")
+            history = {s.snapshot_id: table.scan(snapshot_id=s.snapshot_id, selected_fields=("id",)).to_arrow().num_rows for s in table.snapshots()}
+        orphan = next(old.warehouse.glob("kept/undrained-*/data/*.parquet"))
+        os.link(orphan, orphan.with_stem(f"{orphan.stem}-orphan"))
+        db = old.connect()
+        db.execute("BEGIN; ALTER EXTENSION coldfront UPDATE")
+        old.pg.kill()
+        db.close()
+        # A crash can also happen between two renames.
+        for line in (old.warehouse.parent / "renamed-files.tsv").read_text().splitlines()[::2]:
+            before, after = (old.warehouse / name for name in line.split("\t"))
+            subprocess.run(["mkdir", "-p", before.parent], check=True, cwd="/", **old.pg.run_as())
+            after.rename(before)
+        old.pg.start()
+        with old.connect() as db:
+            db.execute("ALTER EXTENSION coldfront UPDATE")
+            copy = old.pg.base_backup("copy", "--no-sync")
+            assert_equal_to_heap(db, tables)
+            assert_pyiceberg_agrees(old.pg, db, "kept.direct")
+            with sql_catalog(old.pg) as catalog:
+                table = catalog.load_table("kept.direct")
+                assert {number: table.scan(snapshot_id=number, selected_fields=("id",)).to_arrow().num_rows for number in history} == history
+        old.pg.stop()
+        shutil.rmtree(old.pg.data)
+        with started(copy) as db, copy.connect(dbname="staging") as staging:
+            staging.execute("ALTER EXTENSION coldfront UPDATE")
+            assert_equal_to_heap(staging, tables)
+            fails(staging, "DROP TABLE kept.direct", "55000")
+            assert db.execute("SELECT coldfront.drain('kept.events')").fetchone()[0] > 0
+            change(db, "kept.direct", *CHANGES)
+            maintain(copy, db, "kept.undrained")
+            assert_equal_to_heap(db, tables)
+            assert [severity for severity, *_ in findings(db, "warehouse")] == ["warning"]

@@ -1,0 +1,133 @@
+"""Only the database that owns a table removes its files. A copy is not the owner; the result of a failover or of pg_upgrade is."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from probe import create, fails
+from stack import PG_HOME, Postgres, wait_until
+from warehouse import files, findings, maintain, metadata_file, started
+
+pytestmark = pytest.mark.coldfront
+
+FOREIGN = "belongs to another database"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    place = SCRATCH / f"owner-{os.getpid()}"
+    with Bare(place, **{"fsync": "off", "coldfront.engine_wait_ms": "60s", "coldfront.warehouse": str(place / "pg/lake")}) as made:
+        yield made
+
+
+def fill(server: Bare | Postgres, *tables: str, dbname: str = "coldfront") -> None:
+    with server.connect(dbname=dbname) as db:
+        for table in tables:
+            create(db, "public", table, "id bigint")
+            db.execute(f"INSERT INTO public.{table} SELECT generate_series(1, 100)")
+
+
+def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str) -> None:
+    directory = metadata_file(db, table).parents[1]
+    before = files(directory)
+    db.execute(f"DELETE FROM public.{table} WHERE id > 10")
+    assert FOREIGN in maintain(server, db, f"public.{table}", check=False).stderr
+    for statement in (f"DROP TABLE public.{table}", f"SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{table}')"):
+        assert FOREIGN in str(fails(db, statement, "55000"))
+    assert f"SELECT coldfront.take_over('public', '{table}');" in [remedy for *_, remedy in findings(db, "tables")]
+    assert files(directory) >= before
+
+
+def assert_owns(server: Postgres, db: psycopg.Connection, table: str) -> None:
+    directory = metadata_file(db, table).parents[1]
+    maintain(server, db, f"public.{table}")
+    db.execute(f"DROP TABLE public.{table}")
+    assert not directory.exists()
+
+
+@pytest.mark.parametrize("kind", ["template", "dump"])
+def test_a_copy_in_the_same_cluster(bare: Bare, kind: str) -> None:
+    table, pg = f"by_{kind}", bare.pg
+    fill(bare, table, "adopted")
+    with bare.connect() as db:
+        db.execute("SELECT coldfront.release_iceberg_table('public', 'adopted')")
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', 'adopted', p_writable => true)")
+    with bare.connect(dbname="postgres") as admin:
+        admin.execute(f"CREATE DATABASE {table} TEMPLATE {pg.dbname if kind == 'template' else 'template0'}")
+    if kind == "dump":
+        address = ["-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user]
+        pg.tool("psql", *address, "-v", "ON_ERROR_STOP=1", table, input=pg.tool("pg_dump", *address, pg.dbname).stdout)
+    with bare.connect() as db, bare.connect(dbname=table) as copy:
+        for name in table, "adopted":
+            db.execute(f"INSERT INTO {name} VALUES (0)")
+            assert_removes_nothing(pg, copy, name)
+            copy.execute("SELECT coldfront.drop_iceberg_table('public', %s, false)", [name])
+            assert db.execute(f"SELECT sum(id) FROM {name}").fetchone() == (5050,)
+            assert_owns(pg, db, name)
+        copy.close()
+        db.execute(f"DROP DATABASE {table} (FORCE)")
+
+
+def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
+    fill(bare, "drill")
+    server = bare.pg.base_backup("drill", "--no-sync")
+    # A stopped original may be started again.
+    bare.pg.stop()
+    with started(server) as copy:
+        assert_removes_nothing(server, copy, "drill")
+        fill(server, "its_own")
+        assert_owns(server, copy, "its_own")
+        copy.execute("SELECT coldfront.take_over('public', 'drill')")
+        bare.pg.start()
+        with bare.connect() as db:
+            assert_removes_nothing(bare.pg, db, "drill")
+        assert_owns(server, copy, "drill")
+
+
+def test_a_standby_that_is_promoted_beside_its_primary_is_a_copy(bare: Bare) -> None:
+    fill(bare, "beside")
+    server = bare.pg.base_backup("beside", "--no-sync", "-R")
+    with started(server) as copy:
+        copy.execute("SELECT pg_promote()")
+        assert_removes_nothing(server, copy, "beside")
+
+
+@pytest.mark.parametrize("kind", ["failover", "pg_upgrade"])
+def test_a_successor_owns_the_tables_and_the_former_server_does_not(bare: Bare, kind: str) -> None:
+    table, old = f"by_{kind}", bare.pg
+    fill(bare, table)
+    if kind == "failover":
+        new = old.base_backup(kind, "--no-sync", "-R")
+        old.kill()
+    else:
+        old.stop()
+        new = Postgres(bare.dir / kind, bare.run_dir, {}, old.settings)
+        new.init()
+        new.configure()
+        options = ["-b", PG_HOME / "bin", "-d", old.data, "-D", new.data, "-s", bare.run_dir, "-U", new.user, "--no-sync"]
+        subprocess.run([PG_HOME / "bin/pg_upgrade", *options], cwd=new.dir, check=True, **new.run_as())
+    with started(new) as db:
+        db.execute("SELECT pg_promote() WHERE pg_is_in_recovery()")
+        marked = "SELECT has_marked AND server = coldfront._server_id() FROM coldfront.server_identity"
+        wait_until("the owner marks to change", lambda: db.execute(marked).fetchone()[0], tail=new.log)
+        old.start()
+        with bare.connect() as former:
+            assert_removes_nothing(old, former, table)
+        assert_owns(new, db, table)
+
+
+def test_a_base_backup_does_not_drop_a_table_of_a_rest_catalog(stack, db, schema) -> None:
+    create(db, schema, "t", "id bigint")
+    db.execute("INSERT INTO t VALUES (1)")
+    server = stack.pg.base_backup("not-the-owner", "--no-sync", **{"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"})
+    with started(server) as copy:
+        assert FOREIGN in str(fails(copy, f"DROP TABLE {schema}.t", "55000"))
+        assert FOREIGN in maintain(server, copy, f"{schema}.t", check=False).stderr
+        copy.execute("SELECT coldfront.drop_iceberg_table(%s, 't', false)", [schema])
+    assert db.execute("TABLE t").fetchall() == [(1,)]
