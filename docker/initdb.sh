@@ -11,6 +11,14 @@ value() { # NAME DEFAULT
 
 run() { psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --username "$POSTGRES_USER" --dbname "${POSTGRES_DB:-$POSTGRES_USER}" "$@" >/dev/null; }
 
+# The warehouse goes beside the data directory, unless that is a volume of its own and nothing else would be kept.
+# The line is put first in the file, so that any other setting overrides it.
+volume=/var/lib/postgresql
+if [ -w "$volume" ] && [ "$(stat --format %m "$volume")" = "$(stat --format %m "$PGDATA")" ]; then
+    sed -i "1i coldfront.warehouse = '$volume/coldfront/main'" "$PGDATA/postgresql.conf"
+    run --command 'SELECT pg_reload_conf()'
+fi
+
 run --command 'CREATE EXTENSION coldfront'
 if [ -n "$(value S3_ACCESS_KEY)" ]; then
     run --set key="$(value S3_ACCESS_KEY)" --set secret="$(value S3_SECRET_KEY)" --set endpoint="$(value S3_ENDPOINT)" --set region="$(value S3_REGION us-east-1)" <<'SQL'
