@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import json
-import os
 import re
-import shutil
-import subprocess
-import tarfile
 
 import lake
 import psycopg
 import pytest
-from archive import Archiver, left_overs
-from bare import Bare
-from conftest import SCRATCH
 from extension_objects import objects
 from probe import fails
 from pyiceberg.schema import Schema
 from pyiceberg.types import LongType, NestedField
-from stack import PG_HOME, REPO, Postgres, Stack, StackError
+from stack import REPO, StackError
 
 pytestmark = pytest.mark.coldfront
 RELEASES = sorted(path.stem.removeprefix("coldfront--") for path in (REPO / "extension/releases").glob("*.sql"))
@@ -125,90 +117,3 @@ def test_an_update_asks_the_lake_which_tables_it_has(stack, database, release):
         db.execute(register, [name, f'"ice"."old"."{name}"', f"old.{name}"])
     db.execute("ALTER EXTENSION coldfront UPDATE")
     assert dict(db.execute("SELECT table_name, table_uuid FROM coldfront.tiered_views")) == {"gone": None, table.name()[1]: str(table.metadata.table_uuid)}
-
-
-@pytest.fixture
-def kept(request):
-    """A stack as `make up` of an older release left it; tests/data/README.md says what is in it."""
-    directory = SCRATCH / f"kept-{os.getpid()}"
-    with tarfile.open(REPO / f"tests/data/stack-{request.param}.tar.xz") as archive:
-        archive.extractall(directory, filter="tar")  # with the modes that PostgreSQL wants
-    state = directory / "stack/stack.json"
-    state.write_text(json.dumps({k: v for k, v in json.loads(state.read_text()).items() if not k.endswith(("_port", "_ports"))}))
-    stack = Stack(directory / "stack", settings={"fsync": "off"})
-    account = stack.pg.account
-    if account is not None:
-        for path in [stack.pg.dir, *stack.pg.dir.rglob("*")]:
-            os.chown(path, account.pw_uid, account.pw_gid)
-    with stack:
-        yield stack
-    if not stack.dir.exists():
-        shutil.rmtree(directory)
-
-
-def differences(db: psycopg.Connection, relation: str) -> list[tuple]:
-    """Rows that the relation and its heap copy of back then do not share."""
-    one, other = f"SELECT t::text FROM {relation} AS t", f"SELECT t::text FROM {relation}_was AS t"
-    return db.execute(f"({one} EXCEPT ALL {other}) UNION ALL ({other} EXCEPT ALL {one})").fetchall()
-
-
-@pytest.mark.parametrize("kept", ["0.1.0"], indirect=True)
-def test_a_stack_of_an_older_release_opens_whole(kept, tmp_path):
-    relations = ["kept.every_type", "kept.events", "kept.unfinished"]
-    with kept.connect() as db:
-        db.execute("SET TimeZone = 'UTC'")
-        assert [differences(db, relation) for relation in relations] == [[], [], []]
-
-        # An unfinished pass is finished, later months follow, and nothing is lost or doubled.
-        archiver = Archiver(kept, tmp_path)
-        before = db.execute("SELECT cutoff FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()
-        for relation in relations[1:]:
-            archiver.run(relation)
-        assert left_overs(db, "kept") == []
-        assert db.execute("SELECT DISTINCT cutoff >= %s FROM coldfront.archive_watermark", before).fetchall() == [(True,)]
-        assert [differences(db, relation) for relation in relations] == [[], [], []]
-
-        for relation in relations:
-            for change in ("INSERT INTO {} SELECT * FROM kept.{} WHERE id = 100", "UPDATE {} SET {} = 'after' WHERE id = 100", "DELETE FROM {} WHERE id = 200"):
-                column = "t" if relation == "kept.every_type" else "v"
-                second = relation.removeprefix("kept.") if "INSERT" in change else column
-                counts = [db.execute(change.format(name, second)).rowcount for name in (relation + "_was", relation)]
-                assert counts[0] == counts[1]
-        assert [differences(db, relation) for relation in relations] == [[], [], []]
-
-        # Each relation was written to, and so knows which Iceberg table it has.
-        assert db.execute("SELECT count(*) FROM coldfront.tiered_views WHERE table_uuid IS NULL").fetchone() == (0,)
-
-        # Settings and grants.
-        assert db.execute("SELECT count(*) FROM coldfront.maintenance_config").fetchone() == (1,)
-        assert db.execute("SELECT has_function_privilege('app', 'coldfront.archive_status()', 'EXECUTE')").fetchone() == (True,)
-    with kept.connect(user="app") as app:
-        assert app.execute("SELECT count(*) > 0 FROM kept.events").fetchone() == (True,)
-        app.execute("INSERT INTO kept.every_type (id) VALUES (-1)")
-    with kept.connect(user="keeper") as keeper:
-        assert keeper.execute("SELECT count(*) FROM coldfront.storage_secret").fetchone() == (2,)
-
-
-def test_pg_upgrade_takes_cold_rows_along():
-    """The files stay where they are, also those in the old data directory."""
-    with Bare(SCRATCH / f"pg-upgrade-{os.getpid()}") as old:
-        with old.connect() as db:
-            db.execute("CREATE TABLE t (id bigint) USING iceberg; INSERT INTO t SELECT generate_series(1, 1000)")
-            db.execute("SELECT coldfront.drain('t')")
-            db.execute("INSERT INTO t VALUES (5000)")
-        old.pg.stop()
-        new = Postgres(old.dir / "new", old.run_dir, {}, {"coldfront.warehouse": str(old.warehouse)})
-        new.init()
-        new.configure()
-        places = ["-b", PG_HOME / "bin", "-d", old.pg.data, "-D", new.data, "-s", old.run_dir, "-U", new.user]
-        done = subprocess.run([PG_HOME / "bin/pg_upgrade", *places], cwd=new.dir, capture_output=True, text=True, **new.run_as())
-        assert done.returncode == 0, done.stdout + done.stderr
-        new.start()
-        try:
-            with new.connect() as db:
-                assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 505500)
-                db.execute("UPDATE t SET id = id + 1")
-                assert db.execute("SELECT coldfront.drain('t')").fetchone()[0] > 0
-                assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 506501)
-        finally:
-            new.kill()

@@ -123,8 +123,9 @@ def mesh(version: str) -> None:
     with Mesh(LOCAL / f"tests/generate-{os.getpid()}", 2, **SETTINGS) as made:
         with made.connect(0) as first, made.connect(1) as second:
             decoupled_tables(first, version)
-            update_and_delete(first, "kept.direct", 5)  # Other servers accept a token of the write path lake.
-            store_token(first)
+            with made.connect(0) as direct:  # Other servers accept the token of a session that used only the write path lake.
+                update_and_delete(direct, "kept.direct", 5)
+                store_token(direct)
             wait_until("the second server to have the tables", lambda: second.execute('TABLE kept.direct; TABLE coldfront_delta."kept.undrained"'))
             stored.change(first, "kept.undrained", insert(201, 220))
             second.execute(insert(221, 240).format("kept.undrained"))

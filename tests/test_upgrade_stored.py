@@ -1,0 +1,129 @@
+"""Data that older releases stored opens whole after an update. tests/data/README.md describes it."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+import stored
+from archive import Archiver, left_overs
+from compact import Compactor
+from probe import fails
+from stack import wait_until
+from stored import change, differences
+
+pytestmark = pytest.mark.coldfront
+
+TIERED = ["kept.events", "kept.unfinished"]
+RELATIONS = {"0.1.0": ["kept.every_type", *TIERED], "0.2.0": ["kept.direct", "kept.undrained", *TIERED]}
+UPDATE = "ALTER EXTENSION coldfront UPDATE"
+# These pass through the hooks of the library, which must not need objects that the database does not have yet.
+HEAP_STATEMENTS = [
+    "CREATE SCHEMA s", "CREATE TYPE s.mood AS ENUM ('a')", "CREATE DOMAIN s.d AS int", "CREATE TABLE s.t (id int PRIMARY KEY, m s.mood, d s.d)",
+    "CREATE TABLE s.p (id int REFERENCES s.t) PARTITION BY RANGE (id)", "CREATE TABLE s.p1 PARTITION OF s.p DEFAULT", "CREATE TABLE s.l (LIKE s.t)",
+    "INSERT INTO s.t VALUES (1)", "MERGE INTO s.t USING s.p ON true WHEN MATCHED THEN DELETE", "CREATE TABLE s.c AS TABLE s.t",
+    "CREATE VIEW s.v AS SELECT id FROM s.t", "UPDATE s.v SET id = 2", "CREATE INDEX ON s.p (id)", "ALTER TABLE s.t ADD x int", "ALTER TABLE s.t RENAME x TO y",
+    "ALTER TYPE s.mood RENAME VALUE 'a' TO 'b'", "ALTER DOMAIN s.d ADD CHECK (VALUE > 0)", "ALTER TABLE s.p RENAME TO q", "ALTER VIEW s.v RENAME TO w",
+    "GRANT SELECT ON s.t TO app", "ALTER TABLE s.t OWNER TO app", "COMMENT ON TABLE s.t IS 'x'", "VACUUM ANALYZE s.t", "TRUNCATE s.t CASCADE",
+    "DROP VIEW s.w", "DROP TABLE s.q", "ALTER SCHEMA s RENAME TO r", "DROP SCHEMA r CASCADE",
+]  # fmt: skip
+
+
+def assert_equal_to_heap(db: psycopg.Connection, relations: list[str]) -> None:
+    assert {relation: differences(db, relation) for relation in relations} == dict.fromkeys(relations, [])
+
+
+def set_drain_ms(db: psycopg.Connection, value: int) -> None:
+    db.execute(f"ALTER SYSTEM SET coldfront.drain_ms = {value}")
+    db.execute("SELECT pg_reload_conf()")
+
+
+def before_the_update(server, db: psycopg.Connection, release: str, archiver: Archiver) -> None:
+    for statement in HEAP_STATEMENTS:
+        db.execute(statement)
+    (hot,) = db.execute("SELECT format('%I >= %L', partition_column, cutoff) FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()
+    change(db, "kept.events", f"UPDATE {{}} SET v = 'hot' WHERE {hot}", f"SELECT * FROM {{}} WHERE {hot}")
+    for relation in RELATIONS[release][:-1]:
+        for statement in ("TABLE {}", "DELETE FROM {}"):
+            assert UPDATE in fails(db, statement.format(relation), "55000").diag.message_hint
+    assert UPDATE in archiver.call("run", code=None).stderr
+    if release == "0.1.0":
+        return
+    for statement in ("DROP TABLE kept.undrained", "TRUNCATE kept.undrained", "ALTER TABLE kept.direct ADD x int", "CREATE TABLE t (id int) USING iceberg"):
+        assert UPDATE in fails(db, statement, "55000").diag.message_hint, statement
+    assert (f"{UPDATE};",) in db.execute("SELECT remedy FROM coldfront.check()").fetchall()
+    # The write path wal accepts new rows, and the worker leaves them in the delta.
+    change(db, "kept.undrained", "INSERT INTO {} (id) VALUES (1000)")
+    set_drain_ms(db, 200)
+    trouble = "SELECT trouble FROM coldfront.stat_relations WHERE table_name = 'undrained'"
+    assert UPDATE in wait_until("a drain to be refused", lambda: db.execute(trouble).fetchone()[0], tail=server.pg.log)
+    set_drain_ms(db, 0)
+    wait_until("the drain to end", lambda: not db.execute("SELECT 1 FROM pg_stat_activity WHERE backend_type = 'coldfront drain'").fetchall())
+
+
+def use_stored_token(source: psycopg.Connection, db: psycopg.Connection) -> None:
+    (token,) = source.execute("TABLE kept.token").fetchone()
+    assert token.startswith("cf1-")
+    db.execute(f"SET coldfront.min_watermark = '{token}'")
+
+
+@pytest.mark.parametrize("kind, release", [("stack", "0.1.0"), ("stack", "0.2.0"), ("embedded", "0.2.0")])
+def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
+    relations = RELATIONS[release]
+    with getattr(stored, kind)(release) as server, server.connect() as db:
+        archiver = Archiver(server, tmp_path)
+        before_the_update(server, db, release, archiver)
+        with server.connect() as other:
+            if kind == "stack":
+                server.bring_up_to_date(other)  # `make up` calls this.
+            else:
+                other.execute(UPDATE)
+        if release != "0.1.0":
+            use_stored_token(db, db)
+            assert_equal_to_heap(db, relations)
+            for relation in ("kept.undrained", "kept.events"):
+                assert db.execute("SELECT coldfront.drain(%s)", [relation]).fetchone()[0] > 0
+        assert_equal_to_heap(db, relations)
+
+        # The unfinished pass is completed, and later months follow.
+        cutoff = db.execute("SELECT cutoff FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()
+        for relation in TIERED:
+            archiver.run(relation)
+        assert left_overs(db, "kept") == []
+        assert db.execute("SELECT DISTINCT cutoff >= %s FROM coldfront.archive_watermark", cutoff).fetchall() == [(True,)]
+        assert_equal_to_heap(db, relations)
+
+        for relation in relations:
+            update = f"UPDATE {{}} SET {'t' if relation == 'kept.every_type' else 'v'} = 'after' WHERE id = 100"
+            change(db, relation, "INSERT INTO {0} SELECT * FROM {0} WHERE id = 100", update, "DELETE FROM {} WHERE id = 200")
+        Compactor(server, tmp_path).call("run", "--all")
+        assert_equal_to_heap(db, relations)
+
+        assert db.execute("SELECT count(*) FROM coldfront.tiered_views WHERE table_uuid IS NULL").fetchone() == (0,)
+        assert db.execute("SELECT count(*) FROM coldfront.maintenance_config").fetchone() == (1,)
+        assert db.execute("SELECT has_function_privilege('app', 'coldfront.archive_status()', 'EXECUTE')").fetchone() == (True,)
+        with server.connect(user="app") as app:
+            assert app.execute("SELECT count(*) > 0 FROM kept.events").fetchone() == (True,)
+            app.execute(f"INSERT INTO {relations[0]} (id) VALUES (-1)")
+        with server.connect(user="keeper") as keeper:
+            assert keeper.execute("SELECT count(*) FROM coldfront.storage_secret").fetchone() == (2 if kind == "stack" else 0,)
+        db.execute(f"DROP TABLE {relations[0]}")
+
+
+def test_the_servers_of_a_mesh_are_updated_one_after_the_other():
+    relations = ["kept.direct", "kept.undrained"]
+    with stored.mesh("0.2.0") as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+        wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
+        first.execute(UPDATE)
+        # The second server acknowledges claims with its old objects.
+        change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
+        first.execute("CREATE TABLE kept.later USING iceberg AS SELECT 1 AS id")
+        assert mesh.troubles(first) == []
+        second.execute(UPDATE)
+        use_stored_token(first, second)
+        assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]
+        for relation in relations:
+            assert second.execute(f"DELETE FROM {relation} WHERE id % 7 = 0").rowcount == first.execute(f"DELETE FROM {relation}_was WHERE id % 7 = 0").rowcount
+        assert_equal_to_heap(first, relations)
+        first.execute("SELECT coldfront.drain('kept.later')")
+        assert wait_until("the new table on the second server", lambda: second.execute("TABLE kept.later").fetchall()) == [(1,)]
+        assert [db.execute("SELECT problem FROM coldfront.check() WHERE part = 'mesh'").fetchall() for db in (first, second)] == [[], []]
