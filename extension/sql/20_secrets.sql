@@ -13,6 +13,10 @@ REVOKE ALL ON coldfront.storage_secret FROM PUBLIC;
 CREATE OR REPLACE FUNCTION coldfront._announce_secret_change() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_announce_secret_change_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._exclude_secrets_from_statistics() RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exclude_secrets_from_statistics_wrapper';
+SELECT coldfront._exclude_secrets_from_statistics();
+
 -- Refuses a URL that is none, or that holds a password, which would be shown with it.
 CREATE OR REPLACE FUNCTION coldfront._check_url(what text, url text, may_be_host boolean, hint text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_check_url_wrapper';

@@ -1,7 +1,7 @@
 -- What goes on, for people in psql. Nothing here contacts the lake.
 
 -- One row for each relation with a lifecycle or a cold part. Numbers of the cold part are those that the compactor saw last.
-CREATE OR REPLACE VIEW coldfront.stat_relations AS
+CREATE OR REPLACE VIEW coldfront._stat_relations AS
     SELECT coalesce(v.schema_name, a.schema_name) AS schema_name, coalesce(v.table_name, a.table_name) AS table_name,
            CASE WHEN v.is_iceberg_only THEN 'decoupled' WHEN v.table_name IS NOT NULL THEN 'tiered' ELSE 'heap' END AS kind,
            a.cutoff, a.partitions AS hot_partitions,
@@ -21,6 +21,13 @@ CREATE OR REPLACE VIEW coldfront.stat_relations AS
       LEFT JOIN coldfront.maintenance_state AS s ON s.schema_name = v.schema_name AND s.table_name = v.table_name
       LEFT JOIN coldfront.maintenance_status() AS m ON m.schema_name = v.schema_name AND m.table_name = v.table_name
      ORDER BY 1, 2;
+
+-- The functions in a view run with the privileges of its reader, and a monitoring role has none on the relations or their schemas.
+-- This function takes no arguments, changes nothing and runs no code that a user defined.
+CREATE OR REPLACE FUNCTION coldfront._read_stat_relations() RETURNS SETOF coldfront._stat_relations
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'SELECT * FROM coldfront._stat_relations';
+
+CREATE OR REPLACE VIEW coldfront.stat_relations AS SELECT * FROM coldfront._read_stat_relations();
 COMMENT ON VIEW coldfront.stat_relations IS 'Every relation that ColdFront manages: its tiers, their sizes, what is due and what failed';
 
 -- Sessions that hold or await the write claim of a cold table, those that wait for the engine, and archiver and compactor.
@@ -43,4 +50,4 @@ CREATE OR REPLACE VIEW coldfront.stat_activity AS
         OR (s.backend_type = 'client backend' AND s.state = 'active' AND s.wait_event_type = 'Extension')
      ORDER BY s.xact_start;
 COMMENT ON VIEW coldfront.stat_activity IS 'Who writes to cold tables, who waits for whom, and who waits for the engine';
-GRANT SELECT ON coldfront.stat_relations, coldfront.stat_activity TO coldfront_admin;
+GRANT SELECT ON coldfront.stat_relations, coldfront.stat_activity TO coldfront_admin, pg_monitor;

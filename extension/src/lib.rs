@@ -14,6 +14,7 @@ mod fdw;
 mod guc_checks;
 mod gucs;
 mod identity;
+mod internal_access;
 mod lake;
 mod log_mask;
 mod mesh;
@@ -55,6 +56,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     lake::init();
     ddl::init();
     log_mask::init();
+    internal_access::init();
     fdw::init();
     tier::init();
 }

@@ -60,6 +60,38 @@ pub fn owns_relation(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     unsafe { pg_sys::object_ownercheck(pg_sys::RelationRelationId, relation, user) }
 }
 
+/// Whether `user` inherits the privileges of `role` and is not a superuser. PostgreSQL caches both answers.
+pub fn is_ordinary_member(user: pg_sys::Oid, role: pg_sys::Oid) -> bool {
+    // SAFETY: both catalog lookups accept any OID.
+    unsafe { pg_sys::has_privs_of_role(user, role) && !pg_sys::superuser_arg(user) }
+}
+
+/// Whether the ACL of a relation, or that of each of `columns`, gives `user` a privilege. Predefined roles imply nothing here.
+pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, privilege: u32) -> bool {
+    let (cache, mode) = (pg_sys::SysCacheIdentifier::RELOID as i32, pg_sys::AclMode::from(privilege));
+    // SAFETY: the pg_class tuple stays pinned until its ACL has been evaluated.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache1(cache, relation.into());
+        if tuple.is_null() {
+            return false;
+        }
+        let owner = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_class>()).relowner;
+        let mut is_default = false;
+        let stored = pg_sys::SysCacheGetAttr(cache, tuple, pg_sys::Anum_pg_class_relacl as i16, &raw mut is_default);
+        let acl = match is_default {
+            true => pg_sys::acldefault(pg_sys::ObjectType::OBJECT_TABLE, owner),
+            false => pg_sys::pg_detoast_datum(stored.cast_mut_ptr()).cast(),
+        };
+        let on_relation = pg_sys::aclmask(acl, user, owner, mode, pg_sys::AclMaskHow::ACLMASK_ANY) != 0;
+        pg_sys::ReleaseSysCache(tuple);
+        let on_column = |column: &i16| {
+            *column != 0
+                && pg_sys::pg_attribute_aclcheck(relation, *column, user, mode) == pg_sys::AclResult::ACLCHECK_OK
+        };
+        on_relation || (!columns.is_empty() && columns.iter().all(on_column))
+    }
+}
+
 /// Whether the current user may call what is for administrators.
 pub fn administers() -> bool {
     // SAFETY: look-ups in the catalogue; a role that is missing gives InvalidOid.

@@ -3,9 +3,12 @@
 #![allow(unsafe_code)]
 
 use coldfront_common::{address, sqlstate};
-use pgrx::{pg_extern, pg_sys};
+use pgrx::{Spi, pg_extern, pg_sys};
 
-use crate::{error::Error, pg::catalog};
+use crate::{
+    error::Error,
+    pg::{catalog, privilege},
+};
 
 /// Refuses what is no URL of an HTTP service or, where `may_be_host`, no host of one.
 #[pg_extern]
@@ -13,6 +16,15 @@ fn _check_url(what: &str, url: &str, may_be_host: bool, hint: &str) {
     let checked = if may_be_host { address::endpoint(url) } else { address::http_url(url) };
     if let Err(error) = checked {
         Error::refused(sqlstate::INVALID_PARAMETER, format!("coldfront: {what} {error}"), hint).raise();
+    }
+}
+
+/// Keeps ANALYZE from copying the credentials to `pg_statistic`, which `pg_read_all_data` can read.
+#[pg_extern]
+pub fn _exclude_secrets_from_statistics() {
+    let sql = include_str!("../../sql/query/secrets_statistics.sql");
+    if let Err(error) = privilege::as_bootstrap_superuser(|| Spi::run(sql)) {
+        pgrx::error!("coldfront: could not exclude the credentials from statistics: {error}");
     }
 }
 
