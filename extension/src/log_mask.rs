@@ -9,9 +9,19 @@ use std::ffi::CStr;
 
 use pgrx::{pg_guard, pg_sys};
 
-/// Functions whose arguments are credentials, and settings that may hold one.
-const SETTERS: [&str; 5] =
-    ["set_storage_secret", "set_catalog_", "coldfront.local_pg_dsn", "coldfront.loopback_dsn", "mesh_join"];
+/// Functions whose arguments are credentials, settings that may hold one, and statements that write them directly.
+const SETTERS: [&str; 9] = [
+    "set_storage_secret",
+    "set_catalog_",
+    "coldfront.local_pg_dsn",
+    "coldfront.loopback_dsn",
+    "mesh_join",
+    "into coldfront.storage_secret",
+    "update coldfront.storage_secret",
+    "public server coldfront",
+    // pg_upgrade quotes every name.
+    "\"public\" server \"coldfront\"",
+];
 /// What stands in the log in place of such a statement.
 const INSTEAD: &CStr = c"statement or setting with credentials (its text is not logged)";
 

@@ -80,13 +80,14 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
 }
 
 /// Options the wrapper knows: on a foreign table `namespace`, `table_name`, `relation` and `padded`, on a column `widened`, `nested`
-/// and `id`, elsewhere none. `catalog` is where they stand.
+/// and `id`, on a user mapping the credentials, which pg_upgrade restores there. `catalog` is where they stand.
 pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Error> {
     for option in options {
         let name = option.split_once('=').map_or(option.as_str(), |(name, _)| name);
         let is_known = match catalog {
             pg_sys::ForeignTableRelationId => matches!(name, "namespace" | "table_name" | "relation" | "padded"),
             pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),
+            pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog"),
             _ => false,
         };
         if !is_known {

@@ -6,6 +6,12 @@ use std::{ffi::CStr, time::Duration};
 
 use pgrx::pg_sys;
 
+/// Whether pg_upgrade has started this server.
+pub fn is_binary_upgrade() -> bool {
+    // SAFETY: the postmaster sets the flag from its arguments before it loads libraries, and never changes it.
+    unsafe { pg_sys::IsBinaryUpgrade }
+}
+
 /// `lock_timeout`; None for no limit.
 pub fn lock_timeout() -> Option<Duration> {
     // SAFETY: a plain read of process-local state.

@@ -44,4 +44,8 @@ pub unsafe extern "C-unwind" fn coldfront_iceberg_method(_info: pg_sys::Function
 fn coldfront_fdw_validator(options: Vec<Option<String>>, catalog: pg_sys::Oid) {
     let options: Vec<String> = options.into_iter().flatten().collect();
     fdw::check_options(&options, catalog).or_raise();
+    // pg_upgrade restores the mapping without running the extension's script.
+    if catalog == pg_sys::UserMappingRelationId && crate::pg::config::is_binary_upgrade() {
+        super::secrets::_exclude_secrets_from_statistics();
+    }
 }

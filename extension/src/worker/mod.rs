@@ -20,6 +20,10 @@ use pgrx::bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime};
 
 /// Registers the worker. Runs once, while libraries are preloaded.
 pub fn init() {
+    // pg_upgrade copies transaction counters and files on the assumption that nothing else writes.
+    if crate::pg::config::is_binary_upgrade() {
+        return;
+    }
     BackgroundWorkerBuilder::new("coldfront supervisor")
         .set_library("coldfront")
         .set_function("coldfront_supervisor_main")

@@ -1,0 +1,54 @@
+"""pg_upgrade keeps cold rows and credentials, logs no credential, and runs no background worker."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from stack import PG_HOME, Postgres, free_port
+
+pytestmark = pytest.mark.coldfront
+SECRET = "not-for-any-log"
+
+
+def test_pg_upgrade_keeps_cold_rows_and_credentials():
+    """The files stay where they are, also those in the old data directory."""
+    secrets = "SELECT * FROM coldfront.storage_secret ORDER BY 1"
+    settings = {"fsync": "off", "log_statement": "all", "coldfront.drain_ms": "0"}
+    with Bare(SCRATCH / f"pg-upgrade-{os.getpid()}", **settings) as old:
+        with old.connect() as db:
+            db.execute("CREATE TABLE t (id bigint) USING iceberg; INSERT INTO t SELECT generate_series(1, 1000)")
+            db.execute("SELECT coldfront.drain('t')")
+            db.execute("INSERT INTO t VALUES (5000)")
+            db.execute("SELECT coldfront.set_storage_secret('key', %s, %s)", [f"{SECRET}='\\", f"http://127.0.0.1:{free_port()}"])
+            db.execute(f"""INSERT INTO coldfront.storage_secret VALUES ('catalog', '{{"Bearer": {{"token": "{SECRET}"}}}}')""")
+            before = db.execute(secrets).fetchall()
+        old.pg.stop()
+        old.pg.settings["coldfront.drain_ms"] = "100"
+        old.pg.configure()
+        new = Postgres(old.dir / "new", old.run_dir, {}, {**settings, "coldfront.warehouse": str(old.warehouse)})
+        new.init()
+        new.configure()
+        options = ["-b", PG_HOME / "bin", "-d", old.pg.data, "-D", new.data, "-s", old.run_dir, "-U", new.user, "--no-sync", "--retain"]
+        done = subprocess.run([PG_HOME / "bin/pg_upgrade", *options], cwd=new.dir, capture_output=True, text=True, **new.run_as())
+        assert done.returncode == 0, done.stdout + done.stderr
+        lines = [line for log in new.data.glob("pg_upgrade_output.d/*/log/*.log") for line in log.read_text().splitlines()]
+        assert any("statement: " in line for line in lines)
+        assert [line for line in lines if SECRET in line or "coldfront: engine started" in line] == []
+        assert SECRET not in old.pg.log.read_text()
+        new.start()
+        try:
+            with new.connect() as db:
+                assert db.execute(secrets).fetchall() == before
+                db.execute("ANALYZE pg_user_mapping")
+                assert db.execute("SELECT * FROM pg_stats WHERE attname = 'umoptions'").fetchall() == []
+                assert db.execute('SELECT id FROM coldfront_delta."public.t"').fetchall() == [(5000,)]
+                assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 505500)
+                db.execute("UPDATE t SET id = id + 1")
+                assert db.execute("SELECT coldfront.drain('t')").fetchone()[0] > 0
+                assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 506501)
+        finally:
+            new.kill()
