@@ -463,6 +463,29 @@ def test_columns_change_while_rows_wait_elsewhere(mesh, db, waiting):
         db[2].execute("SELECT pg_reload_conf()")
 
 
+@pytest.mark.parametrize("names, matches", [
+    ("*", True), ('ANY 1 (standby, "*")', True), ("FIRST 1 (standby,ColdFront_1)", True), ('coldfront_10, "a * b"', False),
+])  # fmt: skip
+def test_a_peer_must_not_be_a_synchronous_standby(mesh, db, names, matches):
+    def configure(value: str) -> None:
+        db[0].execute(f"ALTER SYSTEM SET synchronous_standby_names = '{value}'")
+        db[0].execute("SELECT pg_reload_conf()")
+        counted = "SELECT current_setting('synchronous_standby_names'), bool_or(sync_priority > 0) FROM pg_stat_replication"
+        wait_until("the setting to apply", lambda: db[0].execute(counted).fetchone() == (value, matches and value != ""))
+
+    db[0].execute("SET synchronous_commit = local")
+    try:
+        configure(names)
+        found = db[0].execute("SELECT severity FROM coldfront.check() WHERE problem LIKE 'synchronous_standby_names%'").fetchall()
+        assert found == [("error",)] * matches
+        name, dsn = mesh.names()[0]
+        joins = [(db[0], mesh.names()[1]), (db[1], (name, dsn))] if matches else [(db[1], (name, f"{dsn} application_name='a * b'"))]
+        for session, peer in joins:
+            assert "synchronous standby" in str(fails(session, "SELECT coldfront.mesh_join(%s, %s)", "55000", params=peer))
+    finally:
+        configure("")
+
+
 def test_server_leaves_and_comes_back(mesh, db, table):
     """The last test: it parts the third server from the others."""
     db[2].execute("SELECT coldfront.mesh_leave()")

@@ -162,6 +162,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: server % has another warehouse: %, not %', quote_ident(p_name), v_peer ->> 'warehouse', v_self ->> 'warehouse'
             USING ERRCODE = '55000', HINT = 'Servers of a mesh share their lake: see coldfront.warehouse.';
     END IF;
+    PERFORM coldfront._refuse_synchronous_peer('this server', current_setting('synchronous_standby_names'), coldfront._node());
+    PERFORM coldfront._refuse_synchronous_peer(format('server %I', p_name), coldfront._remote(p_dsn, 'SHOW synchronous_standby_names'), v_node, p_dsn);
     PERFORM coldfront._refuse_taken_node(v_node, p_name, v_peer ->> 'identity');
     PERFORM coldfront._remote(p_dsn, 'SELECT coldfront.ensure_replicated()');
     IF NOT EXISTS (SELECT FROM coldfront._mesh_links() AS m WHERE m.node = v_node) THEN

@@ -3,6 +3,9 @@
 CREATE OR REPLACE FUNCTION coldfront._check_mesh() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    RETURN QUERY SELECT 'error', 'synchronous_standby_names counts a mesh peer as a synchronous standby, so commits are confirmed before any standby has them',
+                        E'ALTER SYSTEM SET synchronous_standby_names = ''<names of the real standbys>'';\nSELECT pg_reload_conf();'
+                  WHERE coldfront._has_synchronous_peer();
     -- Raises if a setting is missing.
     IF pg_is_in_recovery() OR NOT coldfront._bakery_armed() THEN
         RETURN;
