@@ -1,8 +1,9 @@
-"""A lake in Azure's store, played by azurite: the write paths, archiver and compactor, what is dropped, and wrong keys."""
+"""A lake in Azure's store, played by azurite behind TLS: the write paths, archiver and compactor, what is dropped, and wrong keys."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from compact import Compactor
 from conftest import SCRATCH
 from probe import create, fails
 from stack import LOCAL, free_port, wait_until
+from tls import tls_endpoint
 
 pytestmark = pytest.mark.coldfront
 
@@ -30,10 +32,12 @@ class Azure:
 
     port: int
     container: str = "lake"
+    tls_port: int = 0
 
-    def connection_string(self, key: str = KEY) -> str:
-        endpoint = f"http://127.0.0.1:{self.port}/{ACCOUNT}"
-        return f"DefaultEndpointsProtocol=http;AccountName={ACCOUNT};AccountKey={key};BlobEndpoint={endpoint};"
+    def connection_string(self, key: str = KEY, port: int | None = None) -> str:
+        scheme = "http" if port == self.port else "https"
+        endpoint = f"{scheme}://127.0.0.1:{port or self.tls_port}/{ACCOUNT}"
+        return f"DefaultEndpointsProtocol={scheme};AccountName={ACCOUNT};AccountKey={key};BlobEndpoint={endpoint};"
 
     @property
     def files(self) -> fs.AzureFileSystem:
@@ -56,7 +60,11 @@ def azure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Azure]:
         try:
             wait_until("azurite to listen", lambda: "successfully listens" in (directory / "log").read_text(), 60, directory / "log")
             made.files.create_dir(made.container)
-            yield made
+            certificates = SCRATCH / f"certificates-{os.getpid()}"  # The server's user cannot read pytest's directories.
+            with tls_endpoint(made.port, certificates) as made.tls_port, pytest.MonkeyPatch.context() as patch:
+                patch.setenv("SSL_CERT_FILE", str(certificates / "ca.pem"))
+                yield made
+            shutil.rmtree(certificates)
         finally:
             store.terminate()
 
@@ -101,6 +109,23 @@ def test_archiver_and_compactor(azure: Azure, bare: Bare, db: psycopg.Connection
     compactor.compact("public.events")
     assert content(db, name) == before
     db.execute("SELECT coldfront.drop_iceberg_table('public', 'events', true)")
+
+
+def test_check_tries_the_store(azure: Azure, db: psycopg.Connection, tmp_path: Path) -> None:
+    def findings(**connection) -> list[tuple]:
+        with db.transaction(force_rollback=True):
+            db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string(**connection)])
+            return db.execute("SELECT problem, remedy FROM coldfront.check('1 minute') WHERE part = 'lake'").fetchall()
+
+    assert findings() == findings(port=azure.port) == []
+    [(problem, remedy)] = findings(key="d3Jvbmc=")
+    assert "d3Jvbmc" not in problem and "set_storage_secret_azure" in remedy, problem
+    with tls_endpoint(azure.port, tmp_path) as untrusted:
+        [(problem, remedy)] = findings(port=untrusted)
+    assert "certificate" in problem and "update-ca-certificates" in remedy, problem
+    db.execute("SET coldfront.warehouse = 'az://missing/lake'")
+    [(problem, remedy)] = findings()
+    assert "coldfront.warehouse" in remedy, problem
 
 
 def test_a_wrong_key_is_told(azure: Azure, db: psycopg.Connection) -> None:

@@ -37,6 +37,20 @@ CREATE OR REPLACE FUNCTION coldfront._storage_secret_remedy(p_endpoint text, p_r
 RETURN format('SELECT coldfront.set_storage_secret(''<access key>'', ''<secret key>'', %L, %L);',
               coalesce(p_endpoint, '<endpoint of the object store>'), coalesce(p_region, 'us-east-1'));
 
+-- p_warehouse is NULL with a REST catalog. Only the catalog knows the container then, so a missing or forbidden one means nothing.
+CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
+           CASE WHEN e.detail ~ 'SSL (CA cert|peer certificate)'
+                THEN 'cp <certificate of the CA> /usr/local/share/ca-certificates/lake.crt && update-ca-certificates'
+                WHEN e.state = '42704' THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''az://<container>/<path>'';', current_database())
+                ELSE 'SELECT coldfront.set_storage_secret_azure(''<connection string>'');' END
+      FROM coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
+                                      coalesce(p_warehouse, 'az://coldfront-check') || '/coldfront-check/*')), p_wait) AS e
+     WHERE e.state IS NOT NULL AND concat(e.message, e.detail) !~ 'PathNotFound'
+       AND (p_warehouse IS NOT NULL OR concat(e.message, e.detail) !~ 'ContainerNotFound|Authorization|Authentication');
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._check_lake(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -86,6 +100,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = 'storage') THEN
         problem := 'this database has no credentials for the object store';
         RETURN NEXT;
+    ELSIF EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = 'storage' AND payload ? 'Azure') THEN
+        RETURN QUERY SELECT * FROM coldfront._check_azure(v_warehouse, p_wait);
     ELSIF v_store IS NOT NULL THEN
         -- Whether a catalog's warehouse is the name of a bucket, it knows: what counts is whether the store answers and knows the key.
         v_error := coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',

@@ -14,12 +14,15 @@ pub struct Endpoint<'a> {
     pub mark: &'a str,
 }
 
-/// Extensions that the lake needs beyond the usual ones.
-pub fn extra_extensions(lake: &Lake) -> &'static [&'static str] {
+/// The default transport of the Azure extension finds CA certificates only at Red Hat's path. `curl` tries Debian's too.
+const AZURE: &str = "LOAD azure; SET GLOBAL azure_transport_option_type = 'curl'";
+
+/// Loads and configures the extension that the lake's store needs beyond the usual ones.
+pub fn store_extension(lake: &Lake) -> Option<&'static str> {
     match &lake.storage {
-        Some(Storage::Azure { .. }) => &["azure"],
-        Some(Storage::Vended { kind }) if kind == "azure" => &["azure"],
-        _ => &[],
+        Some(Storage::Azure { .. }) => Some(AZURE),
+        Some(Storage::Vended { kind }) if kind == "azure" => Some(AZURE),
+        _ => None,
     }
 }
 

@@ -78,8 +78,8 @@ impl Instance {
     fn new(blank: Blank, lake: Lake, gateway: &Gateway, journals: Arc<JournalDir>) -> Result<Arc<Self>, Error> {
         let Blank { number, database, inputs, attribution, limits } = blank;
         let mut connection = database.connect()?;
-        for name in attach::extra_extensions(&lake) {
-            connection.execute(&format!("LOAD {name}"))?;
+        if let Some(sql) = attach::store_extension(&lake) {
+            connection.execute(sql)?;
         }
         if lake.is_embedded() {
             connection.execute(&attach::confine(&lake))?;

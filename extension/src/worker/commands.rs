@@ -26,6 +26,10 @@ pub fn engine() -> io::Result<Command> {
     let mut command = base(path);
     // An allocator that the server was given there would free what the engine's own has made.
     command.env_remove("LD_PRELOAD");
+    // DuckDB's Azure client has its own variable for the certificates that the engine's other clients trust.
+    if let (Some(bundle), None) = (std::env::var_os("SSL_CERT_FILE"), std::env::var_os("CURL_CA_INFO")) {
+        command.env("CURL_CA_INFO", bundle);
+    }
     // The working directory is the data directory, which keeps the socket's path short.
     command.arg("--socket").arg(&socket).arg("--state-dir").arg(home).arg("--extension-dir").arg(extension_dir());
     command.arg("--die-with-parent");
