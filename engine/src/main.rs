@@ -17,6 +17,7 @@ use coldfront_engine::server::listen::{ListenError, Server};
 use coldfront_engine::spill::Spill;
 use coldfront_engine::staging::JournalDir;
 use coldfront_engine::state::{StateDir, StateError};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tikv_jemallocator::Jemalloc;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -30,6 +31,9 @@ const EXIT_USAGE: u8 = 2;
 const EXIT_ENVIRONMENT: u8 = 3;
 /// Another engine is there already.
 const EXIT_IN_USE: u8 = 4;
+
+/// The engine warns if it cannot open this many files.
+const OPEN_FILES_ADVISED: u64 = 16_384;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -60,6 +64,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     if cli.die_with_parent {
         end_with_parent()?;
     }
+    raise_open_file_limit();
     // Signals are caught from here on, so that a stop during start-up is clean too.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut terminate, mut interrupt) = {
@@ -100,6 +105,19 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let instances = Instances::new(limits, gateway, journals, wake.clone());
     let engine = Engine::start(instances, spill, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
+}
+
+/// Raises the soft limit to the hard one. One process has the sockets and files of all sessions, so the usual 1024 are too few.
+fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!("could not raise the limit on open files: {error}");
+    }
+    if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_ADVISED) {
+        tracing::warn!(
+            "the engine can open only {limit} files; raise the hard limit (LimitNOFILE, ulimit -Hn) to at least {OPEN_FILES_ADVISED}"
+        );
+    }
 }
 
 /// Asks the kernel for SIGTERM when the parent ends; the parent may have ended just before.
