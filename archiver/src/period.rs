@@ -1,7 +1,7 @@
 //! Periods of a lifecycle as somebody writes them. PostgreSQL reads a number without a unit as seconds, which nobody means
 //! here, and which would archive or delete everything.
 
-use serde::{Deserialize, Deserializer, de::Error};
+use serde::{Deserialize, Deserializer};
 
 /// Gives a period back as it is, unless its unit is missing.
 pub fn with_unit(text: &str) -> Result<String, String> {
@@ -13,7 +13,7 @@ pub fn with_unit(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The same for a key of a YAML file, which may hold a plain number.
+/// Reads a key of a YAML file. It accepts a plain number, so that `import` can refuse it with the name of its table.
 pub fn from_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -21,12 +21,10 @@ pub fn from_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D
         Number(f64),
         Text(String),
     }
-    let text = match Option::<Written>::deserialize(from)? {
-        None => return Ok(None),
-        Some(Written::Number(number)) => number.to_string(),
-        Some(Written::Text(text)) => text,
-    };
-    with_unit(&text).map(Some).map_err(D::Error::custom)
+    Ok(Option::<Written>::deserialize(from)?.map(|written| match written {
+        Written::Number(number) => number.to_string(),
+        Written::Text(text) => text,
+    }))
 }
 
 #[cfg(test)]

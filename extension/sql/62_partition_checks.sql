@@ -31,8 +31,11 @@ BEGIN
             HINT = 'Archived partitions are dropped once Iceberg holds their rows; expired cold rows are deleted.';
     END IF;
     IF v_expected IS NULL AND p_key_type IN ('bigint', 'uuid') THEN
-        RAISE EXCEPTION 'coldfront: the partition column of % has type %, which needs part_mode id and an id scheme', v_name, p_key_type
-            USING ERRCODE = '22023', HINT = 'Schemes are snowflake (bigint) and uuidv7 (uuid).';
+        RAISE EXCEPTION 'coldfront: the partition column of % has type %, which is not a timestamp or a date', v_name, p_key_type
+            USING ERRCODE = '22023', HINT = CASE p_key_type
+                WHEN 'bigint' THEN 'Use the id scheme snowflake only if the values are snowflake ids (milliseconds shifted left by 22 bits). '
+                                   'Unix times and serial numbers are not supported.'
+                ELSE 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.' END;
     END IF;
     IF v_expected <> p_key_type THEN
         RAISE EXCEPTION 'coldfront: id scheme % needs a partition column of type %, the one of % has type %',
@@ -287,12 +290,16 @@ DECLARE
 BEGIN
     PERFORM coldfront._check_tree(NEW.schema_name, NEW.table_name, v_root);
     PERFORM coldfront._check_lifecycle(NEW, (coldfront._range_key(v_root)).key_type);
+    -- It must remain possible to turn off the retention of a table that was registered by mistake.
+    IF OLD.retention_period IS NULL OR NEW.retention_period IS NOT NULL THEN
+        PERFORM coldfront._check_ids(NEW, false);
+    END IF;
     IF NEW.sub_partition_source IS NOT NULL THEN
         v_parts := parse_ident(NEW.sub_partition_source);
         IF cardinality(v_parts) <> 3 OR NOT EXISTS (
             SELECT FROM pg_attribute WHERE attrelid = to_regclass(format('%I.%I', v_parts[1], v_parts[2])) AND attname = v_parts[3]) THEN
-            RAISE EXCEPTION 'coldfront: sub_partition_source "%" is not an existing schema.table.column', NEW.sub_partition_source
-                USING ERRCODE = '22023';
+            RAISE EXCEPTION 'coldfront: sub_partition_source "%" of %.% is not an existing schema.table.column', NEW.sub_partition_source,
+                quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '22023';
         END IF;
         IF (coldfront._range_key(v_root)).list_column IS NULL THEN
             RAISE EXCEPTION 'coldfront: %.% is not partitioned by LIST, so it takes no sub_partition_source',
@@ -310,7 +317,7 @@ END
 $$;
 -- A dump brings back what is registered, before what it refers to, and is known by the settings that it begins with.
 CREATE OR REPLACE TRIGGER check_config
-    BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake, part_mode, id_scheme, sub_partition_source, expiration
+    BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake, part_mode, id_scheme, id_epoch, sub_partition_source, expiration
     ON coldfront.partition_config FOR EACH ROW
     WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_config();

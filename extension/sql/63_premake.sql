@@ -111,6 +111,8 @@ DECLARE
     v_from   text;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    -- This is the first step of a pass, and the table may have been empty when it was registered.
+    PERFORM coldfront._check_ids(v_config, false);
     IF v_config.sub_partition_source IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._premake_values(v_config, v_root, v_key.key_column, v_key.list_column);
     END IF;

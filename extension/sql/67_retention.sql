@@ -7,6 +7,7 @@ DECLARE
     v_config coldfront.partition_config;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
     RETURN coldfront._time_to_key(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
         (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type, v_config.id_epoch);
 END

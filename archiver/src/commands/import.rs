@@ -6,8 +6,10 @@ use coldfront_program::output;
 
 use super::export::Document;
 use crate::cli::Import;
+use crate::db::{self, During};
 use crate::error::{Error, Result};
 use crate::lifecycle::Lifecycle;
+use crate::period;
 use crate::settings::Settings;
 
 pub async fn run(args: &Import, settings: &Settings) -> Result<()> {
@@ -23,9 +25,44 @@ pub async fn run(args: &Import, settings: &Settings) -> Result<()> {
     let text = read().map_err(|source| Error::Read { path: path.clone(), source })?;
     let document: Document =
         serde_saphyr::from_str(&text).map_err(|e| Error::Parse { path: path.clone(), source: Box::new(e) })?;
+    check_units(&document, &path)?;
+    if !args.print.print_sql {
+        check_values(&document, &path, settings).await.map_err(super::refused)?;
+    }
     let statements: Vec<String> = document.tables.iter().map(Lifecycle::upsert).collect();
     if let Some(changed) = super::write(&statements, &format!("importing {path}"), &args.print, settings).await? {
         output::line(format_args!("imported {changed} tables"));
+    }
+    Ok(())
+}
+
+fn context(path: &str, lifecycle: &Lifecycle, key: &str) -> String {
+    format!("importing {path}: {key} of table {}", lifecycle.name())
+}
+
+fn check_units(document: &Document, path: &str) -> Result<()> {
+    for lifecycle in &document.tables {
+        for (key, value) in [("hot_period", &lifecycle.hot_period), ("retention_period", &lifecycle.retention_period)] {
+            if let Some(Err(reason)) = value.as_deref().map(period::with_unit) {
+                return Err(Error::usage(format!("{}: {reason}", context(path, lifecycle, key))));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Has PostgreSQL parse each value by itself, because its error for a whole INSERT names neither the table nor the key.
+async fn check_values(document: &Document, path: &str, settings: &Settings) -> Result<()> {
+    let mut connection = db::connect(settings).await?;
+    for lifecycle in &document.tables {
+        for (key, value, parse) in [
+            ("hot_period", lifecycle.hot_period.as_ref(), "SELECT $1::interval"),
+            ("retention_period", lifecycle.retention_period.as_ref(), "SELECT $1::interval"),
+            ("id_epoch", Some(&lifecycle.id_epoch), "SELECT $1::timestamptz"),
+            ("sub_partition_source", lifecycle.sub_partition_source.as_ref(), "SELECT pg_catalog.parse_ident($1)"),
+        ] {
+            sqlx::query(parse).bind(value).execute(&mut connection).await.during(context(path, lifecycle, key))?;
+        }
     }
     Ok(())
 }
@@ -47,7 +84,7 @@ mod tests {
     fn periods_without_a_unit_are_refused() {
         for period in ["90", "'90'"] {
             let text = format!("tables:\n- schema: a\n  table: b\n  period: monthly\n  hot_period: {period}\n");
-            let error = serde_saphyr::from_str::<Document>(&text).unwrap_err().to_string();
+            let error = check_units(&serde_saphyr::from_str(&text).unwrap(), "-").unwrap_err().to_string();
             assert!(error.contains("90 days"), "{error}");
         }
     }

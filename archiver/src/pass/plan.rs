@@ -2,7 +2,7 @@
 
 use coldfront_common::quote::literal;
 use coldfront_program::output;
-use sqlx::{Connection, Row};
+use sqlx::Connection;
 
 use super::table::{is_tiered, next_cutoff};
 use crate::db::{self, During};
@@ -34,7 +34,8 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
     }
     let mut after: Option<String> = None;
     while let Some(upper) = next_cutoff(&mut work, after.as_deref()).await? {
-        output::line(format_args!("{}: would archive up to {upper}", work.table));
+        let shown = with_timestamp(&mut work, lifecycle, &upper).await?;
+        output::line(format_args!("{}: would archive up to {shown}", work.table));
         after = Some(upper);
     }
     if lifecycle.retention_period.is_some() {
@@ -44,24 +45,47 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
             .fetch_one(&mut work.connection)
             .await
             .during("looking at the plan")?;
-        output::line(format_args!("{}: would delete cold rows before {}", work.table, expiry.unwrap_or_default()));
+        let shown = with_timestamp(&mut work, lifecycle, &expiry.unwrap_or_default()).await?;
+        output::line(format_args!("{}: would delete cold rows before {shown}", work.table));
     }
     Ok(())
+}
+
+/// A partition key for display. An id is followed by the timestamp that it encodes.
+async fn with_timestamp(work: &mut Work<'_>, lifecycle: &Lifecycle, key: &str) -> Result<String> {
+    let key_type = match lifecycle.id_scheme.as_deref() {
+        None => return Ok(key.to_owned()),
+        Some("snowflake") => "bigint",
+        Some(_) => "uuid",
+    };
+    let timestamp: String = sqlx::query_scalar(
+        "SELECT to_char(coldfront._key_to_time($1, $2, $3::timestamptz) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS')",
+    )
+    .bind(key)
+    .bind(key_type)
+    .bind(&lifecycle.id_epoch)
+    .fetch_one(&mut work.connection)
+    .await
+    .during("looking at the plan")?;
+    Ok(format!("{key} ({timestamp} UTC)"))
 }
 
 async fn show_expired(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     if lifecycle.retention_period.is_none() {
         return Ok(());
     }
-    let expired = sqlx::query("SELECT name FROM coldfront._expired_partitions($1, $2)")
-        .bind(&lifecycle.schema)
-        .bind(&lifecycle.table)
-        .fetch_all(&mut work.connection)
-        .await
-        .during("looking for expired partitions")?;
-    for row in expired {
-        let name: String = row.try_get(0).during("looking for expired partitions")?;
-        output::line(format_args!("{}: would {} {name}", work.table, lifecycle.expiration));
+    let expired: Vec<(String, String)> = sqlx::query_as(
+        "SELECT e.name, l.upper_bound FROM coldfront._expired_partitions($1, $2) WITH ORDINALITY AS e \
+         JOIN coldfront._leaves(coldfront._hot_table($1, $2)) AS l ON l.leaf = e.leaf ORDER BY e.ordinality",
+    )
+    .bind(&lifecycle.schema)
+    .bind(&lifecycle.table)
+    .fetch_all(&mut work.connection)
+    .await
+    .during("looking for expired partitions")?;
+    for (name, upper) in expired {
+        let end = with_timestamp(work, lifecycle, &upper).await?;
+        output::line(format_args!("{}: would {} {name}, which ends at {end}", work.table, lifecycle.expiration));
     }
     Ok(())
 }

@@ -1,0 +1,90 @@
+-- Checks that the values of a partition column are ids of the configured scheme. Other values of the same type decode to wrong
+-- timestamps, so that recent rows would be archived and expired.
+
+CREATE OR REPLACE FUNCTION coldfront._has_key_between(p_relation regclass, p_column name, p_from numeric, p_to numeric DEFAULT 9223372036854775807)
+    RETURNS boolean LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_found boolean;
+BEGIN
+    -- Unlike max(), this prunes partitions and stops at the first match.
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I BETWEEN $1 AND $2)', p_relation, p_column) INTO v_found USING p_from::bigint, p_to::bigint;
+    RETURN v_found;
+END
+$$;
+
+-- Returns the evidence that a bigint column has no snowflake ids, or NULL. p_rows is NULL if the caller cannot read the rows.
+CREATE OR REPLACE FUNCTION coldfront._snowflake_mismatch(p_root regclass, p_rows regclass, p_column name, p_epoch timestamptz) RETURNS text
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+DECLARE
+    v_day     constant numeric := 86400;
+    v_unix    numeric := extract(epoch FROM now());
+    v_current bigint := coldfront._time_to_key(now(), 'bigint', p_epoch);
+    -- Serial numbers and Unix times down to microseconds stay below 2^52, which snowflake ids pass after twelve days.
+    -- If the id epoch is that recent, real ids are small too.
+    v_small   bigint := least(1::bigint << 52, v_current / 16);
+    v_before  timestamptz := date_trunc('second', coldfront._key_to_time(v_small::text, 'bigint', p_epoch));
+BEGIN
+    IF coldfront._has_key_between(p_rows, p_column, 0) IS NOT TRUE THEN
+        RETURN (SELECT format('Every partition ends before %s, shortly after the id epoch.', v_before)
+                  FROM coldfront._leaves(p_root) HAVING bool_and(coalesce(upper_bound::bigint < v_small, false)));
+    ELSIF NOT coldfront._has_key_between(p_rows, p_column, v_small) THEN
+        RETURN format('Every row would date from before %s, shortly after the id epoch.', v_before);
+    ELSIF coldfront._has_key_between(p_rows, p_column, (v_unix - 30 * v_day) * 1e3, (v_unix + v_day) * 1e3)
+       OR coldfront._has_key_between(p_rows, p_column, v_unix - 30 * v_day, v_unix + v_day) THEN
+        RETURN 'Some values are Unix times of the last 30 days, in seconds or milliseconds.';
+    -- Nanoseconds are as large as real ids. They differ in that the largest value is recent as a Unix time, and not as an id.
+    ELSIF abs(v_current - v_unix * 1e9) > 365 * v_day * 1e9 AND NOT coldfront._has_key_between(p_rows, p_column, (v_unix + v_day) * 1e9)
+       AND coldfront._has_key_between(p_rows, p_column, (v_unix - 30 * v_day) * 1e9) THEN
+        RETURN 'The largest value is a Unix time of the last 30 days, in nanoseconds.';
+    END IF;
+    RETURN NULL;
+END
+$$;
+
+-- The same for a uuid column. Almost all UUIDs of other versions decode to the far future.
+CREATE OR REPLACE FUNCTION coldfront._uuidv7_mismatch(p_rows regclass, p_column name) RETURNS text
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_version text;
+BEGIN
+    EXECUTE format($q$ SELECT substr(%2$I::text, 15, 1) FROM %1$s WHERE %2$I > $1 AND substr(%2$I::text, 15, 1) ~ '[1-6]' LIMIT 1 $q$, p_rows, p_column)
+       INTO v_version USING coldfront._time_to_key(now() + interval '100 years', 'uuid', now())::uuid;
+    RETURN 'Some values are UUIDs of version ' || v_version || '.';
+END
+$$;
+
+-- Raises an error if rows would be archived or expired by values that do not fit the id scheme. p_with_cold examines the cold rows
+-- too, which needs the lake.
+CREATE OR REPLACE FUNCTION coldfront._check_ids(p_config coldfront.partition_config, p_with_cold boolean) RETURNS void
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name     text := format('%I.%I', p_config.schema_name, p_config.table_name);
+    v_root     regclass;
+    v_rows     regclass;
+    v_column   name;
+    v_evidence text;
+BEGIN
+    IF p_config.id_scheme IS NULL OR coalesce(p_config.hot_period, p_config.retention_period) IS NULL THEN
+        RETURN;
+    END IF;
+    v_root := coldfront._hot_table(p_config.schema_name, p_config.table_name);
+    v_column := (coldfront._range_key(v_root)).key_column;
+    -- An administrator may register a table without being able to read it. The archiver has the privileges of the owner.
+    SELECT c.oid INTO v_rows FROM pg_class AS r JOIN pg_class AS c USING (relnamespace)
+     WHERE r.oid = v_root AND c.relname = CASE WHEN p_with_cold THEN p_config.table_name ELSE r.relname END;
+    IF row_security_active(v_rows) OR NOT (has_schema_privilege(p_config.schema_name, 'USAGE') AND has_table_privilege(v_rows, 'SELECT')) THEN
+        v_rows := NULL;
+    END IF;
+    IF p_config.id_scheme = 'snowflake' THEN
+        v_evidence := coldfront._snowflake_mismatch(v_root, v_rows, v_column, p_config.id_epoch);
+    ELSE
+        v_evidence := coldfront._uuidv7_mismatch(v_rows, v_column);
+    END IF;
+    IF v_evidence IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown', quote_ident(v_column), v_name, p_config.id_scheme
+            USING ERRCODE = '22023', DETAIL = v_evidence,
+                  HINT = 'There is no id scheme for Unix times, serial numbers or random UUIDs. Partition the table by a timestamp or date column. '
+                         'If it is already registered, run coldfront-archiver remove.';
+    END IF;
+END
+$$;

@@ -1,0 +1,106 @@
+"""Mistakes in a lifecycle: values that are not ids of its scheme, and invalid values in an imported file."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from archive import Archiver, bound, make, partitions
+from bare import Bare
+from conftest import SCRATCH
+
+pytestmark = pytest.mark.coldfront
+UNIX = "extract(epoch FROM now())"
+MISMATCH = "column k of public.log does not contain"
+RETENTION = ("--retention-period", "1 year")
+TIERED = ("--hot-period", "2 months", *RETENTION)
+REGISTER = ("register", "--table", "public.log", "--id-scheme", "snowflake")
+
+
+@pytest.fixture(scope="module")
+def stack():
+    with Bare(SCRATCH / f"lifecycle-{os.getpid()}", fsync="off") as made:
+        yield made
+
+
+@pytest.fixture
+def db(stack):
+    with stack.connect() as db:
+        yield db
+        db.execute("SELECT coldfront.drop_iceberg_table(schema_name, table_name, true) FROM coldfront.tiered_views")
+        db.execute("DELETE FROM coldfront.partition_config; DROP TABLE IF EXISTS log")
+
+
+def log(db, upper: object, kind: str = "bigint") -> None:
+    db.execute(f"CREATE TABLE log (k {kind} NOT NULL) PARTITION BY RANGE (k)")
+    db.execute(f"CREATE TABLE log_1 PARTITION OF log FOR VALUES FROM (MINVALUE) TO ({upper})")
+
+
+def snowflake(db, months: int) -> int:
+    return db.execute("SELECT coldfront._time_to_key(%s, 'bigint', '2023-01-01+00')::bigint", [bound(db, months)]).fetchone()[0]
+
+
+@pytest.mark.parametrize("value", [UNIX, f"{UNIX} * 1e3", f"{UNIX} * 1e6", f"{UNIX} * 1e9", "42", "20260101120000"])
+def test_other_numbers_are_refused_at_registration(db, archiver: Archiver, value):
+    log(db, f"{value} * 1.1")
+    db.execute(f"INSERT INTO log VALUES ({value})")
+    assert MISMATCH in archiver.call(*REGISTER, *TIERED, "--part-mode", "id", code=2).stderr
+    assert MISMATCH in archiver.call(*REGISTER, *RETENTION, "--id-epoch", "2010-11-04", code=2).stderr
+
+
+def test_an_empty_table_is_judged_by_its_bounds(db, archiver):
+    log(db, 2000000000000)
+    assert MISMATCH in archiver.call(*REGISTER, *TIERED, code=2).stderr
+    assert "Unix times and serial numbers are not supported" in archiver.call("register", "--table", "public.log", *TIERED, code=2).stderr
+
+
+def test_random_uuids_are_refused(db, archiver):
+    log(db, "MAXVALUE", "uuid")
+    db.execute("INSERT INTO log SELECT gen_random_uuid() FROM generate_series(1, 20)")
+    assert "version 4" in archiver.call("register", "--table", "public.log", "--id-scheme", "uuidv7", *RETENTION, code=2).stderr
+
+
+@pytest.mark.parametrize("periods", [RETENTION, TIERED], ids=["heap", "tiered"])
+def test_a_pass_leaves_a_registered_table_unchanged(db, archiver, periods):
+    log(db, snowflake(db, -20))
+    archiver.call(*REGISTER, *periods)
+    db.execute(f"INSERT INTO log VALUES ({UNIX} * 1000), ({snowflake(db, -21)})")
+    for options in ((), ("--dry-run",)):
+        assert MISMATCH in archiver.call("run", *options, code=1).stderr
+    assert (partitions(db, "log"), db.execute("SELECT count(*) FROM log").fetchone()) == (["log_1"], (2,))
+    assert MISMATCH in str(db.execute("SELECT problem FROM coldfront.check()").fetchall())
+    archiver.call("set", "--table", "public.log", "--retention-period", "none")
+
+
+def test_values_that_are_already_cold_do_not_expire(db, archiver):
+    log(db, snowflake(db, -20))
+    archiver.call(*REGISTER, *TIERED)
+    archiver.call("run")
+    db.execute(f"INSERT INTO log VALUES ({UNIX} * 1000)")
+    assert MISMATCH in archiver.call("run", code=1).stderr
+    assert db.execute("SELECT count(*) FROM log").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("periods", [RETENTION, TIERED], ids=["heap", "tiered"])
+def test_real_ids_expire_and_a_dry_run_shows_their_dates(db, archiver, periods):
+    log(db, snowflake(db, -20))
+    db.execute(f"INSERT INTO log VALUES (1 << 22), ({snowflake(db, -21)})")
+    archiver.call(*REGISTER, *periods)
+    plan = archiver.call("run", "--dry-run").stdout
+    for months in (-20, -12) if periods == TIERED else (-20,):
+        assert f"{snowflake(db, months)} ({bound(db, months)} 00:00:00 UTC)" in plan
+    archiver.call("run")
+    assert db.execute("TABLE log").fetchall() == []
+
+
+@pytest.mark.parametrize("key, value", [
+    ("hot_period", "3 moons"), ("retention_period", "soon"), ("id_epoch", "2023-13-45"), ("sub_partition_source", "a..b"),
+    ("sub_partition_source", "a.b.c"), ("premake", "-1"), ("hot_period", "90"),
+])  # fmt: skip
+def test_import_names_the_table_and_the_key(db, archiver, tmp_path, key, value):
+    make(db, "public", "log", [0], rows=0)
+    file = tmp_path / "in.yaml"
+    file.write_text(f"tables:\n- schema: public\n  table: log\n  period: monthly\n  {key}: {value}\n")
+    error = archiver.call("import", str(file), code=2).stderr.replace(str(file), "")
+    assert key in error and "public.log" in error and value in error, error
+    assert db.execute("TABLE coldfront.partition_config").fetchall() == []
