@@ -50,7 +50,8 @@ def pytest_collection_modifyitems(config, items):
 def stack(request):
     """SeaweedFS and PostgreSQL of this run alone; its directory, with the logs, is kept when a test failed."""
     for left in SCRATCH.glob("*-*"):  # kept by earlier runs for their logs
-        if not psutil.pid_exists(int(left.name.split("-")[1])):
+        pids = [int(part) for part in left.name.split("-") if part.isdigit()]
+        if pids and not psutil.pid_exists(pids[0]):
             shutil.rmtree(left, ignore_errors=True)
     made = Stack(SCRATCH / f"stack-{os.getpid()}", settings={"fsync": "off"})
     with made:

@@ -88,6 +88,14 @@ def service_account() -> pwd.struct_passwd | None:
         raise StackError(f"running as root needs the system user {SERVICE_USER}: run `make deps`") from None
 
 
+def has_exited(process: psutil.Process) -> bool:
+    """A zombie without other threads holds no files or locks. The init process of a container can take seconds to reap it."""
+    try:
+        return not process.is_running() or (process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1)
+    except psutil.NoSuchProcess:
+        return True
+
+
 class Daemon:
     """A process that outlives its parent, known by pid and start time."""
 
@@ -396,7 +404,7 @@ class Postgres:
                 member.kill()
             except psutil.NoSuchProcess:
                 pass
-        psutil.wait_procs(family[1:], timeout=20)
+        wait_until("the processes of the killed server to end", lambda: all(map(has_exited, family)))
         wait_until("the killed server to end", lambda: self.daemon.process() is None)
         (self.data / "postmaster.pid").unlink(missing_ok=True)
 
