@@ -128,6 +128,14 @@ def test_check_tries_the_store(azure: Azure, db: psycopg.Connection, tmp_path: P
     assert "coldfront.warehouse" in remedy, problem
 
 
+@pytest.mark.parametrize("key, findings", [(KEY, 0), ("d3Jvbmc=", 1)], ids=["right", "wrong"])
+def test_check_tries_the_key_if_only_the_catalog_knows_the_container(azure: Azure, db: psycopg.Connection, key: str, findings: int) -> None:
+    db.execute(f"SET coldfront.lakekeeper_endpoint = 'http://127.0.0.1:{free_port()}'; SET coldfront.warehouse = 'lake'")
+    with db.transaction(force_rollback=True):
+        db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string(key)])
+        assert len(db.execute("SELECT * FROM coldfront._check_azure(NULL, '1 minute')").fetchall()) == findings
+
+
 def test_a_wrong_key_is_told(azure: Azure, db: psycopg.Connection) -> None:
     create(db, "public", "cold", "id bigint")
     db.execute("INSERT INTO cold VALUES (1)")

@@ -37,7 +37,8 @@ CREATE OR REPLACE FUNCTION coldfront._storage_secret_remedy(p_endpoint text, p_r
 RETURN format('SELECT coldfront.set_storage_secret(''<access key>'', ''<secret key>'', %L, %L);',
               coalesce(p_endpoint, '<endpoint of the object store>'), coalesce(p_region, 'us-east-1'));
 
--- p_warehouse is NULL with a REST catalog. Only the catalog knows the container then, so a missing or forbidden one means nothing.
+-- p_warehouse is NULL with a REST catalog. Only the catalog knows the container then, so the one that is tried may be missing, and a
+-- shared access signature need not cover it.
 CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
@@ -48,7 +49,9 @@ CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait inter
       FROM coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
                                       coalesce(p_warehouse, 'az://coldfront-check') || '/coldfront-check/*')), p_wait) AS e
      WHERE e.state IS NOT NULL AND concat(e.message, e.detail) !~ 'PathNotFound'
-       AND (p_warehouse IS NOT NULL OR concat(e.message, e.detail) !~ 'ContainerNotFound|Authorization|Authentication');
+       AND (p_warehouse IS NOT NULL OR concat(e.message, e.detail) !~ (
+                SELECT CASE WHEN payload::text ~* 'AccountKey=' THEN 'ContainerNotFound' ELSE 'ContainerNotFound|Authorization|Authentication' END
+                  FROM coldfront.storage_secret WHERE purpose = 'storage'));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_lake(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
