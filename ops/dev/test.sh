@@ -26,6 +26,16 @@ unit_tests() { LD_LIBRARY_PATH=$DUCKDB_LIB_DIR cargo test --locked --workspace; 
 flaky=$LOCAL/flaky
 integration_tests() { COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" tests/lib/run.py --flaky "$flaky" tests; }
 
+# Each run has its own stack and spends much of its time waiting, so they run at the same time.
+tortures() {
+    local log=$LOCAL/torture.log status=0
+    "$LOCAL/venv/bin/python" tests/torture/torture.py --rounds 6 >"$log" 2>&1 &
+    "$LOCAL/venv/bin/python" tests/torture_compactor/torture.py --rounds 6 --inserts 150 || status=$?
+    wait $! || status=$?
+    cat "$log"
+    return $status
+}
+
 # The twin run uses the stack of `make up`; afterwards it runs, or not, as before.
 twin() {
     local was_up=yes status=0
@@ -42,8 +52,7 @@ step "build, with lints" build
 step "unit tests" unit_tests
 step "install" ops/dev/install.sh
 step "integration tests" integration_tests
-step "torture, short" "$LOCAL/venv/bin/python" tests/torture/torture.py --rounds 6
-step "torture of the compactor, short" "$LOCAL/venv/bin/python" tests/torture_compactor/torture.py --rounds 6 --inserts 150
+step "torture of archiver and compactor, short" tortures
 step "fuzz, short" "$LOCAL/venv/bin/python" tests/fuzz/fuzz.py --statements 90 --seed 1
 step "twin" twin
 echo "=== all passed"

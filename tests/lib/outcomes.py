@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
-from stack import WaitExpired
+from waiting import WaitExpired
 
 HARNESS = Path(__file__).resolve().parent
 TIMEOUTS = (TimeoutError, subprocess.TimeoutExpired, psutil.TimeoutExpired, psycopg.errors.ConnectionTimeout)

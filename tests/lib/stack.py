@@ -18,64 +18,23 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Callable
 
 import psutil
 import psycopg
 
 import extension_objects
 from ports import free_port, free_ports
+from waiting import StackError, has_exited, log_tail, patience, wait_until
 
 REPO = Path(__file__).resolve().parents[2]
 LOCAL = (REPO / ".local").resolve()  # it may be a link to where PostgreSQL's user can go
 PG_HOME = Path(os.environ.get("COLDFRONT_PG_HOME", LOCAL / "pg18"))
 SERVICE_USER = "coldfront"
 BUCKET = "lake"
-
-
-class StackError(RuntimeError):
-    """Something did not start or stop; the message carries the end of its log."""
-
-
-class WaitExpired(StackError):
-    """The condition of `wait_until` did not become true in time."""
-
-
-def patience(seconds: float) -> float:
-    """A time limit that is meant for a machine with nothing else to do, longer where others have its cores."""
-    return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
-
-
-def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 60.0, tail: Path | None = None) -> object:
-    """Poll `condition` until it is truthy; an exception counts as "not yet" and is shown if time runs out."""
-    began = time.monotonic()
-    pause, last = 0.01, None
-    while True:
-        try:
-            value = condition()
-            if value:
-                return value
-            last = value
-        except StackError:
-            raise
-        except Exception as error:  # a server that is still starting answers in many ways
-            last = error
-        if time.monotonic() - began > patience(timeout_s):
-            expired = WaitExpired(f"gave up after {time.monotonic() - began:.0f} s waiting for {what}; last state: {last!r}{log_tail(tail)}")
-            raise expired from (last if isinstance(last, Exception) else None)
-        time.sleep(pause)
-        pause = min(pause * 1.5, 0.25)
-
-
-def log_tail(path: Path | None, lines: int = 25) -> str:
-    if path is None or not path.exists():
-        return ""
-    text = path.read_text(errors="replace").splitlines()[-lines:]
-    return f"\n--- end of {path}\n" + "\n".join(text)
 
 
 def service_account() -> pwd.struct_passwd | None:
@@ -86,14 +45,6 @@ def service_account() -> pwd.struct_passwd | None:
         return pwd.getpwnam(SERVICE_USER)
     except KeyError:
         raise StackError(f"running as root needs the system user {SERVICE_USER}: run `make deps`") from None
-
-
-def has_exited(process: psutil.Process) -> bool:
-    """A zombie without other threads holds no files or locks. The init process of a container can take seconds to reap it."""
-    try:
-        return not process.is_running() or (process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1)
-    except psutil.NoSuchProcess:
-        return True
 
 
 class Daemon:
@@ -451,7 +402,10 @@ class Stack:
 
     def start(self) -> "Stack":
         self._make_run_dir()
-        self.weed.start()
+        with ThreadPoolExecutor(1) as pool:  # SeaweedFS sleeps for two seconds while it starts.
+            initialized = pool.submit(self.pg.init)
+            self.weed.start()
+        initialized.result()
         self.pg.start()
         self.pg.ensure_database()
         self.install_extension()
