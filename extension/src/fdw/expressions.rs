@@ -82,9 +82,32 @@ pub unsafe fn may_raise(expression: *mut pg_sys::Node) -> bool {
                         | pg_sys::F_NUMERIC_INT4
                         | pg_sys::F_UNNEST_ANYARRAY
                 ),
+                Tag::T_OpExpr => is_relative_to_now(found.cast()),
                 _ => false,
             };
             if is_safe { Step::Into } else { Step::Found }
         })
+    }
+}
+
+/// Whether an operator adds a constant to the current time or subtracts one, as in `now() - interval '1 day'`.
+unsafe fn is_relative_to_now(operator: *mut pg_sys::OpExpr) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: the arguments of an operator are expressions, and the cast follows a check of the tag.
+    unsafe {
+        let [left, right] = node::members::<pg_sys::Node>((*operator).args)[..] else { return false };
+        let is_now = (*left).type_ == Tag::T_SQLValueFunction
+            || node::cast::<pg_sys::FuncExpr, _>(left, Tag::T_FuncExpr)
+                .is_some_and(|call| (*call).funcid.to_u32() == pg_sys::F_NOW);
+        let is_sum = matches!(
+            pg_sys::get_opcode((*operator).opno).to_u32(),
+            pg_sys::F_TIMESTAMPTZ_MI_INTERVAL
+                | pg_sys::F_TIMESTAMPTZ_PL_INTERVAL
+                | pg_sys::F_TIMESTAMP_MI_INTERVAL
+                | pg_sys::F_TIMESTAMP_PL_INTERVAL
+                | pg_sys::F_DATE_MII
+                | pg_sys::F_DATE_PLI
+        );
+        is_now && is_sum && (*right).type_ == Tag::T_Const
     }
 }
