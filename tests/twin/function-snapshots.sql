@@ -35,6 +35,7 @@ MERGE INTO t USING (VALUES (11), (11)) AS s (id) ON t.id = s.id WHEN NOT MATCHED
 INSERT INTO t (id, v) SELECT g, undone() FROM generate_series(12, 14) AS g RETURNING v;
 BEGIN;
 INSERT INTO t (id, v) SELECT id + 20, remaining() * 0 FROM t WHERE id < 6;
+UPDATE t SET v = remaining() + (SELECT max(x.v) FROM t AS x WHERE x.id = t.id - 1) WHERE id IN (5, 6);
 SAVEPOINT s;
 INSERT INTO t (id, v) SELECT g, top() / g FROM generate_series(2, 0, -1) AS g;
 ROLLBACK TO s;

@@ -85,10 +85,10 @@ impl Keeper {
     }
 
     /// Counts a scan; returns whether it is time to read the rows of all.
-    pub fn counts(&mut self, plan: &ScanPlan) -> bool {
+    pub fn counts(&mut self, plan: &ScanPlan, is_urgent: bool) -> bool {
         let (Self::Counting(begun), Some(kept)) = (&mut *self, &plan.kept) else { return false };
         *begun += 1;
-        *begun > kept.after
+        is_urgent || *begun > kept.after
     }
 
     /// The statement that reads what is kept, while it is read.

@@ -105,6 +105,11 @@ fn running(table: &TableRef) -> Vec<Rc<Pending>> {
     RUNNING.with_borrow(|all| all.iter().filter_map(Weak::upgrade).filter(|pending| pending.table == *table).collect())
 }
 
+/// Whether a running statement modifies the table in the lake.
+pub fn is_modified(table: &TableRef) -> bool {
+    !running(table).is_empty()
+}
+
 /// Applies the rows of a table that are visible to a snapshot with this command ID, and returns how many of the transaction's
 /// changes to the table that snapshot sees.
 pub fn visible_changes(table: &TableRef, command: u32) -> Result<u32> {

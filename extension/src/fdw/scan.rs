@@ -384,7 +384,9 @@ impl Scan {
 
     /// Begins to deliver rows: those of the engine, or some of what it has sent for all scans of this node.
     fn start(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
-        if self.keeper.counts(&self.plan) {
+        // An uncommitted state cannot be read again once a function has made the statement apply its first rows.
+        let is_urgent = self.was_dirty() && super::pending::is_modified(&self.plan.table);
+        if self.keeper.counts(&self.plan, is_urgent) {
             self.keep(econtext)?;
         }
         if !matches!(self.keeper, Keeper::Has(_)) {
