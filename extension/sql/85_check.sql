@@ -191,7 +191,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_replication() RETURNS TABLE (severit
      WHERE NOT s.active AND NOT s.temporary AND s.slot_name !~ '^coldfront_\d+_\d+$' AND b.behind > pg_size_bytes(current_setting('max_wal_size'));
 $$;
 
--- The disk of PostgreSQL's data, and that of the engine's journal and spill files, which is the same unless the socket is elsewhere.
+-- The disks of PostgreSQL's data, of the engine's journal and spill files, and of a warehouse that is a directory.
 CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH place AS (
@@ -200,6 +200,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text
          WHERE (pg_stat_file(d.path, true)).size IS NOT NULL)
     SELECT 'error', format('the disk of %s is full but for %s', min(path), pg_size_pretty(bytes[1])), format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
       FROM place WHERE bytes[1] < 1024 ^ 3 GROUP BY bytes
+    UNION ALL
+    SELECT 'error', format('the disk of the warehouse %s is full or nearly full: %s are free', w.path, pg_size_pretty(bytes[1])),
+           E'coldfront-compactor run --all --task expire\ncoldfront-compactor run --all --task orphans'
+      FROM coldfront._embedded_warehouse() AS w (path),
+           coldfront._disk_space(CASE WHEN starts_with(w.path, '/') AND coldfront._may_write(w.path)
+                                      THEN CASE WHEN (pg_stat_file(w.path, true)).isdir THEN w.path END END) AS bytes
+     WHERE bytes[1] < least(1024 ^ 3, bytes[2] / 10)
     UNION ALL
     SELECT 'warning', format('coldfront.engine_spill_limit_mb allows the engine %s on a disk of %s, so large queries may fill it',
                              pg_size_pretty(l.bytes), pg_size_pretty(p.bytes[2])),

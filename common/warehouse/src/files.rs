@@ -7,7 +7,7 @@ use coldfront_common::frame::Lake;
 
 use crate::directory::Directory;
 use crate::objects::Objects;
-use crate::{Error, Result};
+use crate::{Error, Result, reserve};
 
 /// Nothing outside of the warehouse is opened, whatever a location says.
 pub struct Files {
@@ -58,6 +58,16 @@ impl Files {
         match &self.place {
             Place::Directory(directory) => directory.write(location, content),
             Place::Objects(objects) => objects.write(location, content),
+        }
+    }
+
+    /// Lets a commit that expires snapshots draw on the disk's reserve for its metadata file. Any other commit refills the reserve.
+    pub(crate) fn adjust_reserve(&self, is_expiry: bool, bytes: u64) {
+        let (Place::Directory(_), root) = (&self.place, Path::new(&self.root)) else { return };
+        let adjusted = if is_expiry { reserve::make_room(root, bytes) } else { reserve::refill(root) };
+        if let Err(error) = adjusted {
+            // Not every file system can preallocate. If the disk is full, the write that follows reports it.
+            tracing::debug!(%error, "cannot adjust the reserve of the warehouse");
         }
     }
 

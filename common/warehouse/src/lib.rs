@@ -13,6 +13,7 @@ mod objects;
 mod owner;
 mod purge;
 mod relocate;
+mod reserve;
 mod rewrite;
 
 pub use files::Files;

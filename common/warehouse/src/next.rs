@@ -46,6 +46,7 @@ impl Files {
         }
         let base = now.or(staged).ok_or_else(|| Error::Conflict(format!("table {table} does not exist any more")))?;
         let written = updates.iter().filter_map(|update| Written::by(update, base.format_version())).collect();
+        let is_expiry = updates.iter().any(|update| matches!(update, TableUpdate::RemoveSnapshots { .. }));
         let mut builder = TableMetadataBuilder::new_from_metadata(base, from.map(str::to_owned));
         for update in updates {
             builder = update.apply(builder).map_err(refused)?;
@@ -58,6 +59,7 @@ impl Files {
             None => format!("{}/metadata", metadata.location()),
         };
         let location = format!("{directory}/{version:05}-{}.metadata.json", Uuid::new_v4());
+        self.adjust_reserve(is_expiry, content.len() as u64);
         self.write(&location, &content)?;
         Ok(Next { location, content, written })
     }
