@@ -9,6 +9,7 @@ import tarfile
 from collections.abc import Iterator
 
 import psycopg
+import pyarrow as pa
 import pytest
 import stored
 from bare import Bare
@@ -87,6 +88,24 @@ def test_a_backup_in_another_directory_uses_only_its_own_files(bare: Bare) -> No
     wait_until("the original to have exactly its files", lambda: files(bare.warehouse) == before)
 
 
+def test_partition_values_of_any_type_survive_the_move_of_staged_files(bare: Bare) -> None:
+    columns = "id bigint, v text, n numeric(20,3), d date, b boolean, größe text"
+    insert = "INSERT INTO {} SELECT i, 'v', i % 2 * -1.5, date '1960-01-01' + i % 2, i % 2 = 0, nullif('a/../%' || i % 2, 'a/../%0') FROM generate_series(1, 9) AS i"
+    with bare.connect() as db:
+        before = files(bare.warehouse)
+        create(db, "public", "typed", columns, ["n", "d", "b", "v", "bucket(2, id)"])
+        db.execute(f"CREATE TABLE typed_was ({columns})")
+        with db.transaction():
+            change(db, "typed", insert, *CHANGES)
+            with db.transaction(force_rollback=True):
+                change(db, "typed", insert)
+            change(db, "typed", "UPDATE {} SET v = größe WHERE id > 5", *CHANGES)
+        assert_equal_to_heap(db, ["typed"])
+        wait_until("no file to be staged", lambda: not [file for file in files(bare.warehouse) if "pgsql_tmp" in file.parts])
+        db.execute("DROP TABLE typed")
+        assert files(bare.warehouse) <= before
+
+
 def test_commits_during_a_backup_are_in_it(bare: Bare) -> None:
     copy = Postgres(bare.pg.dir / "busy", bare.run_dir, {}, SETTINGS)
     command = [PG_HOME / "bin/pg_basebackup", "-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user, "-c", "fast", "-Ft", "-X", "fetch", "-D", "-"]
@@ -135,7 +154,7 @@ def test_a_table_that_was_written_after_the_backup_can_be_salvaged(bare: Bare) -
             restored.execute("SELECT coldfront.salvage_table('public', 'later')")
             restored.execute("SELECT coldfront.drain('later')")
             assert restored.execute("SELECT array_agg(id ORDER BY id) FROM later").fetchone() == ([-1, 2, 3, 4, 5, 7],)
-            (aside,) = restored.execute("SELECT relname FROM pg_class WHERE relname LIKE 'later_aside%'").fetchone()
+            (aside,) = restored.execute("SELECT relname FROM pg_class WHERE relname LIKE 'later_conflicts%'").fetchone()
             assert restored.execute(f"SELECT id FROM {aside}").fetchall() == [(-6,)]
         db.execute("DROP TABLE later")
 
@@ -162,7 +181,11 @@ def test_a_warehouse_of_0_2_0_is_converted_despite_a_crash() -> None:
     with stored.embedded("0.2.0", **SETTINGS) as old:
         with old.connect(dbname="postgres") as admin:
             admin.execute(f"CREATE DATABASE staging TEMPLATE {old.pg.dbname}")
-        with sql_catalog(old.pg) as catalog:
+        with sql_catalog(old.pg, warehouse=f"file://{old.warehouse}") as catalog:
+            rows = pa.table({"id": [1, 2, 3]})
+            catalog.create_table("kept.theirs", rows.schema).append(rows)
+            for path in old.warehouse.rglob("*"):
+                os.chown(path, old.pg.data.stat().st_uid, -1)
             table = catalog.load_table("kept.direct")
             history = {s.snapshot_id: table.scan(snapshot_id=s.snapshot_id, selected_fields=("id",)).to_arrow().num_rows for s in table.snapshots()}
         orphan = next(old.warehouse.glob("kept/undrained-*/data/*.parquet"))
@@ -185,6 +208,7 @@ def test_a_warehouse_of_0_2_0_is_converted_despite_a_crash() -> None:
             with sql_catalog(old.pg) as catalog:
                 table = catalog.load_table("kept.direct")
                 assert {number: table.scan(snapshot_id=number, selected_fields=("id",)).to_arrow().num_rows for number in history} == history
+                assert catalog.load_table("kept.theirs").scan().to_arrow() == rows
         old.pg.stop()
         shutil.rmtree(old.pg.data)
         with started(copy) as db, copy.connect(dbname="staging") as staging:

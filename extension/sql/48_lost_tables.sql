@@ -5,12 +5,8 @@ CREATE OR REPLACE FUNCTION coldfront.salvage_table(p_schema text, p_table text) 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name  text := format('%I.%I', p_schema, p_table);
-    v_aside text := format('%I.%I', p_schema, left(p_table, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
     v_entry coldfront.tiered_views;
-    v_delta regclass;
     v_found jsonb;
-    v_stray text := 'filename IS NOT NULL AND NOT $1 ? filename';
-    v_rows  bigint;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -30,16 +26,11 @@ BEGIN
     END IF;
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
       WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);
-    v_delta := coldfront._delta(v_entry.foreign_table);
-    IF v_delta IS NOT NULL THEN
-        EXECUTE format('SELECT count(*) FROM %s WHERE %s', v_delta, v_stray) INTO v_rows USING v_found -> 'files';
+    IF coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN
+        PERFORM coldfront.set_aside_conflicts(v_name::regclass);
     END IF;
-    IF v_rows > 0 THEN
-        EXECUTE format('CREATE TABLE %s USING heap AS SELECT * FROM %s WHERE %s', v_aside, v_delta, v_stray) USING v_found -> 'files';
-        EXECUTE format('DELETE FROM %s WHERE %s', v_delta, v_stray) USING v_found -> 'files';
-        RAISE NOTICE 'coldfront: % undrained changes to lost rows of % were moved to table %', v_rows, v_name, v_aside;
-    END IF;
-    RAISE WARNING 'coldfront: % was reset to an earlier state; the changes that reached the lake after that state are lost', v_name;
+    RAISE WARNING 'coldfront: % was reset to an earlier state with % files; the changes that reached the lake after that state are lost',
+        v_name, jsonb_array_length(v_found -> 'files');
     RETURN v_found ->> 'metadata';
 END
 $$;
