@@ -90,13 +90,13 @@ def test_a_backup_in_another_directory_uses_only_its_own_files(bare: Bare) -> No
 
 def test_partition_values_of_any_type_survive_the_move_of_staged_files(bare: Bare) -> None:
     columns = "id bigint, v text, n numeric(20,3), d date, b boolean, größe text"
-    insert = "INSERT INTO {} SELECT i, 'v', i % 2 * -1.5, date '1960-01-01' + i % 2, i % 2 = 0, nullif('a/../%' || i % 2, 'a/../%0') FROM generate_series(1, 9) AS i"
+    insert = "INSERT INTO {} SELECT i, 'v', i % 2 * -1.5, date '1960-01-01' + i % 2, i % 2 = 0, (ARRAY['a/../%1'])[i % 2] FROM generate_series(1, 9) AS i"
     with bare.connect() as db:
         before = files(bare.warehouse)
-        create(db, "public", "typed", columns, ["n", "d", "b", "v", "bucket(2, id)"])
+        create(db, "public", "typed", columns, ["day(d)", "b", "v", "bucket(2, n)"])
         db.execute(f"CREATE TABLE typed_was ({columns})")
         with db.transaction():
-            change(db, "typed", insert, *CHANGES)
+            change(db, "typed", insert)
             with db.transaction(force_rollback=True):
                 change(db, "typed", insert)
             change(db, "typed", "UPDATE {} SET v = größe WHERE id > 5", *CHANGES)

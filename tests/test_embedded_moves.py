@@ -171,4 +171,5 @@ def test_there_and_back(bare: Moving, rest: RestCatalog, tmp_path: Path) -> None
         uri = f"postgresql+psycopg://{bare.pg.user}@127.0.0.1:{bare.pg.port}/{bare.pg.dbname}?options=-csearch_path%3Dcoldfront_catalog"
         access = {"s3.endpoint": weed.s3_endpoint, "s3.access-key-id": weed.access_key, "s3.secret-access-key": weed.secret_key}
         check_outside(db, SqlCatalog("ice", uri=uri, warehouse=f"s3://{bare.bucket}", **access))
+        db.execute("SELECT coldfront.take_over('public', 'plain')")
         assert [problem for (problem,) in db.execute("SELECT problem FROM coldfront.check() WHERE severity = 'error'")] == []

@@ -21,10 +21,11 @@ impl Files {
         self.sync(&BTreeSet::from([mark]))
     }
 
-    /// Marks are outside the locations of tables, where orphan removal does not reach them.
+    /// Marks are outside the locations of tables, where orphan removal does not reach them. They are named like the
+    /// statistics files of a table, because a table bucket of SeaweedFS rejects all paths that Iceberg does not use.
     pub(crate) fn owner_mark(&self, table_uuid: &str) -> Result<String> {
         let uuid =
             Uuid::parse_str(table_uuid).map_err(|_| Error::Refused(format!("{table_uuid} is not a table UUID")))?;
-        Ok(format!("{}/coldfront-owners/{uuid}", self.root))
+        Ok(format!("{}/coldfront/owners/metadata/{uuid}.stats", self.root))
     }
 }

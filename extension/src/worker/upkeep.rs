@@ -101,10 +101,6 @@ pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
 
 /// Runs each task in its own transaction, so that a failure for one table does not affect the others.
 pub fn run(relocates: bool) {
-    // SAFETY: the postmaster sets `IsBinaryUpgrade` before it starts any process.
-    if unsafe { pg_sys::IsBinaryUpgrade } {
-        return;
-    }
     CHECKED.set(true);
     let tasks = attempt(|| match is_installed() {
         true => Spi::connect(|client| {
