@@ -133,6 +133,7 @@ def test_long_and_deep_conditions(app):
         " AND ".join(f"id <> {i}" for i in numbers),
         f"id IN {tuple(numbers)}",
         f"id IN {(*numbers, 1)}",
+        f"id::numeric IN {(*numbers, 1)}",
         f"id NOT IN ({', '.join(map(str, numbers))}, NULL)",
         f"""v IN ({", ".join(f"'v{i}'" for i in numbers)}, '"\\''é', NULL)""",
         f"""day IN ({", ".join(f"'{year}-01-01'" for year in range(1000, 2050))}, 'infinity')""",
@@ -186,3 +187,12 @@ def test_other_scans_of_a_statement_survive_a_fallback(stack, db, schema):
         assert db.execute("FETCH 1 FROM c").fetchall() == [(40,)]
         other.execute(f"INSERT INTO {schema}.t (id, a) VALUES (5, 1)")
         assert db.execute("FETCH ALL FROM c").fetchall() == [(1000000000,), (40,)]
+
+
+def test_a_top_n_sort_does_not_filter_below_an_outer_join(db):
+    db.execute("CREATE TABLE t (id int) USING iceberg; CREATE TABLE h AS SELECT generate_series(0, 31999, 4) AS id")
+    db.execute("SELECT coldfront.set_write_path(current_schema(), 't', 'lake')")
+    for file in range(8):
+        db.execute("INSERT INTO t SELECT %s * 4000 + generate_series(0, 3999)", [file])
+    for join, order, first in [("LEFT", "DESC", 31996), ("LEFT", "NULLS FIRST", 0), ("FULL", "DESC", 31999), ("FULL", "NULLS FIRST", 0)]:
+        assert db.execute(f"SELECT t.id FROM h {join} JOIN t ON t.id = h.id ORDER BY 1 {order} LIMIT 1").fetchall() == [(first,)]

@@ -93,6 +93,7 @@ SELECT count(*) FROM t WHERE date_trunc('month', at) <> '2025-01-15' -- pushed
 SELECT count(*) FROM t, r WHERE NOT (t.a = r.a OR (t.a IS NULL AND r.a IS NULL))
 SELECT count(*) FROM t, r WHERE t.a = r.a OR (t.a IS NULL AND r.a IS NULL) -- pushed
 SELECT id FROM t WHERE (a = g OR (a IS NULL AND g IS NULL)) IS UNKNOWN
+SELECT count(*) FROM t WHERE a * -1 > '-2147483648' -- pushed
 SELECT count(*) FROM far WHERE b IS NOT TRUE OR b >= true -- pushed
 SELECT count(*) FILTER (WHERE s ~ 'a$b'), count(*) FILTER (WHERE s ~ 'a^b') FROM t
 SELECT to_char(at, '{}YYYY''{}'), count(*) FROM t GROUP BY 1 ORDER BY 1 -- pushed

@@ -33,6 +33,7 @@ const ENABLED: &[&str] = &[
     "statistics_propagation",
     // It hides the overflow in `sum(x + constant)` (`whole/aggregate.rs`).
     "sum_rewriter",
+    // It filters the nullable side of an outer join by its current bound (`whole/query.rs`).
     "top_n",
     // It can turn two partition keys into one, after which two windows are confused (`whole/window.rs`).
     "unused_columns",

@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     fdw::{
-        deparse, literal,
+        deparse,
+        fill::LIST_MAX,
+        literal,
         ship::{self, Condition},
         template::{Piece, Template, When},
     },
@@ -218,6 +220,9 @@ unsafe fn numbers_in(left: Expr, word: &str, array: *mut pg_sys::Node) -> Shippe
             None => return stays("an array of numerics that is not constant"),
         };
         let elements = if (*constant).constisnull { Vec::new() } else { io::array_elements((*constant).constvalue) };
+        if elements.len() > LIST_MAX {
+            return stays(format!("a list of more than {LIST_MAX} numerics"));
+        }
         let mut all = vec![left];
         for element in elements {
             let Some(value) = element else { return stays("an array of numerics with NULL") };

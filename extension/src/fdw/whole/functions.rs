@@ -201,6 +201,10 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shipped<Expr> {
     }
     let Ok([left, right]) = <[Expr; 2]>::try_from(operands) else { return stays("a sign") };
     let binary = |operator: &str, left: &Expr, right: &Expr| {
+        // The engine rewrites a comparison of `x * -1` with the smallest integer to false.
+        if operator == "*" && (left.is_known() || right.is_known()) && !is_positive(left) && !is_positive(right) {
+            return Template::format("coalesce({} * {}, NULL)", &[&left.sql, &right.sql]);
+        }
         Template::format(&format!("({{}} {operator} {{}})"), &[&left.sql, &right.sql])
     };
     Ok(match kind {
@@ -224,6 +228,10 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shipped<Expr> {
         Arithmetic::Joined => Expr::computed(binary("||", &left, &right), ColumnType::Text),
         Arithmetic::Negative => stays("a sign")?,
     })
+}
+
+fn is_positive(number: &Expr) -> bool {
+    matches!(&number.origin, Origin::Constant(text, _) if !text.starts_with('-'))
 }
 
 fn is_shift(operator: &str, column: &Expr, constant: &Expr) -> bool {

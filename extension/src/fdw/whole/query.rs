@@ -80,6 +80,11 @@ impl Statement {
             if let Decimals::Written { .. } = key.decimals {
                 return Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&number::order_key(&key)?]));
             }
+            // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would then return
+            // NULLs in place of the filtered rows, and they would sort first. DISTINCT reads all its input before the sort begins.
+            if (*clause).nulls_first && self.has_outer_join && (*self.levels[at].query).distinctClause.is_null() {
+                return Ok(Template::format(&format!("coalesce({{}}, NULL) {direction} NULLS FIRST"), &[&key.sql]));
+            }
             Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&key.pruning_rightly().sql]))
         }
     }

@@ -41,6 +41,7 @@ impl Statement {
                 pg_sys::JoinType::JOIN_FULL => "FULL JOIN",
                 _ => return stays("a join of a rare kind"),
             };
+            self.has_outer_join |= (*join).jointype != pg_sys::JoinType::JOIN_INNER;
             if !(*join).quals.is_null() && joins::has_odd_sub_select(join) {
                 return stays("a sub-select in the condition of an outer join");
             }

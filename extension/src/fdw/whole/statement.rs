@@ -104,6 +104,8 @@ pub struct Statement {
     takes_texts: bool,
     /// What `CASE x WHEN …` compares with, innermost last.
     pub cases: Vec<Expr>,
+    /// An outer join was written.
+    pub has_outer_join: bool,
     /// How many sub-selects were written.
     pub sub_selects: usize,
     /// Results of so many CASE around each other are being written.
@@ -140,6 +142,7 @@ impl Statement {
             takes_texts: false,
             has_new_sub_selects: false,
             cases: Vec::new(),
+            has_outer_join: false,
             sub_selects: 0,
             results: 0,
         }
