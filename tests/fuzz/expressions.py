@@ -73,7 +73,7 @@ TEMPLATES = {
         "(<=T1> IS NULL OR <T> = <=T1>)", "(<int> <cmp> <bigint>)", "(<small> <cmp> <numeric>)", "(<date> <cmp> <timestamp>)",
         "(<date> <cmp> <timestamptz>)", "(<timestamp> <cmp> <=timestamptz>)", "(<text> <not>LIKE <like>)", "(<text> ILIKE <like>)", "(<text> ~ <regex>)",
         "(<text> !~ <regex>)", "starts_with(<text>, <=text>)", "(<text> <op> <text> COLLATE <collation>)", "!((<T>, <small>) <op> (<T>, <small>))",
-        "(<=text1> !~ '^[0-9]$' OR <small> = (<=text1>)::int)", "(<T1> = <T2> OR <T1> IS NULL AND <T2> IS NULL)",
+        "!(<=text1> !~ '^[0-9]$' OR <small> = (<=text1>)::int)", "(<T1> = <T2> OR <T1> IS NULL AND <T2> IS NULL)",
     ],
     "date": ["(<date> <sign> <small>)", "(<timestamp>)::date", "(<timestamptz>)::date"],
     "timestamp": [
@@ -256,7 +256,7 @@ class Expressions(ABC):
             return self.expression("bool", Scope(left + right, subqueries=False))
         terms = []
         for equalities in [0.7, 0.1][: self.dice.choice([1, 2] if self.is_plain else [1, 1, 2])]:
-            kind, operator = self.weighted(common), "=" if self.chance(equalities) else self.dice.choice(WORDS["cmp"])
+            kind, operator = self.weighted(common), "=" if self.chance(equalities) else self.dice.choice(["<>", "<>", *WORDS["cmp"][2:]])
             terms.append(Node(self.column(kind, left), f" {operator} ", self.column(kind, right)))
         return Node("(", listed(terms, " AND "), ")", simpler=["true", *(terms if len(terms) > 1 else [])])
 

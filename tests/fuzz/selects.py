@@ -21,6 +21,8 @@ JOINS = {"JOIN": 8, "LEFT JOIN": 8, "RIGHT JOIN": 2, "FULL JOIN": 2, "CROSS JOIN
 SET_OPERATIONS = {"UNION ALL": 5, "UNION": 3, "EXCEPT": 2, "EXCEPT ALL": 2, "INTERSECT": 1, "INTERSECT ALL": 2}
 PEER_FRAMES = [*[""] * 4, " RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", " RANGE CURRENT ROW", "! GROUPS 1 PRECEDING EXCLUDE GROUP"]
 ROW_FRAMES = ["UNBOUNDED PRECEDING", "2 PRECEDING", "BETWEEN 1 PRECEDING AND 1 FOLLOWING", "BETWEEN 1 FOLLOWING AND UNBOUNDED FOLLOWING"]
+# Most faults need two or three features together, so each statement uses a few of these much more often than the others.
+FEATURES = ["with", "set", "filtered", "lateral", "sublink", "window", "single", "distinct", "limit", "nulls"]
 SETTINGS = {
     "SET TimeZone = 'America/New_York'": 0.1,
     "SET work_mem = '64kB'": 0.03,
@@ -67,6 +69,10 @@ class Selects(Expressions):
         self.budget = dice.choice([0, 1]) if is_view else self.weighted({0: 10, 1: 32, 2: 30, 3: 17, 4: 8, 6: 3})
         self.is_large = not is_view and self.chance(0.015)
         self.tables: list[Table] = []
+        self.features = dice.sample(FEATURES, dice.choice([2, 3] if self.is_plain else [0, 1, 2]))
+
+    def share(self, feature: str, usual: float) -> float:
+        return 0.7 if feature in self.features else usual
 
     def spend(self, probability: float = 1) -> bool:
         if self.budget <= 0 or not self.chance(probability):
@@ -84,6 +90,8 @@ class Selects(Expressions):
             choices = SMALL_TABLES if self.is_view else [*SMALL_TABLES, FORBIDDEN]
             if self.is_large and not any(used in LARGE_TABLES for used in self.tables):
                 choices = LARGE_TABLES
+            elif self.chance(self.share("nulls", 0) / 2):
+                choices = [choice for choice in SMALL_TABLES if choice.nulls > 0.5 or not choice.rows]
             elif self.tables and self.chance(0.2):
                 choices = self.tables
             if self.budget <= 0 and not any(used.is_cold for used in self.tables):
@@ -123,7 +131,7 @@ class Selects(Expressions):
     def item(self, scope: Scope) -> Source:
         if scope.ctes and self.chance(0.65):
             return self.named(self.dice.choice(scope.ctes))
-        if self.spend(0.3):
+        if self.spend(0.1 if {"sublink", "lateral"} & set(self.features) else 0.3):
             inner = self.query(scope)
             return self.derived(Node("(", inner.sql, ")"), inner.kinds)
         if self.views and self.spend(0.08):
@@ -132,13 +140,13 @@ class Selects(Expressions):
 
     def source(self, scope: Scope) -> Source:
         left = self.item(scope)
-        while self.spend(0.33):
+        while self.spend(0.1 if "sublink" in self.features else self.share("lateral", 0.33)):
             left = self.join(left, scope)
         return left
 
     def join(self, left: Source, scope: Scope) -> Source:
         join = self.weighted(JOINS)
-        is_lateral = join not in ("RIGHT JOIN", "FULL JOIN") and self.chance(0.35)
+        is_lateral = join not in ("RIGHT JOIN", "FULL JOIN") and self.chance(self.share("lateral", 0.25))
         inside = replace(scope, columns=left.columns).nested()
         if is_lateral and self.chance(0.1):
             right = self.tableless(inside)
@@ -207,7 +215,7 @@ class Selects(Expressions):
         return Node(limit, optional(" OFFSET ", self.row_count(scope, [1, 0, 1, 2])) if not limit or self.chance(0.25) else "")
 
     def order(self, scope: Scope, keys: list[Sql], required: bool) -> Sql:
-        if not required and not self.chance(0.15 if scope.outer else 0.28):
+        if not required and not self.chance(self.share("limit", 0.1 if scope.outer else 0.2)):
             return ""
         if not required and self.exotic and self.chance(0.2):
             return optional(" ORDER BY ", self.sort_keys(keys[:1]), " FETCH FIRST 2 ROWS WITH TIES")
@@ -240,9 +248,9 @@ class Selects(Expressions):
 
         def computed(kind: str) -> Sql | None:
             nonlocal remaining
-            partition, order = (self.dice.choices(pool, k=self.dice.choice(counts)) for counts in ([0, 1, 1, 2, 2], [0, 0, 1, 2]))
+            partition, order = (self.dice.choices(pool, k=self.dice.choice(counts)) for counts in ([0, 0, 1, 2, 2], [0, 0, 1, 2]))
             call, frame = self.aggregate(kind, rows, is_window=True), self.template(PEER_FRAMES) if order else ""
-            if remaining and self.chance(0.55):
+            if remaining and self.chance(0.7 if kind == "bigint" else 0.3):
                 remaining -= 1
                 order = order[: self.dice.randrange(2)] + self.dice.choice([source.key, *source.nullable_keys])
                 frame = f" ROWS {self.dice.choice(ROW_FRAMES)}"
@@ -261,8 +269,10 @@ class Selects(Expressions):
 
     def query(self, scope: Scope, kinds: list[str] | None = None, ordered: bool = False) -> Select:
         """Returns a query with columns of these types, or of any. If `ordered`, the order of its rows is defined."""
-        for probability, shape in ((0.1, self.with_clause), (0.1, self.set_operation), (0.06, self.over_sorted), (0.08, self.filtered)):
-            if self.spend(probability):
+        for feature, shape in {"with": self.with_clause, "set": self.set_operation, "sorted": self.over_sorted, "filtered": self.filtered}.items():
+            if self.spend(self.share(feature, 0.05)):
+                # The parts of the query get the other features.
+                self.features = [other for other in self.features if other != feature]
                 return shape(scope, kinds, ordered)
         return self.block(scope, kinds, ordered)
 
@@ -274,15 +284,15 @@ class Selects(Expressions):
         source = self.source(scope)
         output = rows = replace(scope, columns=source.columns)
         where, group = self.where(rows), ""
-        shape = shape or self.weighted({"plain": 90 if scope.outer else 48, "grouped": 22, "single": 16, "windowed": 14})
+        shape = shape or self.weighted({"plain": 0.4, "grouped": 0.15, "single": self.share("single", 0.08), "windowed": self.share("window", 0.06)})
         if shape in ("grouped", "single"):
             group, output = self.group(rows, shape == "single")
         if shape == "windowed" or (group and self.chance(0.08)):
             output = self.windows(output, None if group else source)
-        kinds = kinds or self.output_kinds(output) + ["bool"] * (self.budget > 0 and self.chance(0.3))
+        kinds = kinds or self.output_kinds(output) + ["bool"] * (self.budget > 0 and self.chance(self.share("sublink", 0.3)))
         items = [self.expression(kind, output) for kind in kinds]
         keys, distinct = self.positions(kinds), ""
-        if self.chance(0.12):
+        if self.chance(self.share("distinct", 0.06)):
             distinct = optional("DISTINCT ")
         elif shape == "plain" and self.chance(0.3):
             keys = self.dice.choice([source.key, *source.nullable_keys])
@@ -300,7 +310,7 @@ class Selects(Expressions):
         kinds = kinds or self.output_kinds(scope)
         inner = self.block(scope, ["bigint", *kinds], False, self.dice.choice(["windowed", "windowed", "grouped"]))
         source = self.derived(Node("(", inner.sql, ")"), inner.kinds)
-        where = optional(" WHERE ", source.key[0], self.dice.choice([" = ", " <= ", " <= ", " > "]), self.row_count(scope, [1, 1, 2, 3]))
+        where = optional(" WHERE ", source.key[0], self.dice.choice([" = ", " <= ", " <= ", " > "]), self.row_count(scope, [1, 1, 1, 2, 3]))
         order = self.order(scope, self.positions(kinds), ordered)
         return Select(Node("SELECT ", select_list(source.key[1:]), " FROM ", source.sql, where, order, is_query=True), kinds, ordered)
 
@@ -322,7 +332,7 @@ class Selects(Expressions):
     def set_operation(self, scope: Scope, kinds: list[str] | None, ordered: bool) -> Select:
         operation = self.weighted(SET_OPERATIONS)
         keeps_order = ordered and operation == "UNION ALL" and self.chance(0.3)
-        if not keeps_order and self.chance(0.35):
+        if not keeps_order and self.chance(0.5):
             # Branches with the same FROM have rows and subplans in common.
             source = self.source(scope)
             rows = replace(scope, columns=source.columns)
