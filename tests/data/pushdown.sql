@@ -113,6 +113,8 @@ SELECT g, CASE WHEN g = 3 THEN (SELECT s FROM t WHERE t.g = h.g) END FROM h ORDE
 SELECT id FROM (SELECT id, (SELECT a FROM r WHERE r.a > t.id) FROM t) AS s ORDER BY 1
 SELECT id, coalesce(id, (SELECT id FROM r)) FROM t ORDER BY 1 -- fallback
 SELECT sum(a * 100000000) FILTER (WHERE a < 20) FROM t -- fallback
+SELECT max(c::bigint) FILTER (WHERE c < 99) FROM (SELECT 'Infinity'::numeric AS c FROM t GROUP BY g) AS x
+SELECT max(n::numeric(30,20)) / 7 FROM t -- pushed
 SELECT sum(a * 100000000) FROM t -- 22003
 SELECT max((a - 2147483600) + 2147483600 + 100) FROM t
 SELECT round(avg(id * 1000000000000000000)) FROM t -- fallback

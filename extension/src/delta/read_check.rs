@@ -123,6 +123,7 @@ impl ReadCheck {
         // SAFETY: the snapshot is valid.
         if self.tracked().is_some()
             && !embedded::is_used()
+            // SAFETY: the snapshot is registered for as long as the scan runs.
             && unsafe { joint::version(&self.table, snapshot) }? != Version::Head
         {
             return Ok(());

@@ -25,14 +25,15 @@ pub fn attempt<T>(action: impl FnOnce() -> T) -> Option<T> {
         let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
         pg_sys::BeginInternalSubTransaction(std::ptr::null());
         pg_sys::CurrentMemoryContext = context;
-        let outcome = PgTryBuilder::new(AssertUnwindSafe(|| Ok(action()))).catch_others(Err).execute();
+        let outcome =
+            PgTryBuilder::new(AssertUnwindSafe(|| Ok(action()))).catch_others(|error| Err(Box::new(error))).execute();
         match outcome {
             Ok(_) => pg_sys::ReleaseCurrentSubTransaction(),
             Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
         }
         pg_sys::CurrentMemoryContext = context;
         pg_sys::CurrentResourceOwner = owner;
-        match outcome {
+        match outcome.map_err(|error| *error) {
             Ok(value) => Some(value),
             Err(CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)) => {
                 match report.sql_error_code() {

@@ -158,7 +158,7 @@ pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shipped<Expr> {
         let quotient = number::product(dividend, number::constant(&reciprocal, Datum::null())?)?;
         return Ok(Expr { decimals, ..quotient });
     }
-    if 10_u64.pow(scale.unsigned_abs().into()) * u64::from(by) > SMALLEST_QUOTIENT.into() {
+    if 10_u64.saturating_pow(scale.unsigned_abs().into()).saturating_mul(by.into()) > SMALLEST_QUOTIENT.into() {
         return stays(format!("a division by {text}"));
     }
     let pattern = format!("CAST(coldfront_quotient(CAST({{}} AS VARCHAR), '{by}') AS DECIMAL(38,20))");

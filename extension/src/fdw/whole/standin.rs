@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     fallback,
     heap::Heap,
+    known::is_known,
     root::{ROWS, Whole},
     scan,
     shape::Shape,
@@ -118,6 +119,10 @@ pub unsafe fn put(query: *mut pg_sys::Query, whole: Whole, is_fence: bool) {
         if !whole.keeps_order {
             (*query).sortClause = std::ptr::null_mut();
         }
+        // The original could not be pulled up into its parent, where a constant column might be folded into an expression that
+        // fails. Without row marks, this flag has no other effect, and the parent's conditions are still pushed into the query.
+        let targets = node::members::<pg_sys::TargetEntry>(whole.targets);
+        (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known((*entry).expr.cast()));
         if is_fence && (*query).limitOffset.is_null() {
             (*query).limitOffset =
                 pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, pg_sys::Datum::from(0_i64), false, true)
