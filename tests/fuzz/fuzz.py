@@ -18,7 +18,6 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import signal
 import sys
 from collections import Counter
 from dataclasses import dataclass
@@ -241,7 +240,6 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.statements is None and arguments.queries is None and not arguments.replay:
         arguments.statements, arguments.queries = 0 if arguments.source else 2000, 6000
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # A terminated run stops its servers.
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     print(f"fuzz: seed {arguments.seed}", flush=True)
     line, differing = run_statements(arguments) if arguments.statements else (f"seed {arguments.seed}", 0)

@@ -153,6 +153,7 @@ class Oracle:
         logged = CRASH.search(self.log.read())
         if logged or self.heap.db.closed or self.cold.db.closed:
             verdict.crash = logged[0] if logged else "the connection was lost"
+            self.dataset.bare.pg.wait_ready()
             wait_until("the server to recover", self.connect, 180, self.dataset.bare.pg.log)
             self.log.read()
         return verdict

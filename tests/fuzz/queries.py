@@ -8,6 +8,8 @@ import os
 import random
 import re
 import shutil
+import signal
+import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -25,6 +27,13 @@ SOURCES = ["generator", "sqlsmith"]
 QUERIES_PER_ROUND, ROUNDS_MIN, VIEWS = 1500, 3, 12
 # Undrained rows stay undrained, and plans do not change during a round. A parallel plan would not keep the order of UNION ALL.
 SETTINGS = {"fsync": "off", "jit": "off", "autovacuum": "off", "max_parallel_workers_per_gather": "0", "coldfront.drain_ms": "0"}
+INTERRUPTED = threading.Event()
+
+
+def interrupt(*_) -> None:
+    """Ends the run, which stops its server. The flag is needed because libpq's notice callback swallows exceptions."""
+    INTERRUPTED.set()
+    raise KeyboardInterrupt
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -68,6 +77,8 @@ class Round:
 
     def run(self, queries: int) -> None:
         while self.counts["queries"] < queries:
+            if INTERRUPTED.is_set():
+                raise KeyboardInterrupt
             source = self.arguments.source or SOURCES[self.counts["queries"] % 4 == 3]
             self.check(source, *next(self.sources[source]))
             if self.counts["discarded"] > 100 + self.counts["queries"]:
@@ -121,6 +132,8 @@ class Round:
 def run(arguments: argparse.Namespace) -> Counter:
     if arguments.source != "generator" and not shutil.which("sqlsmith"):
         raise SystemExit("fuzz: sqlsmith is not installed; install the Debian package sqlsmith, or pass --source generator")
+    signal.signal(signal.SIGINT, interrupt)
+    signal.signal(signal.SIGTERM, interrupt)
     counts: Counter = Counter()
     with Bare(LOCAL / "tests" / f"fuzz-queries-{os.getpid()}", **SETTINGS, **SERVER_SETTINGS) as bare:
         prepare(bare)
