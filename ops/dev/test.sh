@@ -53,7 +53,7 @@ step "unit tests" unit_tests
 step "install" ops/dev/install.sh
 step "integration tests" integration_tests
 step "torture of archiver and compactor, short" tortures
-step "fuzz, short" "$LOCAL/venv/bin/python" tests/fuzz/fuzz.py --statements 90 --seed 1
+step "fuzz, short" "$LOCAL/venv/bin/python" tests/fuzz/fuzz.py --statements 90 --queries 1500 --seed 1
 step "twin" twin
 echo "=== all passed"
 printf '%s\n' "${report[@]}"
