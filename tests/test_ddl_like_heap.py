@@ -320,6 +320,23 @@ def test_analyze_follows_the_privileges_and_settings_of_the_table(side):
         assert distinct() == {"id": -1, "v": number}
 
 
+def test_changing_columns_loses_no_rule_trigger_or_option(side):
+    db = side.db
+    db.execute("CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
+    changes = ["ALTER v TYPE bigint", "DROP v"]
+    definitions = {"RULE": "AS ON DELETE TO a DO INSTEAD NOTHING", "TRIGGER": "INSTEAD OF DELETE ON a FOR EACH ROW EXECUTE FUNCTION skip()"}
+    for kind, definition in definitions.items():
+        db.execute(f"CREATE {kind} keep {definition}")
+        for change in changes:
+            fails(db, f"ALTER TABLE a {change}", "2BP01")
+        assert db.execute("DELETE FROM a").rowcount == 0
+        db.execute(f"DROP {kind} keep ON a")
+    db.execute("ALTER VIEW a SET (security_invoker)")
+    for change in ["ADD w int DEFAULT 1", *changes]:
+        db.execute(f"ALTER TABLE a {change}")
+        assert db.execute("SELECT reloptions FROM pg_class WHERE oid = 'a'::regclass").fetchone() == (["security_invoker=true"],)
+
+
 def test_a_statement_trigger_that_would_not_fire_is_refused(side):
     db, notices = side.db, []
     db.add_notice_handler(lambda notice: notices.append(notice.message_primary))

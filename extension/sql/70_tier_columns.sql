@@ -34,7 +34,11 @@ DECLARE
     v_aside  name := coldfront._aside_name(p_schema, p_table);
     v_object text;
 BEGIN
-    SELECT coalesce((SELECT object FROM coldfront._dependents(v_view::regclass) LIMIT 1), coldfront._row_type_user(v_view::regclass)) INTO v_object;
+    -- Rules and triggers would be dropped with the view. Recreating them here could run their owner's code as a superuser.
+    SELECT coalesce((SELECT object FROM coldfront._dependents(v_view::regclass) LIMIT 1), coldfront._row_type_user(v_view::regclass),
+                    (SELECT format('trigger %I', tgname) FROM pg_trigger WHERE tgrelid = v_view::regclass LIMIT 1),
+                    (SELECT format('rule %I', rulename) FROM pg_rewrite
+                      WHERE ev_class = v_view::regclass AND rulename NOT IN ('_RETURN', 'empty_rows') LIMIT 1)) INTO v_object;
     IF v_object IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot change the columns of %, because % depends on it', v_view, v_object
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';

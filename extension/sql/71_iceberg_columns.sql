@@ -125,6 +125,9 @@ DECLARE
     v_ties    text[];
     v_tie     text;
     v_is_wal  boolean;
+    -- Replacing a view resets its options.
+    v_options text := (SELECT string_agg(format('%I = %L', option_name, option_value), ', ')
+                         FROM pg_class, pg_options_to_table(reloptions) WHERE oid = v_name::regclass);
     v_is_bare boolean := NOT EXISTS (SELECT FROM coldfront._columns(p_shape));
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -161,6 +164,9 @@ BEGIN
         PERFORM coldfront._allow_empty_rows(v_name::regclass, v_entry.foreign_table);
     ELSIF v_new.added THEN
         EXECUTE format('CREATE OR REPLACE VIEW %s AS %s', v_name, v_query);
+    END IF;
+    IF v_options IS NOT NULL THEN
+        EXECUTE format('ALTER VIEW %s SET (%s)', v_name, v_options);
     END IF;
     PERFORM coldfront._mirror_defaults(p_shape, v_cold, v_name::regclass);
     FOREACH v_tie IN ARRAY v_ties LOOP
