@@ -105,8 +105,17 @@ PREPARE p(text) AS SELECT id FROM t WHERE $1 <> 'none' AND id >= $1::integer ORD
 PREPARE p(text) AS UPDATE t SET a = 1 WHERE $1 = 'all' OR g = $1::integer; EXECUTE p('all')
 PREPARE p(int) AS SELECT count(*) FROM t WHERE CASE WHEN $1 = 0 THEN true ELSE a > 100 / $1 END; EXECUTE p(0); EXECUTE p(5)
 PREPARE p(text) AS SELECT count(*) FROM t WHERE $1 = 'all' OR g IN (SELECT unnest(string_to_array($1, ',')::int[])); EXECUTE p('all')
+PREPARE p(text) AS SELECT count(*) FROM h WHERE $1 = 'all' OR g IN (SELECT g FROM t WHERE id = $1::integer); EXECUTE p('all'); EXECUTE p('3')
 SET LOCAL app.g = 'all'; SELECT count(*) FROM t WHERE CASE WHEN current_setting('app.g') = 'all' THEN true ELSE g = current_setting('app.g')::integer END -- fallback
 SELECT count(*) FROM t WHERE 'all' = 'all' OR g = 'all'::text::integer -- pushed
+
+-- case: guarded parameters in transactions that write
+PREPARE p(text) AS SELECT id FROM t WHERE $1 <> 'none' AND id = $1::integer; INSERT INTO t (id) VALUES (8); EXECUTE p('none'); EXECUTE p('8')
+PREPARE p(text) AS SELECT id FROM t WHERE $1 <> 'none' AND id = $1::integer; INSERT INTO t (id) VALUES (8); EXECUTE p('some') -- 22P02
+PREPARE p(text) AS SELECT CASE WHEN $1 <> 'none' THEN (SELECT id FROM t WHERE id = $1::integer) END; INSERT INTO t (id) VALUES (8); EXECUTE p('none')
+SET LOCAL plan_cache_mode = force_generic_plan; PREPARE p(int) AS MERGE INTO t USING (VALUES (1)) AS f(i) ON id = i WHEN MATCHED AND $1 = 0 THEN DELETE WHEN MATCHED AND a > 10 / $1 THEN UPDATE SET a = 1 WHEN NOT MATCHED AND 1 / $1 > 0 THEN INSERT (id) VALUES (i); EXECUTE p(5); EXECUTE p(0); EXECUTE p(1); SELECT id, a FROM t ORDER BY 1
+PREPARE p(text) AS MERGE INTO t USING (VALUES (1)) AS f(i) ON id = i WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT (id, day) VALUES (i, $1::date); EXECUTE p('none'); EXECUTE p('2020-01-02'); SELECT id, day FROM t ORDER BY 1
+MERGE INTO t USING h ON t.id = h.g WHEN MATCHED AND EXISTS (WITH c AS (SELECT id FROM r GROUP BY id) SELECT FROM c WHERE c.id > t.id) THEN DELETE
 
 -- case: expressions that postgresql skips
 SELECT g, CASE WHEN g = 3 THEN (SELECT s FROM t WHERE t.g = h.g) END FROM h ORDER BY 1

@@ -7,7 +7,10 @@ use pgrx::{
     pg_sys::{self, Datum},
 };
 
-use crate::pg::node::{self, Step};
+use crate::pg::{
+    node::{self, Step},
+    subxact,
+};
 
 /// The value of an expression and whether it is NULL.
 ///
@@ -22,6 +25,15 @@ pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::Exp
         let datum = pg_sys::ffi::pg_guard_ffi_boundary(|| evaluate(state, econtext, &raw mut is_null));
         (datum, is_null)
     }
+}
+
+/// Whether the evaluation of an expression without columns raises an error now. The error is discarded.
+///
+/// # Safety
+/// As for [`evaluate`].
+pub unsafe fn raises(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprContext) -> bool {
+    // SAFETY: an initialized state points to its expression, and the context belongs to the same node.
+    unsafe { may_raise((*state).expr.cast()) && subxact::attempt(|| evaluate(state, econtext)).is_none() }
 }
 
 /// Whether a row that did not come from the engine meets the conditions that the engine checks.

@@ -33,7 +33,7 @@ mod upper;
 mod whole;
 
 pub use alone::forget_plans;
-pub use expressions::meets_conditions;
+pub use expressions::{may_raise, meets_conditions};
 pub use fill::Source;
 pub use modify_plan::targets;
 pub use row_batches::RowBatches;

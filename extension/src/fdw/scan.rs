@@ -16,7 +16,7 @@ use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{
     batch::{self, Batch},
-    expressions::evaluate,
+    expressions::{evaluate, raises},
     fill::{Source, fill},
     kept::{Keeper, Kept},
     keys,
@@ -240,6 +240,13 @@ impl Scan {
 
     /// Reads what can be read now, as the statement starts, because its transaction may change the table while it runs.
     fn open_at_start(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
+        // SAFETY: the expressions were initialized for this node, and its context is valid while it runs.
+        let fails = |n: usize| unsafe { raises(self.values[n], econtext) };
+        if (0..self.values.len()).any(fails) && (self.plan.condition.is_some_and(fails) || self.may_have_rows(econtext))
+        {
+            // A condition above the scan may keep it from running. If it does run, it raises the error then.
+            return Ok(());
+        }
         if !self.reads_for_write() {
             return self.open(econtext);
         }

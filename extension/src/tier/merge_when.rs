@@ -7,8 +7,11 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use super::{parts, quals, split};
-use crate::pg::node::{self, Step};
+use super::{parts, quals, split, values::has_parameters};
+use crate::{
+    fdw::may_raise,
+    pg::node::{self, Step},
+};
 
 /// Conditions that must be evaluated after the join, in this order.
 #[derive(Clone, Default)]
@@ -82,7 +85,13 @@ unsafe fn is_safe_for_any_row(condition: *mut pg_sys::Node) -> bool {
         let calls_function = node::walk(condition, &mut |found, _| {
             let call = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr);
             let is_other = call.is_some_and(|call| (*call).funcid.to_u32() != pg_sys::F_NOW);
-            if is_other && pg_sys::contain_mutable_functions(found) { Step::Found } else { Step::Into }
+            let may_fail_for_parameter =
+                !pg_sys::contain_var_clause(found) && has_parameters(found) && may_raise(found);
+            if may_fail_for_parameter || (is_other && pg_sys::contain_mutable_functions(found)) {
+                Step::Found
+            } else {
+                Step::Into
+            }
         });
         !calls_function && !pg_sys::contain_leaked_vars(condition) && !pg_sys::contain_volatile_functions(condition)
     }

@@ -198,9 +198,9 @@ unsafe fn leave_out_a_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view:
     // SAFETY: the conditions are those of the view, about its own columns.
     unsafe {
         let key = tiered.hot.attributes.iter().position(|attribute| *attribute == tiered.hot.key);
+        let Some(where_clause) = values.try_fold((*(*query).jointree).quals) else { return false };
         let may_have_rows = |side: &view::Side| {
             let in_view = side.with_key_at(key.map_or(0, |at| at as i16 + 1));
-            let where_clause = values.fold((*(*query).jointree).quals);
             Bound::of_clause(quals::condition_on_column(&in_view, varno))
                 .and_then(|bound| bound.needs(where_clause))
                 .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))

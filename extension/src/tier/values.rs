@@ -6,7 +6,10 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use crate::pg::node;
+use crate::{
+    fdw::may_raise,
+    pg::{node, subxact},
+};
 
 /// Folds expressions of one statement.
 pub struct Values {
@@ -42,6 +45,25 @@ impl Values {
         unsafe { pg_sys::eval_const_expressions(self.root(), node::copy(expression)) }
     }
 
+    /// Like [`Self::fold`], but returns `None` instead of raising an error. OR or CASE may keep PostgreSQL from planning the
+    /// subquery that the expression belongs to.
+    ///
+    /// # Safety
+    /// `expression` is null or an expression of the statement.
+    pub unsafe fn try_fold(&self, expression: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
+        // SAFETY: the expression is only read, and folding keeps no resource but memory.
+        unsafe {
+            let may_fail = node::walk(expression, &mut |found, _| {
+                if !pg_sys::contain_var_clause(found) && may_raise(found) {
+                    node::Step::Found
+                } else {
+                    node::Step::Into
+                }
+            });
+            if may_fail { subxact::attempt(|| self.fold(expression)) } else { Some(self.fold(expression)) }
+        }
+    }
+
     /// Folds also what only holds now: stable functions and parameters that may change.
     ///
     /// # Safety
@@ -64,7 +86,10 @@ impl Values {
 }
 
 /// Whether a parameter of the statement stands somewhere in a tree.
-unsafe fn has_parameters(tree: *mut pg_sys::Node) -> bool {
+///
+/// # Safety
+/// `tree` is a valid query or expression.
+pub(super) unsafe fn has_parameters(tree: *mut pg_sys::Node) -> bool {
     // SAFETY: the tag is checked before the cast.
     unsafe {
         node::walk(tree, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {

@@ -41,7 +41,7 @@ use crate::{
         template::{Piece, Template, When},
     },
     lake,
-    pg::{io, subxact, xact},
+    pg::{io, xact},
     session,
     txn::joint::{self, Version},
     watermark::{self, standby},
@@ -269,12 +269,9 @@ impl Scan {
     fn has_usable_values(&self, econtext: *mut pg_sys::ExprContext) -> bool {
         // SAFETY: the expressions were initialized for this node, and its context is valid while it runs.
         unsafe {
-            let evaluate = |value| expressions::evaluate(value, econtext);
-            let fails = |value: &*mut pg_sys::ExprState| {
-                expressions::may_raise((**value).expr.cast()) && subxact::attempt(|| evaluate(*value)).is_none()
-            };
+            let fails = |value: &*mut pg_sys::ExprState| expressions::raises(*value, econtext);
             let is_exact = |(n, ty): &(usize, _)| {
-                let (datum, is_null) = evaluate(self.values[*n]);
+                let (datum, is_null) = expressions::evaluate(self.values[*n], econtext);
                 is_null || literal::is_exact(*ty, datum)
             };
             !self.values.iter().any(fails) && self.answer.exact_values.iter().all(is_exact)
