@@ -120,7 +120,6 @@ impl ReadCheck {
     /// As for [`Self::run`].
     unsafe fn refuse_conflicts(&self, read: Version, snapshot: pg_sys::Snapshot) -> Result<()> {
         // A drain that the snapshot misses has moved rows too. The scan notices that next, and opens the state before it.
-        // SAFETY: the snapshot is valid.
         if self.tracked().is_some()
             && !embedded::is_used()
             // SAFETY: the snapshot is registered for as long as the scan runs.
