@@ -17,8 +17,9 @@ import psycopg
 import pytest
 
 import lake
+import probe
 from probe import (
-    Running, create, describe, fails, fill, in_time, insert_in_engine, left_over, limit, new_objects, nothing_staged,
+    Running, create, describe, fails, fill, insert_in_engine, left_over, limit, new_objects, nothing_staged,
     wait_for_engine, waits_for,
 )  # fmt: skip
 from stack import free_port, wait_until
@@ -85,7 +86,7 @@ def contents(db: psycopg.Connection) -> list[tuple]:
 
 def in_time(running: Running, told: float) -> None:
     took = running.ended - told
-    in_time(took, 2, "the cancellation")
+    probe.in_time(took, 2, "the cancellation")
 
 
 def goes_on(db: psycopg.Connection) -> None:
