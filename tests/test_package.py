@@ -106,6 +106,7 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
     assert {path for path in files if path.startswith("usr/lib/systemd")} == {f"usr/lib/systemd/system/{unit}.service" for unit in UNITS}
     assert sum(path.endswith(".duckdb_extension") for path in files) == len(list((LOCAL / "duckdb/extensions").rglob("*.duckdb_extension")))
     assert CONFIG in files
+    assert "\ncoldfront.warehouse = " in (root / "etc/postgresql-common/createcluster.d/coldfront.conf").read_text()
     for unit in UNITS:
         said = subprocess.run([root / "usr/bin" / unit, "--version"], capture_output=True, text=True)
         assert said.stdout == f"{unit} {version}\n", said

@@ -73,13 +73,14 @@ put_large "$PG_HOME/share/coldfront/$extensions"/*.duckdb_extension "$home/$exte
 
 put 644 "$ROOT"/ops/systemd/*.service usr/lib/systemd/system
 put 644 "$ROOT/ops/systemd/coldfront.toml" etc/coldfront
+put 644 "$ROOT/ops/package/coldfront.conf" etc/postgresql-common/createcluster.d
 put 644 "$ROOT"/docs/*.md "$ROOT/README.md" $doc
 put 644 "$ROOT"/docs/images/*.svg $doc/images
 put 644 "$ROOT"/ops/monitoring/coldfront.rules.yml "$ROOT/ops/monitoring/coldfront.json" $doc/examples
 install -m 644 "$ROOT/LICENSE" "$tree/$doc/copyright"
 gzip -9n <"$ROOT/CHANGELOG.md" >"$tree/$doc/changelog.gz"
 chmod 644 "$tree/$doc/changelog.gz"
-echo /etc/coldfront/coldfront.toml >"$tree/DEBIAN/conffiles"
+find "$tree/etc" -type f -printf '/etc/%P\n' | sort >"$tree/DEBIAN/conffiles"
 
 begin postgresql
 server=usr/lib/postgresql/$postgresql share=usr/share/postgresql/$postgresql
