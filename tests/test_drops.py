@@ -18,7 +18,7 @@ from warehouse import files, findings, maintain, metadata_file, sql_catalog
 
 pytestmark = pytest.mark.coldfront
 
-STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
+STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "max_prepared_transactions": "1"}
 BACK_TO_THE_HEAP = "BEGIN; CREATE TABLE {0}_heap AS TABLE {0}; DROP TABLE {0}; COMMIT"
 
 
@@ -103,6 +103,8 @@ def test_a_drop_follows_its_transaction(server: str, request) -> None:
         db.execute("BEGIN; DROP TABLE t; ROLLBACK")
         db.execute("BEGIN; INSERT INTO t VALUES (1); SAVEPOINT s; DROP TABLE t; ROLLBACK TO s; COMMIT")
         fails(db, "BEGIN; DROP TABLE t; PREPARE TRANSACTION 'p'", "0A000")
+        db.execute("BEGIN; SAVEPOINT s; DROP TABLE t; ROLLBACK TO s; PREPARE TRANSACTION 'p'")
+        db.execute("COMMIT PREPARED 'p'")
         assert db.execute("SELECT sum(id) FROM t").fetchone() == (5051,)
         db.execute("BEGIN; INSERT INTO t VALUES (1); DROP TABLE t; CREATE TABLE t USING iceberg AS SELECT 'new' AS v; COMMIT")
         assert db.execute("TABLE t").fetchall() == [("new",)]

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 
 import psycopg
 import pytest
+import stored
 from bare import Bare
 from conftest import SCRATCH
-from probe import create, fails
+from probe import Running, create, fails, waits_for
 from stack import PG_HOME, Postgres, wait_until
 from warehouse import files, findings, maintain, metadata_file, started
 
@@ -88,6 +89,65 @@ def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
         with bare.connect() as db:
             assert_removes_nothing(bare.pg, db, "drill")
         assert_owns(server, copy, "drill")
+
+
+def test_a_copy_does_not_become_the_owner_by_adopting_a_table(bare: Bare) -> None:
+    release = "SELECT coldfront.release_iceberg_table('public', %s)"
+    ways = {"released": release, "spared": "SELECT coldfront.drop_iceberg_table('public', %s, false)"}
+    fill(bare, *ways)
+    with bare.connect() as db:
+        # An adopted table has no token.
+        for table in ways:
+            db.execute(release, [table])
+            db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, p_writable => true)", [table])
+        server = bare.pg.base_backup("adopting", "--no-sync")
+        fill(bare, "registered")
+        with started(server) as copy:
+            for table, way in ways.items():
+                copy.execute(way, [table])
+            register = "INSERT INTO coldfront_catalog.iceberg_tables VALUES ('ice', 'public', 'registered', %s, NULL, 'TABLE')"
+            copy.execute(register, [str(metadata_file(db, "registered"))])
+            for table in [*ways, "registered"]:
+                db.execute(f"INSERT INTO {table} VALUES (1)")
+                assert FOREIGN in str(fails(copy, f"SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{table}')", "55000"))
+                copy.execute("SELECT coldfront.adopt_iceberg_table('public', %s)", [table])
+                assert FOREIGN in maintain(server, copy, f"public.{table}", check=False).stderr
+                assert db.execute(f"SELECT sum(id) FROM {table}").fetchone() == (5051,)
+                assert_owns(bare.pg, db, table)
+
+
+def test_an_interrupted_drop_spares_a_table_that_a_backup_has_taken_over(bare: Bare) -> None:
+    fill(bare, "rescued")
+    server = bare.pg.base_backup("rescue", "--no-sync")
+    bare.pg.stop()
+    # The COMMIT writes its record and then waits for a standby that does not exist.
+    bare.pg.settings["synchronous_standby_names"] = "absent"
+    bare.pg.start()
+    del bare.pg.settings["synchronous_standby_names"]
+    with bare.connect() as watcher:
+        waits_for(watcher, Running(bare.connect(), "DROP TABLE rescued").pid, "IPC")
+    bare.pg.kill()
+    with started(server) as copy:
+        copy.execute("CREATE ROLE keeper IN ROLE coldfront_admin; SET ROLE keeper")
+        copy.execute("SELECT coldfront.take_over('public', 'rescued'); RESET ROLE")
+        bare.pg.start()
+        with bare.connect() as db:
+            assert db.execute("SELECT to_regclass('rescued')").fetchone() == (None,)
+            wait_until("the drop to be given up", lambda: not db.execute("TABLE coldfront.pending_drop").fetchall())
+        assert copy.execute("SELECT sum(id) FROM rescued").fetchone() == (5050,)
+
+
+def test_a_base_backup_of_0_2_0_is_a_copy_once_the_original_is_updated() -> None:
+    with stored.embedded("0.2.0", **{"coldfront.engine_wait_ms": "60s"}) as old:
+        old.pg.stop()
+        old.pg.settings["coldfront.warehouse"] = str(old.warehouse.rename(old.pg.dir / "lake"))
+        old.pg.start()
+        with started(old.pg.base_backup("earlier", "--no-sync")) as copy, old.connect() as db:
+            for database in copy, db:
+                database.execute("ALTER EXTENSION coldfront UPDATE")
+            assert FOREIGN in str(fails(copy, "DROP TABLE kept.direct", "55000"))
+            assert stored.differences(db, "kept.direct") == []
+            db.execute("DROP TABLE kept.direct")
 
 
 def test_a_standby_that_is_promoted_beside_its_primary_is_a_copy(bare: Bare) -> None:

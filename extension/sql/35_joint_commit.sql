@@ -12,6 +12,7 @@ SELECT pg_catalog.pg_extension_config_dump('coldfront.joint_commit', 'WHERE ordi
 -- A publication of all tables has it, and has to remove its rows elsewhere too.
 ALTER TABLE coldfront.joint_commit REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS joint_commit_iceberg_table ON coldfront.joint_commit (iceberg_table);
+GRANT SELECT ON coldfront.joint_commit TO coldfront_admin;
 COMMENT ON TABLE coldfront.joint_commit IS 'Recent commits that changed rows of cold tables';
 COMMENT ON COLUMN coldfront.joint_commit.ordinal IS 'Order among the commits of a table; 0 for the last drain that this database knows of, whose transaction is settled_by';
 COMMENT ON COLUMN coldfront.joint_commit.before IS 'For changed rows: Iceberg snapshot the table had until then; NULL for none';

@@ -158,6 +158,8 @@ DECLARE
 BEGIN
     IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token) AND coldfront._owns_files(p_ref) THEN
         PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET (''coldfront.owner'' = '''')', p_ref));
+    ELSIF NOT v_other THEN
+        PERFORM coldfront._mark_original(p_ref);
     END IF;
     DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
 END
@@ -178,6 +180,8 @@ BEGIN
             HINT = 'Set coldfront.lakekeeper_endpoint and coldfront.warehouse to what they were for this relation; or drop it with p_purge = false, which spares this table.';
     ELSIF v_foreign AND p_purge THEN
         PERFORM coldfront._raise_foreign(p_ref);
+    ELSIF v_foreign AND NOT v_other THEN
+        PERFORM coldfront._mark_original(p_ref);
     END IF;
     RETURN v_foreign;
 END

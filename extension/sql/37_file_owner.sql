@@ -36,6 +36,12 @@ CREATE OR REPLACE FUNCTION coldfront._marked_uuid(p_ref text) RETURNS text
      WHERE coldfront._metadata_location(p_ref) IS NOT NULL;
 $$;
 
+-- The database that the owner mark of a table names; NULL if there is no mark.
+CREATE OR REPLACE FUNCTION coldfront._marked_owner(p_uuid text) RETURNS text
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._upkeep(jsonb_build_object('task', 'owner', 'uuid', p_uuid)) #>> '{}';
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._owns_files(p_ref text) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -48,7 +54,9 @@ BEGIN
     IF v_uuid IS NULL THEN
         RETURN true;
     END IF;
-    RETURN coldfront._is_this_database(coldfront._upkeep(jsonb_build_object('task', 'owner', 'uuid', v_uuid)) #>> '{}') IS NOT FALSE;
+    -- A table without a mark belongs to the database that knows the token in its metadata.
+    RETURN coalesce(coldfront._is_this_database(coldfront._marked_owner(v_uuid)),
+                    CASE WHEN coldfront._is_lost(p_ref) THEN true ELSE NOT coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) END);
 END
 $$;
 
@@ -67,6 +75,23 @@ CREATE OR REPLACE FUNCTION coldfront._mark_owner(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', coldfront._owner_id()))
       FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL;
+$$;
+
+-- A copy that gives up a relation loses its record of the owner, but keeps the table in its embedded catalog. The mark keeps it
+-- from becoming the owner by adopting the table again.
+CREATE OR REPLACE FUNCTION coldfront._mark_original(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_owner text := (SELECT noted_by FROM coldfront.lake_token WHERE iceberg_table = p_ref);
+BEGIN
+    IF NOT coldfront._is_this_database(v_owner) AND NOT coldfront._is_lost(p_ref) THEN
+        PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', v_owner))
+           FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL AND coldfront._marked_owner(u) IS NULL;
+    END IF;
+EXCEPTION WHEN io_error OR insufficient_privilege THEN
+    -- A copy may have read-only access to the warehouse.
+    RAISE WARNING 'coldfront: could not record the owner of % in the warehouse: %', p_ref, SQLERRM USING HINT = 'Do not adopt the table in this database.';
+END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text) RETURNS void

@@ -11,8 +11,8 @@ CREATE TABLE IF NOT EXISTS coldfront.pending_drop (
     id                uuid PRIMARY KEY DEFAULT pg_catalog.gen_random_uuid(),
     iceberg_table     text NOT NULL,
     purge             boolean NOT NULL,
-    -- A table is identified by its UUID in a REST catalog, and by its last metadata file in the embedded lake.
     table_uuid        text,
+    -- The last metadata file of a table in the embedded lake; NULL with a REST catalog.
     metadata_location text,
     lake              bytea NOT NULL DEFAULT coldfront._lake_key(),
     dropped_by        text NOT NULL DEFAULT coldfront._owner_id(),
@@ -28,8 +28,9 @@ CREATE OR REPLACE FUNCTION coldfront._queue_drop(p_ref text, p_purge boolean) RE
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._lake_is_embedded() THEN
-        INSERT INTO coldfront.pending_drop (iceberg_table, purge, metadata_location)
-        SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), m FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
+        INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, metadata_location)
+        SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), coldfront._marked_uuid(p_ref), m
+          FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
     ELSE
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid) VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref));
     END IF;
@@ -61,16 +62,23 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
     SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d))) FROM coldfront.pending_drop AS d WHERE d.dropped_in = pg_current_xact_id();
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._has_own_drops() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.pending_drop WHERE dropped_in = pg_current_xact_id_if_assigned());
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._is_being_dropped(p_ref text) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM coldfront.pending_drop WHERE iceberg_table = p_ref AND dropped_in = pg_current_xact_id_if_assigned());
 $$;
 
--- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays.
+-- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays, and so
+-- does a table of the embedded lake that a restored backup has taken over.
 CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._upkeep(coldfront._drop_request(p))
-     WHERE coldfront._is_this_database(p.dropped_by) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid);
+     WHERE coldfront._is_this_database(p.dropped_by) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
+       AND CASE WHEN p.metadata_location IS NOT NULL THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
 $$;
 
 -- Completes earlier drops in a REST catalog before their name is used again.
@@ -80,7 +88,7 @@ BEGIN
     IF coldfront._is_being_dropped(p_ref) THEN
         RAISE EXCEPTION 'coldfront: the Iceberg table % was dropped in this transaction', p_ref USING ERRCODE = '42P01', HINT = 'Commit the transaction first.';
     END IF;
-    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d WHERE d.iceberg_table = p_ref AND d.table_uuid IS NOT NULL AND d.lake = coldfront._lake_key();
+    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d WHERE d.iceberg_table = p_ref AND d.metadata_location IS NULL AND d.lake = coldfront._lake_key();
 END
 $$;
 

@@ -28,8 +28,18 @@ pub fn queue(table: &TableRef, purge: bool) -> Result<bool> {
     Ok(Spi::get_one_with_args("SELECT coldfront._queue_drop($1, $2)", &arguments).map_err(internal)?.unwrap_or(false))
 }
 
-pub fn is_queued() -> bool {
-    QUEUED.get()
+/// Whether the transaction may have a drop. It can have dropped the extension too.
+fn is_queued() -> bool {
+    QUEUED.get() && catalog::relation_oid("coldfront", "pending_drop") != 0
+}
+
+/// Whether the transaction has a drop that no rollback to a savepoint has undone.
+pub fn is_pending() -> Result<bool> {
+    if !is_queued() {
+        return Ok(false);
+    }
+    let ask = || Spi::get_one::<bool>("SELECT coldfront._has_own_drops()");
+    Ok(xact::with_snapshot(|| privilege::as_bootstrap_superuser(ask)).map_err(internal)? == Some(true))
 }
 
 /// Prepares the drops and runs `commit_lake`. Nothing may fail once a REST catalog has committed, so the drops come first there.
@@ -43,7 +53,7 @@ pub fn prepare_with(commit_lake: fn() -> Result<()>) -> Result<()> {
 
 /// Collects the requests before the commit, because no SQL can run after it.
 fn prepare() -> Result<()> {
-    if !is_queued() || catalog::relation_oid("coldfront", "pending_drop") == 0 {
+    if !is_queued() {
         return Ok(());
     }
     mesh::assert_turns()?;

@@ -253,7 +253,7 @@ fn end(committed: bool) {
 }
 
 fn pre_prepare() -> Result<()> {
-    if mesh::has_claims() || drops::is_queued() || session::with(|s| s.txn.writes > 0) {
+    if mesh::has_claims() || drops::is_pending()? || session::with(|s| s.txn.writes > 0) {
         return Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             "coldfront: a transaction that wrote to a cold table cannot be prepared",
