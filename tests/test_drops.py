@@ -75,6 +75,19 @@ def test_a_refused_drop_is_reported_and_spares_the_next_table_of_that_name(own_s
         assert db.execute("SELECT sum(id) FROM again").fetchone() == (5050,)
 
 
+def test_a_repeated_drop_spares_a_table_that_has_a_new_owner(own_stack, gates) -> None:
+    catalog = lake.catalog(own_stack.environment())
+    with own_stack.connect() as db:
+        fill(db, "taken")
+        gates.catalog.answer(b"DELETE /", 400, times=1)
+        db.execute("BEGIN; DROP TABLE taken; SET TRANSACTION READ ONLY; COMMIT")
+        # take_over() in a restored backup does this.
+        catalog.load_table("public.taken").transaction().set_properties({"coldfront.owner": "a backup"}).commit_transaction()
+        db.execute("SELECT coldfront._finish_drops()")
+        assert db.execute("TABLE coldfront.pending_drop").fetchall() == []
+    assert len(catalog.load_table("public.taken").scan().to_arrow()) == 100
+
+
 def test_a_kill_between_the_commit_record_and_the_removal_of_files(bare: Bare) -> None:
     with bare.connect() as db:
         fill(db, "killed")

@@ -11,6 +11,8 @@ pub enum Upkeep {
         id: String,
         table: String,
         uuid: String,
+        /// The table's owner token at the time of the drop. With another one, a restored backup has taken the table over.
+        token: Option<String>,
         purge: bool,
     },
     /// Removes the files that a metadata file names.

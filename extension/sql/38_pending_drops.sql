@@ -12,6 +12,8 @@ CREATE TABLE IF NOT EXISTS coldfront.pending_drop (
     iceberg_table     text NOT NULL,
     purge             boolean NOT NULL,
     table_uuid        text,
+    -- The owner token of a table in a REST catalog.
+    token             text,
     -- The last metadata file of a table in the embedded lake; NULL with a REST catalog.
     metadata_location text,
     lake              bytea NOT NULL DEFAULT coldfront._lake_key(),
@@ -32,7 +34,8 @@ BEGIN
         SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), coldfront._marked_uuid(p_ref), m
           FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
     ELSE
-        INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid) VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref));
+        INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, token)
+            VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref));
     END IF;
     RETURN FOUND;
 EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
@@ -43,12 +46,12 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drop_request(p coldfront.pending_drop) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p.metadata_location IS NOT NULL THEN jsonb_build_object('task', 'purge', 'metadata', p.metadata_location)
-                ELSE jsonb_build_object('task', 'drop', 'id', p.id, 'table', p.iceberg_table, 'uuid', p.table_uuid, 'purge', p.purge) END;
+                ELSE jsonb_build_object('task', 'drop', 'id', p.id, 'table', p.iceberg_table, 'uuid', p.table_uuid, 'token', p.token, 'purge', p.purge) END;
 $$;
 
--- Runs just before the commit, and returns the requests to send after it. A row of the embedded catalog is deleted only now,
--- because earlier writes of the transaction have given the table another metadata file.
-CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
+-- A row of the embedded catalog is deleted just before the commit, because earlier writes of the transaction have given the table
+-- another metadata file by then.
+CREATE OR REPLACE FUNCTION coldfront._drop_catalog_rows() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH gone AS (
         DELETE FROM coldfront_catalog.iceberg_tables AS t USING coldfront.pending_drop AS d, parse_ident(d.iceberg_table) AS n
@@ -59,6 +62,12 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
        SET purge = d.purge AND d.id IN (SELECT id FROM gone), metadata_location = coalesce((SELECT g.metadata_location FROM gone AS g WHERE g.id = d.id), '')
      WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL;
     DELETE FROM coldfront.pending_drop WHERE dropped_in = pg_current_xact_id() AND metadata_location IS NOT NULL AND NOT purge;
+$$;
+
+-- Runs just before the commit, and returns the requests to send after it.
+CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._drop_catalog_rows() WHERE coldfront._lake_is_embedded();
     SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d))) FROM coldfront.pending_drop AS d WHERE d.dropped_in = pg_current_xact_id();
 $$;
 
@@ -73,7 +82,7 @@ CREATE OR REPLACE FUNCTION coldfront._is_being_dropped(p_ref text) RETURNS boole
 $$;
 
 -- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays, and so
--- does a table of the embedded lake that a restored backup has taken over.
+-- does a table that a restored backup has taken over. For a REST catalog the engine checks that.
 CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._upkeep(coldfront._drop_request(p))

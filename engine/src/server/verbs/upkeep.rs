@@ -24,9 +24,10 @@ pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
     let files =
         || lake.embedded().map(|catalog| &catalog.files).ok_or_else(|| failure::protocol("the lake is not embedded"));
     let response = match request {
-        Upkeep::Drop { id, table, uuid, purge } => {
+        Upkeep::Drop { id, table, uuid, token, purge } => {
             let table = TableRef::parse(&table).map_err(|error| failure::protocol(error.to_string()))?;
-            once(id, || drop_table(lake, &table, &uuid, purge)).map_err(|error| failure::from_catalog(&error))?;
+            once(id, || drop_table(lake, &table, &uuid, token.as_ref(), purge))
+                .map_err(|error| failure::from_catalog(&error))?;
             Ok(Value::Null)
         }
         Upkeep::Purge { metadata } => files()?.purge(&metadata).map(Value::from),
@@ -67,11 +68,21 @@ fn once(id: String, attempt: impl FnOnce() -> Result<(), ClientError>) -> Result
     Ok(())
 }
 
-fn drop_table(lake: &Registration, table: &TableRef, uuid: &str, purge: bool) -> Result<(), ClientError> {
+fn drop_table(
+    lake: &Registration,
+    table: &TableRef,
+    uuid: &str,
+    token: Option<&String>,
+    purge: bool,
+) -> Result<(), ClientError> {
     let namespace = [table.namespace.as_str()];
-    let outcome = client::load_table(lake, &namespace, &table.name).and_then(|found| match found.table_uuid == uuid {
-        true => client::drop_table(lake, &namespace, &table.name, purge),
-        false => Ok(()),
+    let outcome = client::load_table(lake, &namespace, &table.name).and_then(|found| {
+        let is_ours =
+            found.properties.get("coldfront.owner").is_none_or(|owner| owner.is_empty() || Some(owner) == token);
+        match found.table_uuid == uuid && is_ours {
+            true => client::drop_table(lake, &namespace, &table.name, purge),
+            false => Ok(()),
+        }
     });
     lake.forget_heads();
     match outcome {
