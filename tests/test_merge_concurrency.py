@@ -1,4 +1,4 @@
-"""A MERGE that waits for a row gives the result of a heap table or a serialization failure, and never loses its write."""
+"""A MERGE or other write that waits for a row gives the result of a heap table or a serialization failure, and never loses its write."""
 
 from __future__ import annotations
 
@@ -77,6 +77,48 @@ def test_merge_after_a_wait(bare, place):
                     waiting = Running(other, merge)
                 results.append((waiting.works().rowcount, db.execute(f"SELECT id, v FROM {t} ORDER BY 1, 2").fetchall()))
             assert results[1] == results[0], (change, actions)
+
+
+@pytest.mark.parametrize("place", ["hot", "undrained", "drained", "drained and updated"])
+def test_a_wait_for_a_row_that_changes_tiers(bare, place):
+    t = "tiered_wal"
+    old, new = (HOT, COLD) if place == "hot" else (COLD, HOT)
+    move, delete = f"UPDATE {t} SET ts = {new} WHERE id = 1", f"DELETE FROM {t} WHERE id = 1"
+    # What the first transaction does, how it ends, and the row count of the waiting statement, or None for a failure.
+    cases = [
+        (move, "COMMIT", None),
+        (f"UPDATE {t} SET v = 0 WHERE id = 1; WITH unread AS ({move}) SELECT", "COMMIT", None),
+        (f"EXPLAIN ANALYZE UPDATE {t} SET ts = CASE id WHEN 1 THEN {new} ELSE ts END RETURNING v", "COMMIT", None),
+        (move, "ROLLBACK", 1),
+        (delete, "COMMIT", 0),
+        (f"SAVEPOINT s; {move}; ROLLBACK TO s; {delete}", "COMMIT", 0),
+    ]
+    statements = [
+        f"UPDATE {t} SET v = v + 1 WHERE id = 1",
+        delete,
+        f"SELECT FROM {t} WHERE id = 1 FOR UPDATE",
+        f"MERGE INTO {t} USING (VALUES (1)) AS s (k) ON id = k WHEN MATCHED THEN UPDATE SET v = 1",
+    ]
+    with bare.connect() as db, bare.connect() as other, bare.connect() as watcher:
+        db.execute("SET ROLE app")
+        other.execute("SET ROLE app")
+        for change, end, count in cases:
+            for statement in statements if change in (move, delete) and end == "COMMIT" else statements[:1]:
+                db.execute(f"DELETE FROM {t}; INSERT INTO {t} VALUES (1, {old}, 10), (2, {old}, 20)")
+                if place.startswith("drained"):
+                    watcher.execute(f"SELECT coldfront.drain('{t}')")
+                if place.endswith("updated"):
+                    db.execute(ADD.format(t=t))
+                db.execute(f"BEGIN; {change}")
+                waiting = Running(other, statement)
+                waits_for(watcher, waiting.pid, "Lock")
+                db.execute(end)
+                if count is None:
+                    waiting.fails("40001")
+                    assert db.execute(f"SELECT id, ts = {new} FROM {t} ORDER BY id").fetchall() == [(1, True), (2, False)]
+                    assert other.execute(statement).rowcount == 1, (change, statement)
+                else:
+                    assert waiting.works().rowcount == count, (change, statement)
 
 
 @pytest.mark.parametrize("table", ["lake", "wal", "tiered"])

@@ -12,7 +12,7 @@ use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, place
 use crate::{
     error::{Error, Result},
     fdw::rowid::{self, Place},
-    pg::{catalog, index, privilege, sequence, xact},
+    pg::{catalog, index, privilege, sequence, tuple, xact},
     session,
 };
 
@@ -39,6 +39,15 @@ pub enum Found {
     Newer,
     /// It is gone, or the statement has changed it already.
     Gone,
+}
+
+/// The kind of row that is written to the delta.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Version {
+    First,
+    Next,
+    /// It says that a row of the files is gone.
+    Tombstone,
 }
 
 impl Writer {
@@ -79,7 +88,7 @@ impl Writer {
     pub unsafe fn insert(&mut self, row: *mut pg_sys::TupleTableSlot) {
         // SAFETY: the caller's promise.
         unsafe {
-            self.form(Some(row), false);
+            self.form(Some(row), Version::First);
             pg_sys::simple_table_tuple_insert(self.delta, self.slot);
         }
     }
@@ -91,7 +100,7 @@ impl Writer {
     pub unsafe fn update(&mut self, row: *mut pg_sys::TupleTableSlot) {
         // SAFETY: the caller's promise.
         unsafe {
-            self.form(Some(row), true);
+            self.form(Some(row), Version::Next);
             self.replace();
         }
     }
@@ -117,18 +126,22 @@ impl Writer {
         (unsafe { (*self.delta).rd_id }.to_u32(), rowid::of_delta(at))
     }
 
-    /// Deletes the row that is held.
+    /// Deletes the row that is held. `moved` has its values if it moves to the hot tier. Its tombstone then keeps them, which
+    /// tells concurrent writers that they must not skip the row.
     ///
     /// # Safety
-    /// After [`Self::hold`].
-    pub unsafe fn delete(&mut self) {
+    /// After [`Self::hold`]; `moved` has the foreign table's row type, with all attributes deformed.
+    pub unsafe fn delete(&mut self, moved: Option<*mut pg_sys::TupleTableSlot>) {
         // SAFETY: the caller's promise.
         unsafe {
             self.written.rows += 1;
             if *(*self.held).tts_isnull.add(FILE) {
                 pg_sys::simple_table_tuple_delete(self.delta, &raw mut (*self.held).tts_tid, std::ptr::null_mut());
-            } else if self.held_number() > 0 {
-                self.form(None, true);
+                if moved.is_some() {
+                    tuple::mark_moved(self.delta, (*self.held).tts_tid);
+                }
+            } else if self.held_number() > 0 || moved.is_some() {
+                self.form(moved, Version::Tombstone);
                 self.replace();
             }
         }
@@ -140,9 +153,8 @@ impl Writer {
         unsafe { (*(*self.held).tts_values).value() as i64 }
     }
 
-    /// Makes a row of the delta: without values it says that a row of the files is gone. It stands for the same row of the files
-    /// as the one that is held, if that is to be replaced.
-    unsafe fn form(&mut self, row: Option<*mut pg_sys::TupleTableSlot>, replaces: bool) {
+    /// Makes a row of the delta. Unless it is a first version, it stands for the same row of the files as the one that is held.
+    unsafe fn form(&mut self, row: Option<*mut pg_sys::TupleTableSlot>, version: Version) {
         // SAFETY: slots have an entry for each attribute of their relation, and the places are among them.
         unsafe {
             pg_sys::ExecClearTuple(self.slot);
@@ -150,9 +162,10 @@ impl Writer {
             let values = std::slice::from_raw_parts_mut((*self.slot).tts_values, attributes);
             let nulls = std::slice::from_raw_parts_mut((*self.slot).tts_isnull, attributes);
             nulls.fill(true);
+            let is_row = version != Version::Tombstone;
             let number = sequence::next(self.numbers);
-            (values[0], nulls[0]) = (pg_sys::Datum::from(if row.is_some() { number } else { -number }), false);
-            if replaces {
+            (values[0], nulls[0]) = (pg_sys::Datum::from(if is_row { number } else { -number }), false);
+            if version != Version::First {
                 for at in 1..OWN_COLUMNS {
                     (values[at], nulls[at]) = (*(*self.held).tts_values.add(at), *(*self.held).tts_isnull.add(at));
                 }
@@ -167,7 +180,7 @@ impl Writer {
                 values.as_ptr().cast_mut(),
                 nulls.as_ptr().cast_mut(),
             );
-            self.written.add(Amount { rows: u64::from(row.is_some()), bytes: bytes as u64 });
+            self.written.add(Amount { rows: u64::from(is_row), bytes: bytes as u64 });
             pg_sys::ExecStoreVirtualTuple(self.slot);
         }
     }
@@ -197,7 +210,7 @@ impl Writer {
     /// changing it.
     ///
     /// # Errors
-    /// 40001 where the transaction has one snapshot, and that misses a change.
+    /// 40001 where the transaction has one snapshot, and that misses a change, or if the row has moved to the hot tier.
     ///
     /// # Safety
     /// The identity is one that a scan of the statement made, whose executor this is.
@@ -295,6 +308,16 @@ impl Writer {
                 unsafe { pg_sys::slot_getallattrs(self.held) };
                 // SAFETY: as above.
                 let is_gone = unsafe { self.held_number() } < 0;
+                // SAFETY: the places are among the slot's attributes.
+                let has_value = |(_, at): &(usize, usize)| unsafe { !*(*self.held).tts_isnull.add(*at) };
+                // The tombstone of a moved row has at least the partition key.
+                if is_gone && self.places.iter().any(has_value) {
+                    return Err(Error::refused(
+                        sqlstate::SERIALIZATION_FAILURE,
+                        "tuple to be locked was already moved to another tier due to concurrent update",
+                        "Retry the transaction.",
+                    ));
+                }
                 Ok(match (is_gone, traversed) {
                     (true, _) => Found::Gone,
                     (false, true) => Found::Newer,

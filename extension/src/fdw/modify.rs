@@ -22,7 +22,7 @@ use crate::{
     error::{Error, OrRaise, Result},
     lake,
     pg::{catalog, node},
-    session, txn,
+    session, tier, txn,
 };
 
 /// State of one modification, owned by the executor's memory context.
@@ -36,6 +36,8 @@ pub struct Modify {
     wholerow_attribute: i16,
     /// The node of an UPDATE or DELETE.
     node: *mut pg_sys::ModifyTableState,
+    /// The rows that a DELETE removes move to the hot tier.
+    moves_rows: bool,
     named: *mut constraints::Named,
 }
 
@@ -158,6 +160,7 @@ unsafe fn start(
             ctid_attribute: 0,
             wholerow_attribute: 0,
             node: std::ptr::null_mut(),
+            moves_rows: false,
             named,
         };
         let state = context.leak_and_drop_on_delete(state);
@@ -195,6 +198,7 @@ pub unsafe extern "C-unwind" fn begin(
             state.wholerow_attribute =
                 pg_sys::ExecFindJunkAttributeInTlist((*subplan).targetlist, c"wholerow".as_ptr());
             state.node = mtstate;
+            state.moves_rows = tier::moved::cold_table(mtstate).is_some();
         }
     }
 }
@@ -370,7 +374,6 @@ pub unsafe extern "C-unwind" fn exec_delete(
                     None => return state.skip(Found::Newer),
                 },
             }
-            delta.delete();
         } else if let Destination::Lake { rows, .. } = &state.destination {
             let added = rows.add(|sender| {
                 sender.identify(id);
@@ -384,6 +387,10 @@ pub unsafe extern "C-unwind" fn exec_delete(
             if !is_null {
                 pg_sys::ExecStoreHeapTupleDatum(row, slot);
             }
+        }
+        if let Destination::Delta { writer, .. } = &mut state.destination {
+            // A move has a RETURNING list, so the slot holds the old row.
+            writer.delete(state.moves_rows.then_some(slot));
         }
         slot
     }

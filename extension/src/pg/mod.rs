@@ -19,5 +19,6 @@ pub mod row;
 pub mod sequence;
 pub mod subxact;
 pub mod timeout;
+pub mod tuple;
 pub mod xact;
 pub mod zone;

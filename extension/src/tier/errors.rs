@@ -8,7 +8,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{interleave, merge_conflict, route, view::Tiered};
+use super::{interleave, merge_conflict, moved, route, view::Tiered};
 use crate::pg::{catalog, node};
 
 /// `executor/execPartition.c`.
@@ -59,6 +59,7 @@ unsafe extern "C-unwind" fn run(
         let mut callback = reword_errors_of(description);
         if concerns(description) {
             interleave::connect((*description).estate);
+            moved::arm((*description).estate);
             merge_conflict::arm_guards((*description).estate);
             pg_sys::error_context_stack = &raw mut callback;
         }

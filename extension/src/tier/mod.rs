@@ -14,6 +14,7 @@ mod merge;
 mod merge_conflict;
 mod merge_tiers;
 mod merge_when;
+pub mod moved;
 mod new_row;
 mod once;
 mod partial;

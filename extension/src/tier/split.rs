@@ -8,7 +8,7 @@
 use pgrx::{is_a, pg_sys};
 
 use super::{
-    in_order, interleave,
+    in_order, interleave, moved,
     new_row::{NewRow, Unknown},
     once,
     parts::{self, Names, Part, Parts, Returned},
@@ -366,6 +366,7 @@ unsafe fn add_move(
             })?;
             columns.push(pg_sys::makeTargetEntry(expression.cast(), 0, name, false));
         }
+        columns.extend(moved::columns(tiered, from, (*away).resultRelation));
         (*away).commandType = pg_sys::CmdType::CMD_DELETE;
         (*away).targetList = std::ptr::null_mut();
         (*away).returningList = node::list(columns);
