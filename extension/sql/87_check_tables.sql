@@ -40,7 +40,7 @@ BEGIN
             v_seen := v_seen + 1;
             IF v_entry.is_writable THEN
                 v_error := coldfront._error_of(format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()', v_entry.iceberg_table), p_wait);
-                IF v_error.state IS NULL AND NOT v_entry.is_iceberg_only THEN
+                IF v_error.state IS NULL THEN
                     v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)', v_entry.iceberg_table), p_wait);
                 END IF;
                 RETURN QUERY SELECT 'error', format('%s. If this database is to go on in its place', v_error.message),
