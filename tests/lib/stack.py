@@ -349,12 +349,15 @@ class Postgres:
         process = self.daemon.process()
         if process is None:
             return
+        # All are stopped first, so that none starts a process or reacts to the death of another.
+        process.suspend()
         family = [process, *process.children(recursive=True)]
-        for member in family:
-            try:
-                member.kill()
-            except psutil.NoSuchProcess:
-                pass
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for member in family:
+                try:
+                    member.send_signal(number)
+                except psutil.NoSuchProcess:
+                    pass
         wait_until("the processes of the killed server to end", lambda: all(map(has_exited, family)))
         wait_until("the killed server to end", lambda: self.daemon.process() is None)
         (self.data / "postmaster.pid").unlink(missing_ok=True)
