@@ -124,6 +124,7 @@ SELECT id, coalesce(id, (SELECT id FROM r)) FROM t ORDER BY 1 -- fallback
 SELECT sum(a * 100000000) FILTER (WHERE a < 20) FROM t -- fallback
 SELECT max(c::bigint) FILTER (WHERE c < 99) FROM (SELECT 'Infinity'::numeric AS c FROM t GROUP BY g) AS x
 SELECT CASE WHEN m > 9 THEN 1 / c END FROM (SELECT 0 AS c, max(g) AS m FROM t) AS x WHERE random() < 2
+SELECT max(a * 100000000) FILTER (WHERE a < 20) OVER (ORDER BY id GROUPS 2 PRECEDING), first_value(a * 100000000) OVER (ORDER BY id) FROM t ORDER BY id
 SELECT max(n::numeric(30,20)) / 7 FROM t -- pushed
 SELECT sum(a * 100000000) FROM t -- 22003
 SELECT max((a - 2147483600) + 2147483600 + 100) FROM t

@@ -335,8 +335,11 @@ impl Targets<'_> {
                 _ => {}
             }
             let was_conditional = self.is_conditional;
-            self.is_conditional |=
-                matches!((*expression).type_, Tag::T_CaseExpr | Tag::T_CoalesceExpr | Tag::T_BoolExpr);
+            // A window function skips its arguments for rows that FILTER or the frame excludes.
+            self.is_conditional |= matches!(
+                (*expression).type_,
+                Tag::T_CaseExpr | Tag::T_CoalesceExpr | Tag::T_BoolExpr | Tag::T_WindowFunc | Tag::T_RowCompareExpr
+            );
             let parts = pg_sys::expression_tree_mutator_impl(expression, Some(part), (&raw mut *self).cast());
             self.is_conditional = was_conditional;
             match self.why.take() {
