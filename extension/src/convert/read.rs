@@ -60,8 +60,9 @@ impl Column {
 /// Converts a column. By-reference values that need an input function are made in the current memory context.
 pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Result<Column> {
     if array.data_type() != &ty.arrow_type() && !same_layout(array, ty) {
-        // Until COMMIT, a new list column is a placeholder that holds only NULLs (`coldfront._add_lake_column`).
-        if matches!(ty, ColumnType::Float4Array | ColumnType::Vector { .. }) && array.null_count() == array.len() {
+        // NULLs have the same meaning in every type. DuckDB returns an expression that it folds to NULL as an integer,
+        // and a new list column is a placeholder of another type until COMMIT (`coldfront._add_lake_column`).
+        if array.null_count() == array.len() {
             return column(&arrow_array::new_null_array(&ty.arrow_type(), array.len()), ty, typmod, name);
         }
         return Err(Error::Refused {
