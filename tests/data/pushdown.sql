@@ -149,3 +149,9 @@ WITH used AS (SELECT * FROM secret) SELECT count(*) FROM t, used -- 42501
 DECLARE c CURSOR FOR SELECT id FROM t ORDER BY a LIMIT 3; FETCH 3 FROM c; FETCH BACKWARD 2 FROM c
 DECLARE c CURSOR FOR SELECT id FROM t WHERE id = (SELECT min(k) FROM h); FETCH ALL FROM c; FETCH BACKWARD 1 FROM c
 DECLARE c NO SCROLL CURSOR FOR SELECT id FROM t; MOVE 2 FROM c; FETCH BACKWARD 1 FROM c -- 55000
+
+-- case: expressions that are always null
+SELECT NULL::numeric + n FROM t RIGHT JOIN unnest(ARRAY[1, 2]) AS x(c) ON true
+SELECT s || ('"a"'::jsonb ->> 'a') FROM t GROUP BY s -- pushed
+SELECT min(NULL::text || s) OVER () FROM t
+SELECT NULL::text || s, NULL::numeric * n, d + NULL::int, count(*) FROM t GROUP BY s, n, d
