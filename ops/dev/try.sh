@@ -6,7 +6,7 @@ try_server() {
     local directory=$1 status=0
     shift
     "$@" initdb -D "$directory/data" -A trust -U postgres -E UTF8 --locale=C.UTF-8 --no-sync >/dev/null
-    "$@" pg_ctl -D "$directory/data" -l "$directory/log" -o "-c shared_preload_libraries=coldfront -c listen_addresses= -k $directory" -w start >/dev/null || {
+    "$@" pg_ctl -D "$directory/data" -l "$directory/log" -o "-c shared_preload_libraries=coldfront -c coldfront.warehouse=$directory/warehouse -c listen_addresses= -k $directory" -w start >/dev/null || {
         "$@" cat "$directory/log" >&2
         return 1
     }
