@@ -95,6 +95,19 @@ pub fn table_ref(index: i32) -> *mut pg_sys::RangeTblRef {
     }
 }
 
+/// A call of a built-in function that uses no collation.
+///
+/// # Safety
+/// The arguments and the result have the types that the function declares.
+pub unsafe fn call(function: u32, result: pg_sys::Oid, arguments: &[*mut pg_sys::Node]) -> *mut pg_sys::Node {
+    let (arguments, none) = (list(arguments.iter().copied()), pg_sys::InvalidOid);
+    // SAFETY: the arguments have the types that the function declares.
+    unsafe {
+        pg_sys::makeFuncExpr(function.into(), result, arguments, none, none, pg_sys::CoercionForm::COERCE_EXPLICIT_CALL)
+            .cast()
+    }
+}
+
 /// What a walk does after a node.
 pub enum Step {
     Into,

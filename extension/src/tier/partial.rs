@@ -154,7 +154,7 @@ impl Aggregates {
                 Kind::Count | Kind::BigintSum => {
                     let column = self.column_of(aggregate);
                     let sum = call_aggregate(pg_sys::F_SUM_INT8, pg_sys::NUMERICOID, column, aggregate);
-                    call(pg_sys::F_INT8_NUMERIC, pg_sys::INT8OID, vec![sum])
+                    node::call(pg_sys::F_INT8_NUMERIC, pg_sys::INT8OID, &[sum])
                 }
                 Kind::Average(sum_function) => {
                     let total: *mut pg_sys::Aggref = node::copy(aggregate);
@@ -169,25 +169,10 @@ impl Aggregates {
                     let total = call_aggregate(function, pg_sys::NUMERICOID, total, aggregate);
                     let count = call_aggregate(pg_sys::F_SUM_INT8, pg_sys::NUMERICOID, count, aggregate);
                     // No rows: the sum is NULL, and so is the quotient.
-                    call(pg_sys::F_NUMERIC_DIV, pg_sys::NUMERICOID, vec![total, count])
+                    node::call(pg_sys::F_NUMERIC_DIV, pg_sys::NUMERICOID, &[total, count])
                 }
             })
         }
-    }
-}
-
-unsafe fn call(function: u32, result: pg_sys::Oid, arguments: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
-    // SAFETY: built-in functions with arguments of their types.
-    unsafe {
-        pg_sys::makeFuncExpr(
-            pg_sys::Oid::from(function),
-            result,
-            node::list(arguments),
-            pg_sys::InvalidOid,
-            pg_sys::InvalidOid,
-            pg_sys::CoercionForm::COERCE_EXPLICIT_CALL,
-        )
-        .cast()
     }
 }
 

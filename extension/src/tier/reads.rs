@@ -549,15 +549,5 @@ unsafe fn either(
 
 unsafe fn of_bigints(function: u32, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: a built-in function of two bigints.
-    unsafe {
-        pg_sys::makeFuncExpr(
-            pg_sys::Oid::from(function),
-            pg_sys::INT8OID,
-            node::list([left, right]),
-            pg_sys::InvalidOid,
-            pg_sys::InvalidOid,
-            pg_sys::CoercionForm::COERCE_EXPLICIT_CALL,
-        )
-        .cast()
-    }
+    unsafe { node::call(function, pg_sys::INT8OID, &[left, right]) }
 }

@@ -381,9 +381,9 @@ impl Targets<'_> {
             let origin: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
             let zero = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, 0.into(), false, true);
             (*origin).coalescetype = pg_sys::INT4OID;
-            (*origin).args = node::list([call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]), zero.cast()]);
+            (*origin).args = node::list([node::call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]), zero.cast()]);
             let scale = self.add(origin.cast(), scale);
-            Ok((call(pg_sys::F_ROUND_NUMERIC_INT4, pg_sys::NUMERICOID, &[var, scale]), false))
+            Ok((node::call(pg_sys::F_ROUND_NUMERIC_INT4, pg_sys::NUMERICOID, &[var, scale]), false))
         }
     }
 
@@ -457,16 +457,6 @@ impl Targets<'_> {
         self.columns.push(var);
         self.origins.push(origin);
         var
-    }
-}
-
-/// A call of a built-in function that uses no collation.
-unsafe fn call(function: u32, result: pg_sys::Oid, arguments: &[*mut pg_sys::Node]) -> *mut pg_sys::Node {
-    let (arguments, none) = (node::list(arguments.iter().copied()), pg_sys::InvalidOid);
-    // SAFETY: the arguments have the types that the function declares.
-    unsafe {
-        pg_sys::makeFuncExpr(function.into(), result, arguments, none, none, pg_sys::CoercionForm::COERCE_EXPLICIT_CALL)
-            .cast()
     }
 }
 
