@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 from bare import Bare
 from conftest import SCRATCH
-from probe import Running, create, fails, waits_for
+from probe import Running, create, fails
 from stack import wait_until
 from warehouse import files, findings, maintain, metadata_file, sql_catalog
 
@@ -93,14 +93,7 @@ def test_a_kill_between_the_commit_record_and_the_removal_of_files(bare: Bare) -
         fill(db, "killed")
         directory = metadata_file(db, "killed").parents[1]
     before = files(directory)
-    bare.pg.stop()
-    # The COMMIT writes its record and then waits for a standby that does not exist.
-    bare.pg.settings["synchronous_standby_names"] = "absent"
-    bare.pg.start()
-    del bare.pg.settings["synchronous_standby_names"]
-    with bare.connect() as watcher:
-        waits_for(watcher, Running(bare.connect(), BACK_TO_THE_HEAP.format("killed")).pid, "IPC")
-    bare.pg.kill()
+    bare.kill_after_commit_record(BACK_TO_THE_HEAP.format("killed"))
     assert files(directory) == before
     bare.pg.start()
     assert_moved_to_the_heap(bare, "killed")

@@ -11,7 +11,7 @@ import pytest
 import stored
 from bare import Bare
 from conftest import SCRATCH
-from probe import Running, create, fails, waits_for
+from probe import create, fails
 from stack import PG_HOME, Postgres, wait_until
 from warehouse import files, findings, maintain, metadata_file, started
 
@@ -119,14 +119,7 @@ def test_a_copy_does_not_become_the_owner_by_adopting_a_table(bare: Bare) -> Non
 def test_an_interrupted_drop_spares_a_table_that_a_backup_has_taken_over(bare: Bare) -> None:
     fill(bare, "rescued")
     server = bare.pg.base_backup("rescue", "--no-sync")
-    bare.pg.stop()
-    # The COMMIT writes its record and then waits for a standby that does not exist.
-    bare.pg.settings["synchronous_standby_names"] = "absent"
-    bare.pg.start()
-    del bare.pg.settings["synchronous_standby_names"]
-    with bare.connect() as watcher:
-        waits_for(watcher, Running(bare.connect(), "DROP TABLE rescued").pid, "IPC")
-    bare.pg.kill()
+    bare.kill_after_commit_record("DROP TABLE rescued")
     with started(server) as copy:
         copy.execute("CREATE ROLE keeper IN ROLE coldfront_admin; SET ROLE keeper")
         copy.execute("SELECT coldfront.take_over('public', 'rescued'); RESET ROLE")

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import psycopg
+from probe import Running, waits_for
 from stack import Postgres
 
 INSTALL = "CREATE EXTENSION IF NOT EXISTS coldfront"
@@ -35,6 +36,17 @@ class Bare:
     def files(self) -> set[str]:
         """Everything in the warehouse, relative to it."""
         return {str(path.relative_to(self.warehouse)) for path in self.warehouse.rglob("*") if path.is_file()}
+
+    def kill_after_commit_record(self, statement: str) -> None:
+        """Runs a statement and kills the server between its commit record and the work that follows a commit."""
+        self.pg.stop()
+        # The COMMIT writes its record and then waits for a standby that does not exist.
+        self.pg.settings["synchronous_standby_names"] = "absent"
+        self.pg.start()
+        del self.pg.settings["synchronous_standby_names"]
+        with self.connect() as watcher:
+            waits_for(watcher, Running(self.connect(), statement).pid, "IPC")
+        self.pg.kill()
 
     def __enter__(self) -> Bare:
         self.run_dir.mkdir(exist_ok=True)
