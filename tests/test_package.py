@@ -125,7 +125,7 @@ def test_systemd_accepts_the_units(root: Path) -> None:
 
 def test_the_example_explains_every_key(root: Path) -> None:
     """Each is there, with a comment above it or above its group."""
-    source = (REPO / "common/src/config.rs").read_text()
+    source = (REPO / "common/core/src/config.rs").read_text()
     example = (root / CONFIG).read_text()
     for table, body in re.findall(r"/// `\[([a-z.]+)\]`.*?pub struct \w+ \{(.*?)\n\}", source, flags=re.DOTALL):
         (section,) = re.findall(rf"^\[{re.escape(table)}\]\n(.*?)(?=^\[|\Z)", example, flags=re.DOTALL | re.MULTILINE)

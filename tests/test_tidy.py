@@ -18,7 +18,7 @@ LONG = {
 # The one place that knows PostgreSQL's major versions, and two that have yet to ask it.
 KNOW_VERSIONS = {"extension/src/pg/compat.rs", "extension/src/ddl/columns.rs", "extension/src/tier/errors.rs"}
 # Where C interfaces are spoken to.
-UNSAFE = ("common/src/allocator.rs", "common/src/account.rs", "engine/src/duckdb/", "extension/src/")
+UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "engine/src/duckdb/", "extension/src/")
 NOT_IN_A_BACKEND = {"iceberg", "parquet", "object_store", "libduckdb-sys", "duckdb", "tokio", "reqwest", "hyper"}
 
 

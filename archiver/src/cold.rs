@@ -3,13 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_common::frame::Storage;
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::Storage;
+use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::{Catalog, Loaded, TableId};
+use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, head_manifests};
 use coldfront_lake::read::Reader;
 use coldfront_lake::store::Stores;
-use coldfront_lake::under_claim::Commits;
 use coldfront_program::claim::Claim;
 use coldfront_program::embedded;
 use coldfront_program::error::ProgramError;

@@ -1,6 +1,6 @@
 //! A table's lifecycle as it is configured: between the command line, YAML and `coldfront.partition_config`.
 
-use coldfront_common::quote::literal;
+use coldfront_core::quote::literal;
 use coldfront_program::table::Table;
 use serde::{Deserialize, Serialize};
 use sqlx::Row;

@@ -19,7 +19,7 @@ mod work;
 use std::process::ExitCode;
 
 use clap::Parser;
-use coldfront_common::allocator;
+use coldfront_core::allocator;
 use coldfront_program::error::ProgramError;
 
 use cli::{Cli, Command};
@@ -32,7 +32,7 @@ const KEPT_BUFFER_BYTES: i32 = 8 * 1024 * 1024;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
-    let log = coldfront_log::start("archiver");
+    let log = coldfront_telemetry::log::start("archiver");
     let run = || -> Result<ExitCode> {
         log.map_err(ProgramError::from)?;
         let settings = cli.settings()?;

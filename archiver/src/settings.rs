@@ -27,7 +27,7 @@ pub struct Settings {
 
 impl Cli {
     pub fn settings(&self) -> Result<Settings, ProgramError> {
-        let file = coldfront_common::config::load(self.config.as_deref())?.archiver;
+        let file = coldfront_core::config::load(self.config.as_deref())?.archiver;
         let dsn = self.dsn.as_deref().or(file.dsn.as_deref());
         let listen = self.metrics_listen.as_deref().or(file.metrics_listen.as_deref());
         Ok(Settings {

@@ -1,6 +1,6 @@
 //! The connection, and what the database knows: which tables there are, what each is configured for.
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::TableId;
 use coldfront_program::database;
 pub use coldfront_program::database::During;

@@ -8,9 +8,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use coldfront_lake::catalog::Loaded;
+use coldfront_lake::commit::locked::Commits;
+use coldfront_lake::commit::writable;
 use coldfront_lake::commit::{self, now_ms};
-use coldfront_lake::under_claim::Commits;
-use coldfront_lake::writable;
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRetention, TableMetadata};
 

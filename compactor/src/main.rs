@@ -31,7 +31,7 @@ use error::Result;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let log = coldfront_log::start("compactor");
+    let log = coldfront_telemetry::log::start("compactor");
     let start = || -> Result<ExitCode> {
         log.map_err(ProgramError::from)?;
         let settings = cli.settings()?;

@@ -4,9 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use coldfront_lake::catalog::Loaded;
+use coldfront_lake::commit::locked::Commits;
+use coldfront_lake::commit::writable;
 use coldfront_lake::commit::{self, Change, head_manifests};
-use coldfront_lake::under_claim::Commits;
-use coldfront_lake::writable;
 use iceberg::spec::{ManifestFile, Operation, TableMetadata};
 
 use crate::error::{Error, Result};

@@ -2,8 +2,8 @@
 
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableId, TablePlace};
-use coldfront_lake::writable;
-use coldfront_store::Place;
+use coldfront_lake::commit::writable;
+use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::error::{Error, Result};
@@ -17,7 +17,7 @@ const PATH_PROPERTIES: [&str; 4] =
 
 /// Whether an object, or a place, is inside of a location.
 pub fn is_below(url: &str, location: &str) -> bool {
-    let ((scheme, bucket, key), of) = (Place::parse(url).identity(), Place::parse(location).identity());
+    let ((scheme, bucket, key), of) = (ObjectUrl::parse(url).identity(), ObjectUrl::parse(location).identity());
     let is_inside = |rest: &str| rest.starts_with('/') || (of.2.is_empty() && !rest.is_empty());
     (scheme, bucket) == (of.0, of.1) && key.strip_prefix(of.2).is_some_and(is_inside)
 }
@@ -50,7 +50,7 @@ pub async fn refuse_shared(work: &Work<'_>, place: &str) -> Result<()> {
 
 impl Used {
     fn has(&self, place: &str) -> bool {
-        Place::parse(&self.place).identity() == Place::parse(place).identity()
+        ObjectUrl::parse(&self.place).identity() == ObjectUrl::parse(place).identity()
             || (self.is_full && is_below(place, &self.place))
     }
 }

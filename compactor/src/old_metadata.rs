@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use coldfront_lake::catalog::Loaded;
-use coldfront_lake::writable;
-use coldfront_store::Place;
+use coldfront_lake::commit::writable;
+use coldfront_lake::store::ObjectUrl;
 use futures::TryStreamExt;
 
 use crate::error::Result;
@@ -74,9 +74,9 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
 /// All metadata files in the directory itself.
 async fn list(work: &Work<'_>, directory: &str) -> Result<Vec<Candidate>> {
     let mut listed = work.reader.stores().list(directory)?;
-    let (here, mut found) = (Place::parse(directory).identity(), Vec::new());
+    let (here, mut found) = (ObjectUrl::parse(directory).identity(), Vec::new());
     while let Some((url, object)) = listed.try_next().await? {
-        let beside = url.rsplit_once('/').map(|(parent, _)| Place::parse(parent).identity());
+        let beside = url.rsplit_once('/').map(|(parent, _)| ObjectUrl::parse(parent).identity());
         if beside == Some(here) && url.ends_with(".metadata.json") {
             found.push(Candidate { bytes: object.size, written: object.last_modified, url });
         }
@@ -91,9 +91,12 @@ fn replaced<'a>(found: &'a [Candidate], head: &Loaded) -> Vec<&'a Candidate> {
     let versions = metadata.properties().get(VERSIONS_PROPERTY).and_then(|v| v.parse().ok()).unwrap_or(VERSIONS);
     let log = metadata.metadata_log();
     let kept = log.iter().rev().take(versions).map(|entry| entry.metadata_file.as_str());
-    let current = Place::parse(head.metadata_location.as_deref().unwrap_or_default()).identity();
-    let kept: HashSet<_> = kept.map(|url| Place::parse(url).identity()).chain([current]).collect();
-    let is_current = |file: &&Candidate| Place::parse(&file.url).identity() == current;
+    let current = ObjectUrl::parse(head.metadata_location.as_deref().unwrap_or_default()).identity();
+    let kept: HashSet<_> = kept.map(|url| ObjectUrl::parse(url).identity()).chain([current]).collect();
+    let is_current = |file: &&Candidate| ObjectUrl::parse(&file.url).identity() == current;
     let Some(since) = found.iter().find(is_current).map(|file| file.written) else { return Vec::new() };
-    found.iter().filter(|file| file.written < since && !kept.contains(&Place::parse(&file.url).identity())).collect()
+    found
+        .iter()
+        .filter(|file| file.written < since && !kept.contains(&ObjectUrl::parse(&file.url).identity()))
+        .collect()
 }

@@ -13,8 +13,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use chrono::Utc;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::Loaded;
-use coldfront_lake::writable;
-use coldfront_store::Place;
+use coldfront_lake::commit::writable;
+use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::TableMetadata;
 
@@ -39,7 +39,7 @@ struct Names(HashSet<u64>);
 impl Names {
     fn hash(url: &str) -> u64 {
         let mut hasher = DefaultHasher::new();
-        Place::parse(url).identity().hash(&mut hasher);
+        ObjectUrl::parse(url).identity().hash(&mut hasher);
         hasher.finish()
     }
 

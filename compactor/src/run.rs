@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-use coldfront_common::frame::Lake;
+use coldfront_core::frame::Lake;
 use coldfront_lake::catalog::Catalog;
 use coldfront_lake::read::Cache;
 use coldfront_program::embedded;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use coldfront_common::config::CompactorSchedule;
+use coldfront_core::config::CompactorSchedule;
 use coldfront_program::error::ProgramError;
 use coldfront_program::http;
 use coldfront_program::outage::Outage;

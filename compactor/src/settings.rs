@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use coldfront_common::config::CompactorSchedule;
+use coldfront_core::config::CompactorSchedule;
 use coldfront_program::error::ProgramError;
 use coldfront_program::settings;
 use sqlx::postgres::PgConnectOptions;
@@ -30,7 +30,7 @@ pub struct Settings {
 
 impl Cli {
     pub fn settings(&self) -> Result<Settings, ProgramError> {
-        let file = coldfront_common::config::load(self.config.as_deref())?.compactor;
+        let file = coldfront_core::config::load(self.config.as_deref())?.compactor;
         let dsn = self.dsn.as_deref().or(file.dsn.as_deref());
         let listen = self.metrics_listen.as_deref().or(file.metrics_listen.as_deref());
         Ok(Settings {

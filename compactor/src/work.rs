@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Lake, Storage};
+use coldfront_core::frame::{Lake, Storage};
 use coldfront_lake::catalog::{Catalog, Loaded};
 use coldfront_lake::read::{Cache, Reader};
 use coldfront_lake::store::Stores;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Parser;
-use coldfront_common::address::{AddressError, loopback};
-use coldfront_common::config::{ConfigError, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig};
+use coldfront_core::address::{AddressError, loopback};
+use coldfront_core::config::{ConfigError, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -95,8 +95,7 @@ impl Cli {
     pub fn settings(&self) -> Result<Settings, SettingsError> {
         // One that the server runs is told everything by the server: another program's mistake in the file must not stop it.
         let shared = std::env::var_os("COLDFRONT_CONFIG").filter(|_| !self.die_with_parent).map(PathBuf::from);
-        let file =
-            coldfront_common::config::load(self.config.as_ref().or(shared.as_ref()).map(PathBuf::as_path))?.engine;
+        let file = coldfront_core::config::load(self.config.as_ref().or(shared.as_ref()).map(PathBuf::as_path))?.engine;
         self.merge(file)
     }
 

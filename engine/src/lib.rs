@@ -4,7 +4,7 @@ pub mod cli;
 pub mod commit_time;
 pub mod duckdb;
 pub mod engine;
-pub mod failure;
+pub mod error;
 pub mod gateway;
 pub mod http;
 pub mod instance;

@@ -37,7 +37,7 @@ const OPEN_FILES_ADVISED: u64 = 16_384;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    if let Err(error) = coldfront_log::start("engine") {
+    if let Err(error) = coldfront_telemetry::log::start("engine") {
         tracing::warn!("{error}; the log is as usual");
     }
     match run(&cli) {

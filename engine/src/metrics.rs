@@ -2,7 +2,7 @@
 //!
 //! A new metric is a constant here and a line in the list of its kind.
 
-use coldfront_common::frame::FallbackCause;
+use coldfront_core::frame::FallbackCause;
 
 /// Labels: `method`, `route`, `status`.
 pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";

@@ -4,7 +4,7 @@
 -- A former owner learns from the lake that it was replaced: from the table's token in a REST catalog, and from the table's owner
 -- mark in the warehouse of an embedded lake, where each copy has its own catalog.
 
--- Sends a request of common/src/upkeep.rs to the engine.
+-- Sends a request of common/core/src/upkeep.rs to the engine.
 CREATE OR REPLACE FUNCTION coldfront._upkeep(p_request jsonb) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_upkeep_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._await_relocation() RETURNS void

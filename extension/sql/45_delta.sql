@@ -301,7 +301,7 @@ BEGIN
 END
 $$;
 
--- All deltas, for the metrics: see Delta in common/src/frame.rs.
+-- All deltas, for the metrics: see Delta in common/core/src/frame.rs.
 CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint, OUT bytes bigint, OUT since double precision,
                                                    OUT holders bigint, OUT drains bigint, OUT seconds double precision) RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -6,7 +6,7 @@
 
 use std::ffi::CStr;
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, spi};
 
 use crate::{

@@ -2,7 +2,7 @@
 //!
 //! Inside, functions return [`Error`]; only [`Error::raise`] turns one into `ereport`.
 
-use coldfront_common::{frame::Failure, sqlstate};
+use coldfront_core::{frame::Failure, sqlstate};
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys::panic::ErrorReport};
 
 use crate::{pg::interrupts, worker};

@@ -5,7 +5,7 @@
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
-use coldfront_common::{
+use coldfront_core::{
     address,
     config::{ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX},
     conninfo,

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use crate::{

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{CatalogAuth, EMBEDDED, Lake, Storage},
     sqlstate,
 };

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, collections::HashSet};
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{self, Done, Kind, Scope},
     ident::TableRef,
     repeat::{Log, Statement},

@@ -1,7 +1,7 @@
 //! Tells the engine what PostgreSQL alone knows of the tables that a request is about: which Iceberg table each relation has,
 //! and in the embedded lake where it is.
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{Bound, Kind, Place, Places, Scope, TableStats},
     ident::TableRef,
     lake_names,

@@ -1,7 +1,7 @@
 //! Whether a database has the objects that this library works with: those are updated by `ALTER EXTENSION`, the library by
 //! whoever installs packages.
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::Spi;
 
 use crate::error::{Error, Result};

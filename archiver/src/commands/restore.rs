@@ -1,6 +1,6 @@
 //! `restore`: cold rows come back to heap partitions. Hot rows have no gap, so the range always ends at the cutoff.
 
-use coldfront_common::quote::literal;
+use coldfront_core::quote::literal;
 use coldfront_program::output;
 use coldfront_program::table::Table;
 use sqlx::{Connection, Row};

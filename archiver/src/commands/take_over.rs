@@ -1,6 +1,6 @@
 //! `take-over`: a copy or a restored backup goes on with the lake in the place of the database that it was made from.
 
-use coldfront_common::quote::literal;
+use coldfront_core::quote::literal;
 use coldfront_program::output;
 use coldfront_program::table::Table;
 

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use coldfront_lake::LakeError;
+use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, NewFile, head_manifests};
-use coldfront_lake::under_claim::Commits;
 use iceberg::spec::Operation;
 use sqlx::{Postgres, Transaction};
 

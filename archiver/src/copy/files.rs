@@ -12,10 +12,10 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
 use coldfront_lake::commit::NewFile;
-use coldfront_lake::data_file::{self, Partition};
-use coldfront_lake::data_file_writer::{self, Output, Shape};
-use coldfront_lake::{InArrow, InIceberg, adapt, writable};
-use coldfront_store::place;
+use coldfront_lake::parquet::data_file::{self, Partition};
+use coldfront_lake::parquet::writer::{self, Output, Shape};
+use coldfront_lake::store::object_url;
+use coldfront_lake::{InArrow, InIceberg, commit::writable, parquet::adapt};
 use iceberg::arrow::{PartitionValueCalculator, arrow_struct_to_literal};
 use iceberg::spec::{Literal, PartitionSpec, Struct, Transform};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
@@ -28,7 +28,7 @@ use crate::error::{Error, Result};
 /// A data file ends when it is at least so large, in bytes.
 const FILE_BYTES: u64 = 256 * 1024 * 1024;
 /// Rows are sorted and written when there are so many, or so many bytes of them, for one file.
-const SORT_ROWS: usize = data_file_writer::ROW_GROUP_ROWS;
+const SORT_ROWS: usize = writer::ROW_GROUP_ROWS;
 const SORT_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes that may wait for all files of a worker.
 const WAITING_BYTES: usize = 128 * 1024 * 1024;
@@ -88,8 +88,8 @@ impl<'a> Files<'a> {
             false => Some(PartitionValueCalculator::try_new(spec, iceberg).in_iceberg("the partition spec")?),
         };
         let key = schema.index_of(&export.cold.key_column).in_arrow("the Iceberg table lacks the partition column")?;
-        let compression = data_file_writer::compression(metadata).unwrap_or_else(data_file_writer::zstd);
-        let delta_numbers = data_file_writer::delta_numbers(metadata).unwrap_or(true);
+        let compression = writer::compression(metadata).unwrap_or_else(writer::zstd);
+        let delta_numbers = writer::delta_numbers(metadata).unwrap_or(true);
         let shape = Shape {
             arrow: Arc::clone(&schema),
             parquet: None,
@@ -257,7 +257,7 @@ impl<'a> Files<'a> {
             Some(output) => output,
             none => {
                 let name = format!("{}.parquet", uuid::Uuid::new_v4());
-                let url = place::join(&writable::data_dir(&self.export.cold.head.metadata), &name);
+                let url = object_url::join(&writable::data_dir(&self.export.cold.head.metadata), &name);
                 let shape = self.shape.clone().for_rows(&batches)?;
                 none.insert(Output::create(self.export.cold.reader.stores(), url, shape)?)
             }

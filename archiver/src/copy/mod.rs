@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use coldfront_lake::commit::NewFile;
-use coldfront_lake::writable;
+use coldfront_lake::commit::writable;
 use sqlx::{Connection, PgConnection};
 use tokio::task::JoinSet;
 

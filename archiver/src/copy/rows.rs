@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_common::quote::literal;
+use coldfront_core::quote::literal;
 use coldfront_lake::InArrow;
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use tokio::sync::mpsc::{Receiver, Sender, channel};

@@ -1,6 +1,6 @@
 //! What a pass would do: shown by `run --dry-run`, and as SQL by `run --print-sql`.
 
-use coldfront_common::quote::literal;
+use coldfront_core::quote::literal;
 use coldfront_program::output;
 use sqlx::Connection;
 

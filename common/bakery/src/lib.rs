@@ -6,13 +6,13 @@
 //! `tests/model.rs` runs them in every order that there is.
 
 mod deadlock;
+mod failure_detector;
 mod ledger;
-mod patience;
 mod rules;
 mod ticket;
 
 pub use deadlock::{Waiting, must_give_way};
+pub use failure_detector::Patience;
 pub use ledger::{Change, Ledger};
-pub use patience::Patience;
 pub use rules::{Turn, answer, claim, has_turn, release, turn};
 pub use ticket::{Node, Ticket};

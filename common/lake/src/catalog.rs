@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use crate::rest::config::{self, Config};
+use crate::rest::error::message;
+use crate::rest::history::{self, Link};
+use crate::rest::percent;
 use bytes::Bytes;
-use coldfront_catalog::config::{self, Config};
-use coldfront_catalog::error::message;
-use coldfront_catalog::history::{self, Link};
-use coldfront_catalog::percent;
-use coldfront_common::frame::{CatalogAuth, Lake};
-use coldfront_common::redact;
+use coldfront_core::frame::{CatalogAuth, Lake};
+use coldfront_core::redact;
 use iceberg::spec::{MAIN_BRANCH, SnapshotReference, TableMetadata};
 use iceberg::{TableRequirement, TableUpdate};
 use reqwest::{Method, StatusCode};
@@ -22,9 +22,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::{Mutex, OnceCell};
 
-use crate::embedded::{Embedded, Pointers};
+use crate::embedded::catalog::{Embedded, Pointers};
 use crate::error::{LakeError, Result};
-use crate::oauth::OAuth;
+use crate::rest::oauth::OAuth;
 
 /// Longest wait for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);

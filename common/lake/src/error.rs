@@ -1,6 +1,6 @@
 //! Why the lake could not be read or changed. No text holds a credential.
 
-use coldfront_store::StoreError;
+use crate::store::StoreError;
 
 pub type Result<T, E = LakeError> = std::result::Result<T, E>;
 

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use crate::embedded::manifest;
 use bytes::Bytes;
-use coldfront_warehouse::manifest;
 use iceberg::spec::{
     ManifestEntry, ManifestFile, ManifestList, ManifestStatus, PartitionSpec, SchemaRef, Snapshot, StructType,
     TableMetadata,

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use coldfront_common::frame::Lake;
-use coldfront_common::ident::CATALOG_ALIAS;
+use coldfront_core::frame::Lake;
+use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableId};
-use coldfront_lake::embedded::Pointers;
+use coldfront_lake::embedded::catalog::Pointers;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sqlx::PgConnection;

@@ -1,8 +1,8 @@
 //! What can keep a program from beginning its work, and the exit codes.
 
-use coldfront_common::address::AddressError;
-use coldfront_common::config::ConfigError;
-use coldfront_log::FilterError;
+use coldfront_core::address::AddressError;
+use coldfront_core::config::ConfigError;
+use coldfront_telemetry::log::FilterError;
 
 use crate::http::HttpError;
 use crate::lake::LakeSettingsError;

@@ -1,6 +1,6 @@
 //! Where the lake is and how to get in, as the database knows it.
 
-use coldfront_common::frame::{CatalogAuth, EMBEDDED, Lake, Storage};
+use coldfront_core::frame::{CatalogAuth, EMBEDDED, Lake, Storage};
 use sqlx::PgConnection;
 
 use crate::database::{DatabaseError, During};

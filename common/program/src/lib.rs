@@ -1,7 +1,7 @@
 //! What the archiver and the compactor have in common as programs: settings and schedules, the database and its errors, the
 //! write claim, where the lake is, metrics and progress.
 //!
-//! It is a crate of its own because a PostgreSQL backend links `coldfront-common`, and may not link any of this.
+//! It is a crate of its own because a PostgreSQL backend links `coldfront-core`, and may not link any of this.
 
 pub mod claim;
 pub mod database;

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use coldfront_common::account;
-use coldfront_common::address::loopback;
-use coldfront_common::conninfo;
+use coldfront_core::account;
+use coldfront_core::address::loopback;
+use coldfront_core::conninfo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sqlx::postgres::PgConnectOptions;
 

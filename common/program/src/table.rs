@@ -1,6 +1,6 @@
 //! Table names as people write them.
 
-use coldfront_common::quote::ident;
+use coldfront_core::quote::ident;
 
 use crate::error::ProgramError;
 

@@ -8,10 +8,12 @@ use arrow_row::{RowConverter, SortField};
 use arrow_schema::{Schema as ArrowSchema, SchemaRef, SortOptions};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
-use coldfront_lake::data_file_writer::{self, Output, Shape, Written, zstd};
+use coldfront_lake::parquet::writer::{self, Output, Shape, Written, zstd};
 use coldfront_lake::read::Reader;
-use coldfront_lake::{InArrow, InParquet, LakeError, adapt, data_file, recode, writable};
-use coldfront_store::place;
+use coldfront_lake::store::object_url;
+use coldfront_lake::{
+    InArrow, InParquet, LakeError, commit::writable, parquet::adapt, parquet::data_file, parquet::recode,
+};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
 use parquet::arrow::ArrowSchemaConverter;
@@ -237,7 +239,7 @@ impl Rewriter<'_> {
             let writer = first.metadata().file_metadata().created_by().unwrap_or_default();
             ["coldfront", "DuckDB"].iter().any(|ours| writer.starts_with(ours))
         };
-        data_file_writer::delta_numbers(self.metadata).unwrap_or_else(by_us)
+        writer::delta_numbers(self.metadata).unwrap_or_else(by_us)
     }
 
     /// Table property `write.parquet.compression-codec`, or what the table's files have.
@@ -253,7 +255,7 @@ impl Rewriter<'_> {
                 _ => zstd(),
             })
         };
-        data_file_writer::compression(self.metadata).or_else(of_file).unwrap_or_else(zstd)
+        writer::compression(self.metadata).or_else(of_file).unwrap_or_else(zstd)
     }
 
     fn sorted(&self, shape: &Shape, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
@@ -280,7 +282,7 @@ impl Rewriter<'_> {
     }
 
     fn new_file_url(&self) -> String {
-        place::join(&writable::data_dir(self.metadata), &format!("{}.parquet", uuid::Uuid::new_v4()))
+        object_url::join(&writable::data_dir(self.metadata), &format!("{}.parquet", uuid::Uuid::new_v4()))
     }
 }
 

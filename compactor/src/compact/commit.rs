@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, NewFile};
-use coldfront_lake::under_claim::Commits;
 use iceberg::spec::Operation;
 
 use super::view::File;

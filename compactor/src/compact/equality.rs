@@ -7,7 +7,7 @@ use arrow_array::{ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use arrow_row::{OwnedRow, RowConverter, SortField};
 use arrow_schema::{DataType, Field};
 use coldfront_lake::read::Reader;
-use coldfront_lake::{InArrow, InParquet, LakeError, adapt};
+use coldfront_lake::{InArrow, InParquet, LakeError, parquet::adapt};
 use futures::TryStreamExt;
 use iceberg::arrow::type_to_arrow_type;
 use iceberg::spec::{TableMetadata, Type};

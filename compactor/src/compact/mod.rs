@@ -17,7 +17,7 @@ use coldfront_program::progress::Progress;
 use std::sync::Arc;
 
 use coldfront_lake::catalog::Loaded;
-use coldfront_lake::writable;
+use coldfront_lake::commit::writable;
 pub use deletes::Deletes;
 use futures::StreamExt;
 use iceberg::spec::DataFile;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::head_manifests;
-pub use coldfront_lake::data_file::Partition;
+use coldfront_lake::commit::summary::Totals;
+pub use coldfront_lake::parquet::data_file::Partition;
 use coldfront_lake::partition_schema::present_type;
 use coldfront_lake::read::Reader;
-use coldfront_lake::summary::Totals;
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{
     DataContentType, DataFile, DataFileFormat, ManifestEntry, ManifestFile, PrimitiveLiteral, StructType,

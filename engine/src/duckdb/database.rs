@@ -10,8 +10,7 @@ use super::connection::Connection;
 use super::error::{Error, Kind};
 use super::input::{self, InputSource};
 use super::log::{self, LogSink};
-use super::text_functions;
-use super::time_functions;
+use super::udf;
 
 /// One in-memory database. It is closed when this and the last of its connections are gone.
 pub struct Database {
@@ -73,9 +72,7 @@ impl Database {
 
     /// Adds the functions that DuckDB lacks, for every connection of this database.
     pub fn add_functions(self: &Arc<Self>) -> Result<(), Error> {
-        let connection = self.connect()?;
-        text_functions::register(&connection)?;
-        time_functions::register(&connection)
+        udf::register(&self.connect()?)
     }
 
     /// Registers `sink` as the log storage `name`; nothing is written to it until logging is enabled by SQL.

@@ -9,17 +9,12 @@ mod connection;
 mod convert;
 mod database;
 mod error;
-mod exact;
 mod input;
-mod json_functions;
 mod log;
-mod number_order;
 mod pending;
 mod profile;
-mod quotient;
 mod stream;
-mod text_functions;
-mod time_functions;
+mod udf;
 
 pub use connection::{Connection, Interrupter};
 pub use database::{Database, library_version};

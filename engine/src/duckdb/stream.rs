@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use coldfront_common::turns::Turns;
+use coldfront_core::cpu_yield::CpuYield;
 use libduckdb_sys as ffi;
 
 use super::connection::{OwnedResult, Prepared, RawConnection};
@@ -22,7 +22,7 @@ pub struct ResultStream {
     options: ArrowOptions,
     schema: SchemaRef,
     /// The database's sessions need this machine too.
-    turns: Turns,
+    turns: CpuYield,
     /// Keeps the connection open for as long as the result lives; declared last so that it is dropped last.
     connection: Arc<RawConnection>,
 }
@@ -45,7 +45,7 @@ impl ResultStream {
                 .push(unsafe { std::ffi::CStr::from_ptr(ffi::duckdb_column_name(&mut result.raw, column)) }.to_owned());
         }
         let schema = options.schema(&names, &mut types)?;
-        Ok(Self { pending: None, result, options, schema, turns: Turns::begin(), connection })
+        Ok(Self { pending: None, result, options, schema, turns: CpuYield::begin(), connection })
     }
 
     /// Begins a statement, and does not wait for its first row.
@@ -54,7 +54,7 @@ impl ResultStream {
         let (names, mut types) = statement.columns();
         let schema = options.schema(&names, &mut types)?;
         let pending = Some((statement.begin()?, statement));
-        Ok(Self { pending, result: OwnedResult::empty(), options, schema, turns: Turns::begin(), connection })
+        Ok(Self { pending, result: OwnedResult::empty(), options, schema, turns: CpuYield::begin(), connection })
     }
 
     /// Whether nobody has waited for the first row yet.

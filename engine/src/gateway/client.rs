@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use axum::body::{Body, Bytes};
 use axum::http::header::{ACCEPT, USER_AGENT};
 use axum::http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use coldfront_catalog::config::{self, Config};
-use coldfront_catalog::error::message;
-use coldfront_catalog::percent;
-use coldfront_common::redact;
+use coldfront_core::redact;
+use coldfront_lake::rest::config::{self, Config};
+use coldfront_lake::rest::error::message;
+use coldfront_lake::rest::percent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use coldfront_common::ident::NO_NAMESPACE;
+use coldfront_core::ident::NO_NAMESPACE;
 
 /// Stands behind the name of a warehouse that is attached again. DuckDB keeps an attachment that has the same name.
 const AGAIN: &str = ".coldfront-again-";

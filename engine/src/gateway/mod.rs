@@ -9,9 +9,9 @@
 
 mod acknowledged;
 mod api;
-mod bound;
 pub mod client;
 pub mod embedded;
+mod handlers;
 mod heads;
 mod missing;
 pub mod observe;
@@ -20,19 +20,20 @@ mod purge;
 mod registry;
 mod store;
 mod table;
-mod verbs;
+mod table_uuid;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Bound, Lake};
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::{Bound, Lake};
+use coldfront_core::ident::TableRef;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use client::ClientError;
+pub use handlers::STATE;
 use missing::MissingNamespaces;
 use observe::{CommitEvent, CommitWatch, CommittedTable};
 use problem::Problem;
@@ -40,7 +41,6 @@ use purge::Purging;
 use registry::{Entry, Registry};
 use store::transport::Transport;
 use store::upstream::{BadCatalogUri, Upstream};
-pub use verbs::STATE;
 
 /// Threads that move bytes; there is hardly any computing in here.
 const WORKER_THREADS: usize = 2;

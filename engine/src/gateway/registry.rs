@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use coldfront_catalog::config::Config;
+use coldfront_lake::rest::config::Config;
 use subtle::ConstantTimeEq;
 use tokio::sync::OnceCell;
 
 use super::acknowledged::{Acknowledged, Shown};
-use super::bound::BoundTables;
 use super::client::{ClientError, table_name};
 use super::embedded;
 use super::heads::Heads;
@@ -20,6 +19,7 @@ use super::observe::Commits;
 use super::problem::Problems;
 use super::purge::Purges;
 use super::store::upstream::Upstream;
+use super::table_uuid::BoundTables;
 use crate::metrics;
 
 /// Bytes of randomness in a token.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use coldfront_catalog::history::{self, Link};
+use coldfront_lake::rest::history::{self, Link};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

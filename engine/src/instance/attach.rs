@@ -2,9 +2,9 @@
 //!
 //! The texts hold credentials: they go to DuckDB and nowhere else.
 
-use coldfront_common::frame::{Lake, Storage};
-use coldfront_common::ident::{CATALOG_ALIAS, PURGE_ALIAS};
-use coldfront_common::quote::{ident, literal};
+use coldfront_core::frame::{Lake, Storage};
+use coldfront_core::ident::{CATALOG_ALIAS, PURGE_ALIAS};
+use coldfront_core::quote::{ident, literal};
 
 /// Where the catalog is reached, and with which bearer token.
 pub struct Endpoint<'a> {

@@ -4,27 +4,27 @@
 //! last session. The catalog is attached by the first statement that needs it, and again by the next one if that
 //! failed, so nothing has to be restarted after an outage.
 
-mod absent;
 pub mod attach;
 mod blank;
+mod empty_result_cache;
 mod inputs;
-mod obstacle;
 mod optimizers;
 mod pool;
 pub mod settings;
 mod stats;
+mod unsupported;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use coldfront_common::frame::{Bound, Failure, Lake, Stats, TableStats};
-use coldfront_common::ident::TableRef;
-use coldfront_common::sqlstate;
+use coldfront_core::frame::{Bound, Failure, Lake, Stats, TableStats};
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
 use metrics::gauge;
 
 use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream};
-use crate::failure::{self, Surroundings, failure};
+use crate::error::{self, Surroundings, failure};
 use crate::gateway::{Gateway, RegisterError, Registration};
 use crate::metrics as names;
 use crate::pick::Picker;
@@ -32,9 +32,9 @@ use crate::server::{Request, SessionInputs};
 use crate::staging::{Attribution, JournalDir};
 pub use pool::Instances;
 
-use absent::AbsentRows;
 use attach::Endpoint;
 use blank::Blank;
+use empty_result_cache::AbsentRows;
 use inputs::ConnectionInputs;
 use settings::Limits;
 use stats::StatsCache;
@@ -167,7 +167,7 @@ impl Instance {
             self.broken.store(true, Ordering::Release);
             tracing::error!(instance = self.number, %error, "a DuckDB instance is broken");
         }
-        failure::from_duckdb(error, &self.surroundings(since))
+        error::from_duckdb(error, &self.surroundings(since))
     }
 
     /// For mapping errors of a request that began at `since`.
@@ -185,8 +185,8 @@ impl Instance {
         let name = TableRef::new(&*asked.namespace, &*asked.table);
         registration.bind(vec![Bound { table: name.clone(), uuid: asked.uuid.clone() }]);
         if let (Some(catalog), Some(metadata)) = (registration.embedded(), &asked.metadata) {
-            let table = catalog.table(metadata).map_err(|e| failure::from_embedded(&e))?;
-            registration.refuse_other(&name, &table.table_uuid).map_err(|e| failure::from_catalog(&e))?;
+            let table = catalog.table(metadata).map_err(|e| error::from_embedded(&e))?;
+            registration.refuse_other(&name, &table.table_uuid).map_err(|e| error::from_catalog(&e))?;
             let has = asked.has.is_some_and(|id| table.snapshot(id).is_some());
             return Ok(TableStats {
                 has,
@@ -194,7 +194,7 @@ impl Instance {
                 ..stats::of_table(&table)
             });
         }
-        self.stats.get(registration, asked).map_err(|e| failure::from_catalog(&e))
+        self.stats.get(registration, asked).map_err(|e| error::from_catalog(&e))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Every optimizer that is not listed as enabled is off, so a new version of DuckDB cannot add one unnoticed.
 //! `docs/shippability.md` gives the reason for each one that is off.
 
-use coldfront_common::quote;
+use coldfront_core::quote;
 
 /// The extension avoids the known faults of these optimizers in the SQL that it writes. The comments say where.
 const ENABLED: &[&str] = &[
@@ -16,7 +16,7 @@ const ENABLED: &[&str] = &[
     "cte_inlining",
     "empty_result_pullup",
     // It loses NULL in `date_trunc` comparisons (`whole/moments.rs`) and in `a = b OR (a IS NULL AND b IS NULL)`
-    // (`whole/shape.rs`), and it ignores anchors inside a pattern (`common/src/regex.rs`).
+    // (`whole/shape.rs`), and it ignores anchors inside a pattern (`common/core/src/regex.rs`).
     "expression_rewriter",
     "extension",
     "filter_pullup",

@@ -6,13 +6,13 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use coldfront_common::frame::{Failure, Lake};
+use coldfront_core::frame::{Failure, Lake};
 
 use super::Instance;
 use super::blank::Blank;
 use super::settings::Limits;
 use crate::duckdb::Error;
-use crate::failure::{self, Surroundings};
+use crate::error::{self, Surroundings};
 use crate::gateway::Gateway;
 use crate::staging::JournalDir;
 
@@ -57,7 +57,7 @@ impl Instances {
         // Opened outside the lock: it takes most of a second. Two sessions may race; the second keeps the first's.
         let instance = self.open(lake).map_err(|error| {
             let at = Surroundings { lake, registration: None, limits: &self.limits, since: Instant::now() };
-            failure::from_duckdb(&error, &at)
+            error::from_duckdb(&error, &at)
         })?;
         tracing::info!(instance = instance.number, database, ?lake, "opened a DuckDB instance");
         let mut newest = self.newest();

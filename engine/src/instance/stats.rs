@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Stats, TableStats};
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::{Stats, TableStats};
+use coldfront_core::ident::TableRef;
 
-use super::obstacle;
+use super::unsupported;
 use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError, Snapshot, TableMetadata};
 use crate::gateway::observe::CommitEvent;
@@ -75,12 +75,12 @@ impl StatsCache {
 /// The size of a table as of its current snapshot.
 pub fn of_table(metadata: &TableMetadata) -> TableStats {
     let size = metadata.current_snapshot().map_or_else(TableStats::default, of_snapshot);
-    let columns = obstacle::columns(metadata);
+    let columns = unsupported::columns(metadata);
     TableStats {
         format: metadata.format_version,
         sorted: metadata.default_sort_order_id != 0,
-        obstacle: obstacle::to_writing(metadata, &columns),
-        misplaced: obstacle::misplaced(metadata, &columns),
+        obstacle: unsupported::to_writing(metadata, &columns),
+        misplaced: unsupported::misplaced(metadata, &columns),
         sequence: metadata.last_sequence_number,
         ..size
     }

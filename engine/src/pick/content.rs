@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coldfront_common::pick::{Key, Wanted};
-use coldfront_common::quote;
+use coldfront_core::pick::{Key, Wanted};
+use coldfront_core::quote;
 use coldfront_lake::read::ManifestContent;
 use iceberg::spec::{
     DataContentType, DataFile, DataFileFormat, Datum, ManifestEntry, PrimitiveLiteral, PrimitiveType, Schema,

@@ -12,9 +12,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coldfront_common::frame::{Lake, Storage};
-use coldfront_common::ident::TableRef;
-use coldfront_common::pick::Pick;
+use coldfront_core::frame::{Lake, Storage};
+use coldfront_core::ident::TableRef;
+use coldfront_core::pick::Pick;
 use coldfront_lake::read::{Cache, Reader};
 use coldfront_lake::store::Stores;
 use iceberg::spec::TableMetadata;

@@ -1,7 +1,7 @@
 //! What DuckDB reads in place of a table: some of its files, with the columns that the table has now.
 
-use coldfront_common::pick::WITH_PLACE;
-use coldfront_common::quote::{ident, literal};
+use coldfront_core::pick::WITH_PLACE;
+use coldfront_core::quote::{ident, literal};
 use iceberg::spec::{PrimitiveType, TableMetadata, Transform, Type};
 
 use super::content::Chosen;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use super::request::Request;
 use super::session::Session;
 use super::worker;
-use crate::failure::failure;
-use coldfront_common::sqlstate;
+use crate::error::failure;
+use coldfront_core::sqlstate;
 
 /// How often an interrupt is repeated.
 const REPEAT: Duration = Duration::from_millis(20);

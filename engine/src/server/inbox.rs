@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use coldfront_common::frame::{Frame, Kind};
+use coldfront_core::frame::{Frame, Kind};
 
 use super::request::Request;
 

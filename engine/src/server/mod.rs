@@ -1,8 +1,9 @@
 //! Sessions: the socket, the threads behind it, and what each request does.
 //!
-//! It speaks `coldfront_common::frame` and uses DuckDB through `crate::instance`. It knows nothing of HTTP.
+//! It speaks `coldfront_core::frame` and uses DuckDB through `crate::instance`. It knows nothing of HTTP.
 
 mod cancel;
+mod handlers;
 mod inbox;
 mod input;
 pub mod listen;
@@ -14,7 +15,6 @@ mod scopes;
 mod session;
 mod stream;
 mod streams;
-mod verbs;
 mod worker;
 
 pub use input::Input;

@@ -1,6 +1,6 @@
 //! Queries that are answered from files which the engine has chosen: see [`crate::pick`].
 
-use coldfront_common::pick::Pick;
+use coldfront_core::pick::Pick;
 use iceberg::spec::TableMetadata;
 
 use super::request::Request;

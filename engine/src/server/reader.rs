@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::io::{self, BufReader};
 use std::sync::Arc;
 
-use coldfront_common::frame::{self, Exec, Frame, Kind};
+use coldfront_core::frame::{self, Exec, Frame, Kind};
 
 use super::inbox::Job;
 use super::input::{Input, InputError};
 use super::request::Request;
 use super::session::Session;
 use super::{cancel, peer};
-use crate::failure;
+use crate::error;
 
 /// Bytes of an input frame's number.
 const INPUT_NUMBER_BYTES: usize = 8;
@@ -78,5 +78,5 @@ fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, f
 /// Answers what a client sent when its frames cannot be understood any more.
 pub fn refuse(session: &Session, error: &io::Error) {
     let request = session.requests.add(Request::new(0));
-    session.fail(&request, &failure::protocol(format!("protocol violation: {error}")));
+    session.fail(&request, &error::protocol(format!("protocol violation: {error}")));
 }

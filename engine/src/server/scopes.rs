@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Failure, Place, Scope};
-use coldfront_common::sqlstate;
+use coldfront_core::frame::{Failure, Place, Scope};
+use coldfront_core::sqlstate;
 
 use super::request::Request;
 use super::session::SessionInputs;
 use crate::duckdb::{Error, Interrupter};
-use crate::failure::failure;
+use crate::error::failure;
 use crate::gateway::Registration;
 use crate::gateway::embedded::Lease;
 use crate::instance::{Instance, SessionConnection};

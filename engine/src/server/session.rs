@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use coldfront_common::frame::{self, Failure, Hello, Kind};
-use coldfront_common::redact;
+use coldfront_core::frame::{self, Failure, Hello, Kind};
+use coldfront_core::redact;
 
 use super::inbox::Inbox;
 use super::input::Input;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
-use coldfront_common::frame::{BATCH_TARGET_BYTES, End, FRAME_MAX_BYTES, HEAD_BYTES, Scope};
+use coldfront_core::frame::{BATCH_TARGET_BYTES, End, FRAME_MAX_BYTES, HEAD_BYTES, Scope};
 use metrics::counter;
 
 use crate::duckdb::{self, ResultStream};

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use coldfront_common::frame::Scope;
+use coldfront_core::frame::Scope;
 
 use super::request::Request;
 use super::scopes::Scopes;
 use super::stream::{Stream, StreamError};
 use crate::spill::Spill;
-use coldfront_common::frame::End;
+use coldfront_core::frame::End;
 use std::sync::Arc;
 
 /// Streams by number.

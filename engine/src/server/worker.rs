@@ -7,17 +7,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use coldfront_common::frame::{Failure, Frame, Kind, Place};
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::{Failure, Frame, Kind, Place};
+use coldfront_core::ident::TableRef;
 use metrics::{counter, histogram};
 
+use super::handlers;
 use super::inbox::{Job, Next};
 use super::request::Request;
 use super::scopes::{Scopes, Write};
 use super::session::Session;
 use super::streams::Streams;
-use super::verbs;
-use crate::failure;
+use crate::error;
 use crate::gateway::embedded::Prepared;
 use crate::instance::Instance;
 use crate::metrics as names;
@@ -100,10 +100,10 @@ impl Worker {
     fn serve(&mut self, job: Job) {
         let Some(request) = job.request else {
             match job.frame.kind {
-                Kind::Places => verbs::places(self, &job.frame),
-                Kind::Settle => verbs::settle(self, &job.frame),
-                Kind::Fallback => verbs::fallback(self, &job.frame),
-                _ => verbs::close_stream(self, &job.frame),
+                Kind::Places => handlers::places(self, &job.frame),
+                Kind::Settle => handlers::settle(self, &job.frame),
+                Kind::Fallback => handlers::fallback(self, &job.frame),
+                _ => handlers::close_stream(self, &job.frame),
             }
             return;
         };
@@ -125,22 +125,22 @@ impl Worker {
 
     fn dispatch(&mut self, request: &Arc<Request>, frame: &Frame) -> Result<Answer, Failure> {
         if frame.kind == Kind::Hello {
-            return verbs::hello(self, frame);
+            return handlers::hello(self, frame);
         }
         if self.session.hello().is_none() {
-            return Err(failure::protocol("the first request of a session must be a hello"));
+            return Err(error::protocol("the first request of a session must be a hello"));
         }
         match frame.kind {
-            Kind::Query => verbs::query(self, request, frame),
-            Kind::Fetch => verbs::fetch(self, request, frame),
-            Kind::Exec => verbs::exec(self, request, frame),
-            Kind::Commit => verbs::commit(self, request),
-            Kind::Rollback => verbs::rollback(self),
-            Kind::Stats => verbs::stats(self, frame),
-            Kind::Undo => verbs::undo(self, request, frame),
-            Kind::Upkeep => verbs::upkeep(self, frame),
-            Kind::Deltas => verbs::deltas(self, frame),
-            other => Err(failure::protocol(format!("{other:?} is not a request"))),
+            Kind::Query => handlers::query(self, request, frame),
+            Kind::Fetch => handlers::fetch(self, request, frame),
+            Kind::Exec => handlers::exec(self, request, frame),
+            Kind::Commit => handlers::commit(self, request),
+            Kind::Rollback => handlers::rollback(self),
+            Kind::Stats => handlers::stats(self, frame),
+            Kind::Undo => handlers::undo(self, request, frame),
+            Kind::Upkeep => handlers::upkeep(self, frame),
+            Kind::Deltas => handlers::deltas(self, frame),
+            other => Err(error::protocol(format!("{other:?} is not a request"))),
         }
     }
 

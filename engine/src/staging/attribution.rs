@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::gateway::observe::{CommitOutcome, CommittedTable};
     use crate::staging::journal::{Base, JournalDir};
-    use coldfront_common::frame::Lake;
+    use coldfront_core::frame::Lake;
 
     fn log(attribution: &Attribution, path: &str, op: &str) {
         let message = format!(r#"{{"fs":"S3FileSystem","path":"{path}","op":"{op}","bytes":"3","pos":"0"}}"#);

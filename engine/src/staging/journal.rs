@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use coldfront_common::frame::Lake;
+use coldfront_core::frame::Lake;
 use serde::{Deserialize, Serialize};
 
 /// One line.

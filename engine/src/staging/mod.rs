@@ -7,9 +7,9 @@
 
 mod attribution;
 mod journal;
-mod patience;
 mod recovery;
 mod remove;
+mod retry;
 mod target;
 mod transaction;
 pub mod uploads;

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coldfront_common::frame::Storage;
-use coldfront_store::{Access, Place, StoreError};
+use coldfront_core::frame::Storage;
+use coldfront_lake::store::{Access, ObjectUrl, StoreError};
 use futures::{StreamExt, stream};
 use metrics::counter;
 use object_store::path::Path;
@@ -13,7 +13,7 @@ use object_store::{ObjectStore, ObjectStoreExt};
 
 use super::attribution::is_below;
 use super::journal::Entries;
-use super::patience;
+use super::retry;
 use super::uploads::{self, UploadError};
 use crate::gateway::client::{self, ClientError};
 use crate::instance::Instance;
@@ -80,11 +80,11 @@ fn remove(
     let mut stores: HashMap<(&str, &str), Arc<dyn ObjectStore>> = HashMap::new();
     let mut work = Vec::new();
     for object in objects {
-        let place = Place::parse(object);
+        let place = ObjectUrl::parse(object);
         let store = match stores.get(&(place.scheme, place.bucket)) {
             Some(store) => store.clone(),
             None => {
-                let store = coldfront_store::open(access, &place, &patience::limits())?;
+                let store = coldfront_lake::store::open(access, &place, &retry::limits())?;
                 stores.insert((place.scheme, place.bucket), store.clone());
                 store
             }
@@ -129,7 +129,7 @@ async fn remove_all(work: Vec<(Arc<dyn ObjectStore>, Path)>) -> Result<(), Remov
 #[cfg(test)]
 mod tests {
     use super::*;
-    use coldfront_common::frame::Lake;
+    use coldfront_core::frame::Lake;
 
     #[test]
     fn local_objects_go_and_missing_ones_do_not_matter() {

@@ -3,7 +3,7 @@
 //! A scanner, not a parser: it skips literals and comments and looks for the words that name a target. A target it
 //! misses costs an orphaned object, never a wrong removal: see `Attribution::committed`.
 
-use coldfront_common::ident::{CATALOG_ALIAS, PURGE_ALIAS, TableRef};
+use coldfront_core::ident::{CATALOG_ALIAS, PURGE_ALIAS, TableRef};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Token {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::Failure;
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
 
 use super::attribution::is_below;
 use super::journal::{Base, Entries, Journal};
@@ -15,7 +15,7 @@ use super::target::{Effect, Target, purging_drop, written_tables};
 use super::verdict::{self, Verdict};
 use crate::commit_time::{ASK_LIMIT, ASK_PAUSE, RETRY, SETTLE_LIMIT};
 use crate::duckdb;
-use crate::failure;
+use crate::error;
 use crate::gateway::client;
 use crate::gateway::observe::{CommitEvent, CommitOutcome, CommittedTable};
 use crate::instance::Instance;
@@ -100,7 +100,7 @@ impl WriteStaging {
                 self.tables.push(table.clone());
             }
             if effect == Effect::ChangesRows && self.partitioned_anew.contains(&table) {
-                return Err(failure::partitioned_anew(&table));
+                return Err(error::partitioned_anew(&table));
             }
         }
         Ok(Cow::Borrowed(sql))
@@ -127,8 +127,8 @@ impl WriteStaging {
         };
         match client::commits_together(registration) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(failure::one_by_one(first, table)),
-            Err(error) => Err(failure::from_catalog(&error)),
+            Ok(false) => Err(error::one_by_one(first, table)),
+            Err(error) => Err(error::from_catalog(&error)),
         }
     }
 

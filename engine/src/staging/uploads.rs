@@ -6,14 +6,14 @@ use std::sync::Once;
 use std::time::Duration;
 
 use axum::http::{Method, Request};
-use coldfront_common::frame::Lake;
-use coldfront_store::{Access, Place, S3Access};
+use coldfront_core::frame::Lake;
+use coldfront_lake::store::{Access, ObjectUrl, S3Access};
 use futures::TryStreamExt;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequestBody, HttpResponseBody, ReqwestConnector};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::patience;
+use super::retry;
 
 /// What stays as it is in a signed URL.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -56,7 +56,7 @@ struct Upload {
 pub async fn give_up(access: &Access, objects: impl Iterator<Item = &String>) -> Result<(), UploadError> {
     let Some(access) = access.s3() else { return Ok(()) };
     let mut keys: BTreeMap<(bool, &str), BTreeSet<&str>> = BTreeMap::new();
-    for place in objects.map(|object| Place::parse(object)) {
+    for place in objects.map(|object| ObjectUrl::parse(object)) {
         let is_gcs = ["gs", "gcs"].contains(&place.scheme);
         if is_gcs || place.scheme.starts_with("s3") {
             keys.entry((is_gcs, place.bucket)).or_default().insert(place.key);
@@ -65,8 +65,7 @@ pub async fn give_up(access: &Access, objects: impl Iterator<Item = &String>) ->
     if keys.is_empty() {
         return Ok(());
     }
-    let client =
-        ReqwestConnector::default().connect(&patience::limits().client_options()).map_err(UploadError::Setup)?;
+    let client = ReqwestConnector::default().connect(&retry::limits().client_options()).map_err(UploadError::Setup)?;
     for ((is_gcs, bucket), keys) in keys {
         let access = if is_gcs { access.clone().for_gcs() } else { access.clone() };
         let bucket = Bucket { access: &access, url: access.bucket_url(bucket), client: &client };
@@ -93,9 +92,8 @@ fn report_not_for_us(status: u16) {
 /// Names of the objects below `url` that have an unfinished upload.
 pub async fn unfinished(lake: &Lake, url: &str) -> Result<Vec<String>, UploadError> {
     let Some(access) = Access::new(lake, HashMap::new()).s3() else { return Ok(Vec::new()) };
-    let place = Place::parse(url);
-    let client =
-        ReqwestConnector::default().connect(&patience::limits().client_options()).map_err(UploadError::Setup)?;
+    let place = ObjectUrl::parse(url);
+    let client = ReqwestConnector::default().connect(&retry::limits().client_options()).map_err(UploadError::Setup)?;
     let bucket = Bucket { access: &access, url: access.bucket_url(place.bucket), client: &client };
     Ok(bucket.uploads(place.key).await?.into_iter().map(|upload| upload.key).collect())
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Bound, CatalogAuth};
-use coldfront_common::ident::TableRef;
+use coldfront_core::frame::{Bound, CatalogAuth};
+use coldfront_core::ident::TableRef;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::gateway::problem::ProblemKind;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
-use coldfront_common::frame::CatalogAuth;
+use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::gateway::observe::CommitOutcome;
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::CatalogAuth;
+use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::observe::{CommitOutcome, CommittedTable};
 use coldfront_engine::gateway::problem::ProblemKind;
 use coldfront_engine::gateway::{Gateway, client};
@@ -28,7 +28,7 @@ fn a_catalog_that_is_down_is_named_and_found_again() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
-    let lake = coldfront_common::frame::Lake {
+    let lake = coldfront_core::frame::Lake {
         warehouse: "lake".to_owned(),
         catalog_uri: format!("http://{address}"),
         ..Default::default()
@@ -58,7 +58,7 @@ fn a_catalog_that_comes_back_in_time_costs_only_time() {
     let address = listener.local_addr().unwrap();
     drop(listener);
     let gateway = Gateway::start().unwrap();
-    let lake = coldfront_common::frame::Lake { catalog_uri: format!("http://{address}"), ..Default::default() };
+    let lake = coldfront_core::frame::Lake { catalog_uri: format!("http://{address}"), ..Default::default() };
     let lake = gateway.register(&lake).unwrap();
     thread::scope(|scope| {
         // Nothing was sent while the connection was refused, so even a commit waits and goes out once.

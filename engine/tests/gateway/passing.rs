@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{CatalogAuth, Lake};
+use coldfront_core::frame::{CatalogAuth, Lake};
 use coldfront_engine::gateway::{Gateway, RegisterError, client};
 
 use crate::http::{self, Client, read_chunk};

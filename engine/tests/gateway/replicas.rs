@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coldfront_common::frame::CatalogAuth;
+use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::{Gateway, client};
 
 use crate::http::{Client, Message};

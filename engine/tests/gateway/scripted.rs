@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use coldfront_common::frame::{CatalogAuth, Lake};
+use coldfront_core::frame::{CatalogAuth, Lake};
 
 use crate::http::{self, Message};
 

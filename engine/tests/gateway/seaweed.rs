@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use coldfront_common::frame::{CatalogAuth, Lake};
+use coldfront_core::frame::{CatalogAuth, Lake};
 use serde_json::json;
 
 pub const KEY: &str = "GATEWAYTESTKEY";

@@ -1,6 +1,6 @@
 //! A catalog that asks us to come back later.
 
-use coldfront_common::frame::CatalogAuth;
+use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::gateway::observe::CommitOutcome;
 

@@ -1,6 +1,6 @@
 //! Every outage and wrong setting is an error that names what is at fault, and is over when the cause is.
 
-use coldfront_common::frame::{Failure, Lake, Scope};
+use coldfront_core::frame::{Failure, Lake, Scope};
 
 use crate::seaweed::{KEY, READER_KEY, SECRET};
 use crate::support::Engine;

@@ -3,7 +3,7 @@
 use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
-use coldfront_common::frame::{CatalogAuth, Scope};
+use coldfront_core::frame::{CatalogAuth, Scope};
 
 use crate::http::{self, Message};
 use crate::scripted::{Reply, Scripted};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::time::{Duration, Instant, SystemTime};
 
-use coldfront_common::frame::{Exec, Kind, Scope};
+use coldfront_core::frame::{Exec, Kind, Scope};
 use rustix::process::Signal;
 
 use crate::support::{Client, Engine, input_batch};

@@ -1,6 +1,6 @@
 //! Tables of the lake.
 
-use coldfront_common::frame::{Done, Kind, Scope, Stats, TableStats};
+use coldfront_core::frame::{Done, Kind, Scope, Stats, TableStats};
 
 use crate::support::Engine;
 use crate::world::{client_at, client_with, lake};

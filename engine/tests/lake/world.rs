@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex};
 
-use coldfront_common::frame::{CatalogAuth, Lake, PROTOCOL_VERSION, Scope, Storage};
+use coldfront_core::frame::{CatalogAuth, Lake, PROTOCOL_VERSION, Scope, Storage};
 use coldfront_engine::staging::uploads;
 use futures::TryStreamExt;
 use object_store::aws::AmazonS3Builder;

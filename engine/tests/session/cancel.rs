@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::Scope;
+use coldfront_core::frame::Scope;
 
 use crate::support::{Client, Engine};
 
@@ -39,7 +39,7 @@ fn a_fetch_and_an_exec_can_be_cancelled() {
     client.fetch(stream, &schema).unwrap().unwrap();
     // What the engine had ready is answered with rows; the fetch after it finds none.
     let (failure, took) = loop {
-        let seq = client.send(coldfront_common::frame::Kind::Fetch, &coldfront_common::frame::StreamId { stream });
+        let seq = client.send(coldfront_core::frame::Kind::Fetch, &coldfront_core::frame::StreamId { stream });
         std::thread::sleep(Duration::from_millis(100));
         let began = Instant::now();
         client.cancel(seq);
@@ -50,8 +50,8 @@ fn a_fetch_and_an_exec_can_be_cancelled() {
     assert_eq!(failure.sqlstate, "57014");
     assert!(took < Duration::from_secs(1));
 
-    let exec = coldfront_common::frame::Exec { scope: Scope::Write, sql: ENDLESS.into(), input: None };
-    let seq = client.send(coldfront_common::frame::Kind::Exec, &exec);
+    let exec = coldfront_core::frame::Exec { scope: Scope::Write, sql: ENDLESS.into(), input: None };
+    let seq = client.send(coldfront_core::frame::Kind::Exec, &exec);
     std::thread::sleep(Duration::from_millis(100));
     assert!(cancel_and_time(&mut client, seq) < Duration::from_secs(1));
     client.rollback();

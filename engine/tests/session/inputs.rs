@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coldfront_common::frame::Scope;
+use coldfront_core::frame::Scope;
 
 use crate::support::{Engine, input_batch};
 
@@ -15,7 +15,7 @@ fn rows_that_arrive_while_the_statement_runs_are_all_there() {
     client.exec(Scope::Write, CREATE).unwrap();
     let seq = client.start_exec("INSERT INTO t SELECT * FROM coldfront_input(7)", 7);
     client.input(7, 60, 50_000);
-    assert_eq!(client.answer(seq).unwrap().json::<coldfront_common::frame::Done>().unwrap().rows, 3_000_000);
+    assert_eq!(client.answer(seq).unwrap().json::<coldfront_core::frame::Done>().unwrap().rows, 3_000_000);
     assert_eq!(client.number(Scope::Write, "SELECT count(*) FROM t").unwrap(), 3_000_000);
     let sql = "SELECT count(*) FROM t WHERE s IS DISTINCT FROM 'row number ' || n";
     assert_eq!(client.number(Scope::Write, sql).unwrap(), 0);

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{Kind, PROTOCOL_VERSION, Scope};
+use coldfront_core::frame::{Kind, PROTOCOL_VERSION, Scope};
 use rustix::process::Signal;
 
 use crate::support::{Client, Engine, command};

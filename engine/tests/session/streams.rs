@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{BATCH_TARGET_BYTES, Scope};
+use coldfront_core::frame::{BATCH_TARGET_BYTES, Scope};
 
 use crate::support::Engine;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use arrow_array::{Int64Array, RecordBatch, StringArray};
 use arrow_buffer::Buffer;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use coldfront_common::frame::{
+use coldfront_core::frame::{
     self, Done, End, Exec, Failure, Frame, Hello, Kind, Lake, PROTOCOL_VERSION, Query, Scope, StreamId,
 };
 use coldfront_engine::ipc::{self, Encoder};

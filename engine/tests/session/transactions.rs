@@ -1,6 +1,6 @@
 //! Transactions, and what errors do to them.
 
-use coldfront_common::frame::Scope;
+use coldfront_core::frame::Scope;
 
 use crate::support::Engine;
 

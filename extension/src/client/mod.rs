@@ -6,7 +6,7 @@ mod socket;
 
 use std::time::{Duration, Instant};
 
-use coldfront_common::frame::{self, Frame, Kind};
+use coldfront_core::frame::{self, Frame, Kind};
 
 use crate::{
     error::{Error, Result},

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coldfront_common::frame::{self, Frame, Kind};
+use coldfront_core::frame::{self, Frame, Kind};
 
 use crate::{
     error::{Error, Result},

@@ -8,7 +8,7 @@ pub mod read;
 pub mod row;
 pub mod write;
 
-use coldfront_common::{
+use coldfront_core::{
     sqlstate,
     types::{ColumnType, UnsupportedType},
 };

@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use arrow_array::{Array, ArrayRef, cast::AsArray, types};
-use coldfront_common::{epoch, numeric, sqlstate, types::ColumnType};
+use coldfront_core::{epoch, numeric, sqlstate, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::frame::FRAME_MAX_BYTES;
+use coldfront_core::frame::FRAME_MAX_BYTES;
 use pgrx::pg_sys::Datum;
 
 use super::write::Column;

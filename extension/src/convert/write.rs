@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, builder as b};
-use coldfront_common::{
+use coldfront_core::{
     epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
     numeric, sqlstate,
     types::ColumnType,

@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
 use super::{constraint_names, guard, hook::Plan, registry, shape, stale, table_only};

@@ -6,7 +6,7 @@
 
 use std::ffi::{CString, c_char};
 
-use coldfront_common::quote;
+use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
 use super::{copy_cold::CopyCold, copy_rows::CopyRows, hook::Plan, registry};

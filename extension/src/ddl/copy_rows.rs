@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::quote;
+use coldfront_core::quote;
 use pgrx::pg_sys;
 
 use super::copy;

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{PgList, Spi, pg_guard, pg_sys};
 
 use super::registry;

@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{quote, sqlstate};
+use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
 use super::{

@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::quote;
+use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
 use super::{guard, registry};

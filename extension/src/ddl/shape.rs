@@ -7,7 +7,7 @@
 
 use std::ffi::CStr;
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
 use super::{

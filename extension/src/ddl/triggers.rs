@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use super::columns::registered;
@@ -33,7 +33,7 @@ pub unsafe fn refuse_inert(statement: *mut pg_sys::CreateTrigStmt) {
         format!("coldfront: cannot create a statement trigger on {table}, because it would not fire"),
         format!(
             "An administrator can create the trigger on the foreign table coldfront_cold.{}.",
-            coldfront_common::quote::ident(&entry.foreign_table)
+            coldfront_core::quote::ident(&entry.foreign_table)
         ),
     )
     .raise();

@@ -4,7 +4,7 @@
 
 use std::ptr::null_mut;
 
-use coldfront_common::{quote, sqlstate};
+use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
 use super::{registry, stale};

@@ -4,7 +4,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
 use super::{analyze, guard, hook::Plan, registry};

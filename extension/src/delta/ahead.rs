@@ -1,7 +1,7 @@
 //! A lake that has rows which still wait in a delta, since it was drained by a server whose transactions this one has not seen: a
 //! standby has yet to replay them, and a copy of the database, or one that was restored to an older state, never will.
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{pg_extern, pg_sys};
 
 use super::{drain, gathered, read};

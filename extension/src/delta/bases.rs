@@ -3,7 +3,7 @@
 //! A base is committed no later than the changes that rely on it, and the drain of those changes deletes it. `None` stands for an
 //! unknown snapshot. The table is missing until the extension is updated from release 0.2.0; no base is known then.
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use pgrx::{IntoDatum, pg_sys};
 
 use super::read;

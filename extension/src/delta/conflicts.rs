@@ -2,7 +2,7 @@
 //! longer there. `coldfront.set_aside_conflicts()` removes them.
 
 use arrow_array::{cast::AsArray, types::Int64Type};
-use coldfront_common::{frame::Scope, quote, sqlstate};
+use coldfront_core::{frame::Scope, quote, sqlstate};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 

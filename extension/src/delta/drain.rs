@@ -3,7 +3,7 @@
 //! The commit names the rows it brought in a property of the table, so that the two are never apart. Where PostgreSQL did not
 //! learn of an earlier commit, these rows are taken out of the delta and not sent again.
 
-use coldfront_common::{frame::Scope, ident::TableRef, quote, ranges, sqlstate};
+use coldfront_core::{frame::Scope, ident::TableRef, quote, ranges, sqlstate};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 

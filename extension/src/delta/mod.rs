@@ -53,7 +53,7 @@ pub use read_check::ReadCheck;
 pub use report::{state, tell};
 pub use writer::{Found, Writer};
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{

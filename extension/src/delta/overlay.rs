@@ -1,7 +1,7 @@
 //! What the engine has to know of a delta to read the files: which of their rows are changed or gone, and, for a query that it
 //! answers as a whole, the rows of the delta. Both travel to it with the query.
 
-use coldfront_common::{pick::WITH_PLACE, quote};
+use coldfront_core::{pick::WITH_PLACE, quote};
 use pgrx::pg_sys;
 
 use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, read};

@@ -6,7 +6,7 @@
 
 use std::{cell::RefCell, collections::HashMap};
 
-use coldfront_common::{frame::Scope, ident::TableRef};
+use coldfront_core::{frame::Scope, ident::TableRef};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 

@@ -1,6 +1,6 @@
 //! Tells the engine how the deltas of the present database are. It shows that as metrics.
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{Delta, Deltas},
     sqlstate,
 };

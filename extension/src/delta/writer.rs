@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 
-use coldfront_common::{quote, sqlstate};
+use coldfront_core::{quote, sqlstate};
 use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
 use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, places};

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{
+use coldfront_core::{
     ident::{CATALOG_ALIAS, TableRef},
     sqlstate,
 };

@@ -1,6 +1,6 @@
 //! Writes to the embedded catalog: new names of metadata files at PRE_COMMIT, and namespaces.
 
-use coldfront_common::{
+use coldfront_core::{
     frame::Moved,
     ident::{CATALOG_ALIAS, TableRef},
     sqlstate,

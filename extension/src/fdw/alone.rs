@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
 use crate::session;

@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use arrow_array::RecordBatch;
-use coldfront_common::frame::Scope;
+use coldfront_core::frame::Scope;
 use pgrx::{pg_guard, pg_sys};
 
 use super::{

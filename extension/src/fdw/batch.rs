@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use arrow_array::RecordBatch;
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::{pg_sys, pg_sys::Datum};
 
 use super::{private::Output, rowid};

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_core::{quote, types::ColumnType};
 use pgrx::{PgList, is_a, pg_sys};
 
 use super::{
@@ -274,7 +274,7 @@ impl Deparser {
                 }
                 let text = io::output((*constant).constvalue, (*constant).consttype);
                 let (mut sql, mut is_misjudged) = (Template::default(), false);
-                if type_oid.to_u32() == coldfront_common::types::oid::NUMERIC {
+                if type_oid.to_u32() == coldfront_core::types::oid::NUMERIC {
                     sql.push(&numeric_constant(&text)?);
                 } else {
                     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{pick::WITH_PLACE, quote, sqlstate, types::ColumnType};
+use coldfront_core::{pick::WITH_PLACE, quote, sqlstate, types::ColumnType};
 use pgrx::{pg_sys, pg_sys::Datum};
 
 use super::{

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use arrow_array::RecordBatch;
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_core::{quote, types::ColumnType};
 use pgrx::{PgMemoryContexts, pg_sys};
 use serde::{Deserialize, Serialize};
 

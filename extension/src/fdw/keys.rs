@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use coldfront_common::{
+use coldfront_core::{
     epoch::{EPOCH_DAYS, EPOCH_MICROS},
     pick::{Key, Pick, Wanted},
     types::ColumnType,

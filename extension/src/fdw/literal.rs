@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{
+use coldfront_core::{
     epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
     numeric, quote,
     types::ColumnType,

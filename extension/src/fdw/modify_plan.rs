@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{ident::TableRef, sqlstate, types::ColumnType};
+use coldfront_core::{ident::TableRef, sqlstate, types::ColumnType};
 use pgrx::{pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{frame::TableStats, ident::TableRef, quote, types::ColumnType};
+use coldfront_core::{frame::TableStats, ident::TableRef, quote, types::ColumnType};
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use super::{
@@ -363,7 +363,7 @@ unsafe fn locks_rows(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, relat
         }
         if (*mark).waitPolicy != pg_sys::LockWaitPolicy::LockWaitBlock {
             return Err(Error::refused(
-                coldfront_common::sqlstate::FEATURE_NOT_SUPPORTED,
+                coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(
                     "coldfront: NOWAIT and SKIP LOCKED do not work on {relation}, whose rows have no locks of their own"
                 ),
@@ -450,7 +450,7 @@ unsafe fn columns(
 pub fn column_type(type_oid: pg_sys::Oid, typmod: i32, relation: pg_sys::Oid, name: &str) -> Result<ColumnType> {
     convert::column_type(type_oid, typmod).map_err(|why| {
         Error::refused(
-            coldfront_common::sqlstate::FEATURE_NOT_SUPPORTED,
+            coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
                 "coldfront: column \"{name}\" of {} has a type the lake cannot hold: {why}",
                 catalog::qualified_name(relation)

@@ -8,7 +8,7 @@ use std::{
     rc::{Rc, Weak},
 };
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 
 use super::row_sender::RowSender;
 use crate::{

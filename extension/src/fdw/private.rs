@@ -4,7 +4,7 @@
 
 use std::ffi::CString;
 
-use coldfront_common::{ident::TableRef, types::ColumnType};
+use coldfront_core::{ident::TableRef, types::ColumnType};
 use pgrx::{PgList, pg_sys};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use coldfront_common::{
+use coldfront_core::{
     frame::{BATCH_TARGET_BYTES, Kind},
     quote,
     repeat::Messages,

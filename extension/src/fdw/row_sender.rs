@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{Done, Exec, Kind, Scope},
     quote,
     repeat::{Messages, Statement},

@@ -8,7 +8,7 @@
 use std::{cell::RefCell, collections::HashMap};
 
 use arrow_array::{Array, ArrayRef, cast::AsArray, types::Int64Type};
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::error::{Error, Result};

@@ -7,7 +7,7 @@ mod callbacks;
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_common::{
+use coldfront_core::{
     allocator,
     frame::{Delivery, End, Kind, Query, Scope, Shortcut},
     sqlstate,

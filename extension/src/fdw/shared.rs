@@ -6,7 +6,7 @@
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
 use crate::{

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{deparse::Deparser, paths, template::Template};

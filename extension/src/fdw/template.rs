@@ -1,6 +1,6 @@
 //! Engine SQL with holes for values that are known only when the statement runs.
 
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_core::{quote, types::ColumnType};
 use serde::{Deserialize, Serialize};
 
 /// One piece of a statement.

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
 use super::{

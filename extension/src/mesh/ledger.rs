@@ -85,7 +85,7 @@ fn write_one(client: &mut SpiClient, me: Node, table: &str, change: Change, owne
 
 pub fn unreadable(cause: &spi::Error) -> Error {
     Error::Refused {
-        sqlstate: coldfront_common::sqlstate::INTERNAL,
+        sqlstate: coldfront_core::sqlstate::INTERNAL,
         message: "coldfront: the claims of this server could not be read or written".into(),
         detail: Some(cause.to_string()),
         hint: Some("The library and the extension's SQL may be of different versions.".into()),

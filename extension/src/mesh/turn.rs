@@ -6,7 +6,7 @@ use std::{
 };
 
 use coldfront_bakery::{Node, Patience};
-use coldfront_common::{ident::TableRef, quote, sqlstate};
+use coldfront_core::{ident::TableRef, quote, sqlstate};
 use pgrx::Spi;
 
 use super::{

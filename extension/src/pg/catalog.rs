@@ -4,7 +4,7 @@
 
 use std::ffi::{CStr, CString};
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use pgrx::{PgList, pg_sys};
 
 /// Text behind a C string that may be null.

@@ -5,10 +5,10 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use coldfront_common::letters::{self, Case};
+use coldfront_core::case_mapping::{self, Case};
 use pgrx::{IntoDatum, pg_sys};
 
-/// [`letters::Exceptions`], if these say it all.
+/// [`case_mapping::Exceptions`], if these say it all.
 type Changes = Option<[String; 2]>;
 
 thread_local! {
@@ -39,7 +39,7 @@ pub fn is_bytewise(collation: pg_sys::Oid) -> bool {
     answer
 }
 
-/// [`letters::Exceptions`] of `upper` or `lower` under the collation; `None` if it is more than a matter of single letters.
+/// [`case_mapping::Exceptions`] of `upper` or `lower` under the collation; `None` if it is more than a matter of single letters.
 /// PostgreSQL is asked once in a session for all letters there are.
 pub fn letter_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
     let key = (collation.to_u32(), case == Case::Upper);
@@ -63,7 +63,7 @@ fn find_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
         Case::Upper => pg_sys::F_UPPER_TEXT,
         Case::Lower => pg_sys::F_LOWER_TEXT,
     };
-    let letters: String = ('\u{1}'..=letters::LAST).collect();
+    let letters: String = ('\u{1}'..=case_mapping::LAST).collect();
     // SAFETY: the function takes a text and returns one.
     let changed = unsafe {
         let text = letters.as_str().into_datum()?;
@@ -74,7 +74,7 @@ fn find_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
         copy
     };
     let is_single = changed.chars().count() == letters.chars().count();
-    is_single.then(|| letters::find_exceptions(case, &letters, &changed, MOST_EXCEPTIONS))?
+    is_single.then(|| case_mapping::find_exceptions(case, &letters, &changed, MOST_EXCEPTIONS))?
 }
 
 /// Provider `b` (builtin) orders by code point in all its locales.

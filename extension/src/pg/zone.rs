@@ -4,7 +4,7 @@
 
 use std::{cell::RefCell, ffi::CString};
 
-use coldfront_common::zone::Zone;
+use coldfront_core::zone::Zone;
 use pgrx::pg_sys;
 
 /// Before PostgreSQL's first moment, which is in the year 4714 BC.

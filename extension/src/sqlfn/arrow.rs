@@ -10,7 +10,7 @@ use std::{ffi::CString, sync::Arc};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, Field, Schema};
-use coldfront_common::{allocator, sqlstate, turns::Turns};
+use coldfront_core::{allocator, cpu_yield::CpuYield, sqlstate};
 use pgrx::{PgMemoryContexts, pg_extern, pg_guard, pg_sys};
 
 use crate::{
@@ -67,7 +67,7 @@ struct Receiver {
     fields: Vec<Field>,
     rows: usize,
     bytes: usize,
-    turns: Turns,
+    turns: CpuYield,
     /// For what values are detoasted into; emptied after each row.
     row_memory: PgMemoryContexts,
 }
@@ -88,7 +88,7 @@ impl Receiver {
             fields: Vec::new(),
             rows: 0,
             bytes: 0,
-            turns: Turns::begin(),
+            turns: CpuYield::begin(),
             row_memory,
         })
     }

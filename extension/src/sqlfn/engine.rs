@@ -3,7 +3,7 @@
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_common::{
+use coldfront_core::{
     frame::{Kind, Query, Scope},
     ident::{NO_NAMESPACE, TableRef},
     quote, sqlstate,

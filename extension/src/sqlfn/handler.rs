@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{pg_extern, pg_guard, pg_sys, pg_sys::Datum};
 
 use crate::{

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, num::NonZeroUsize, rc::Rc};
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{
     AnyElement, FromDatum, PgRelation, Spi, datum::DatumWithOid, htup::heap_getattr_raw, is_a, pg_extern, pg_guard,
     pg_sys, spi::OwnedPreparedStatement,

@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
-use coldfront_common::{sqlstate, turns::Turns, types::ColumnType};
+use coldfront_core::{cpu_yield::CpuYield, sqlstate, types::ColumnType};
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys, pg_sys::Datum};
 
 use crate::{
@@ -51,7 +51,7 @@ struct Rows {
     columns: Vec<ColumnType>,
     values: Vec<Datum>,
     nulls: Vec<bool>,
-    turns: Turns,
+    turns: CpuYield,
     hashed: u32,
 }
 
@@ -75,7 +75,7 @@ impl Rows {
                 })?);
             }
             let (values, nulls) = (vec![Datum::null(); columns.len()], vec![true; columns.len()]);
-            Ok(Self { descriptor, type_id, typmod, columns, values, nulls, turns: Turns::begin(), hashed: 0 })
+            Ok(Self { descriptor, type_id, typmod, columns, values, nulls, turns: CpuYield::begin(), hashed: 0 })
         }
     }
 
@@ -142,7 +142,7 @@ unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
             ColumnType::Float4 => hasher.write_u32(real(f32::from_bits(value.value() as u32))),
             ColumnType::Float8 => hasher.write_u64(double(f64::from_bits(value.value() as u64))),
             ColumnType::Numeric { scale, .. } => {
-                let number = io::with_varlena(value, |body| coldfront_common::numeric::decode(body, scale as u8));
+                let number = io::with_varlena(value, |body| coldfront_core::numeric::decode(body, scale as u8));
                 // What is no decimal of this scale cannot be stored either.
                 match number {
                     Ok(number) => hasher.write_i128(number),

@@ -2,7 +2,7 @@
 
 use arrow_array::{Array, ArrayRef, RecordBatch, cast::AsArray, types};
 use arrow_schema::{DataType, IntervalUnit, Schema, TimeUnit};
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use crate::{convert::read, error::Result, pg::io};

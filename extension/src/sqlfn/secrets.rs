@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{address, sqlstate};
+use coldfront_core::{address, sqlstate};
 use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{

@@ -4,7 +4,7 @@
 
 use std::ffi::{CStr, CString};
 
-use coldfront_common::{ident::TableRef, partition, quote, sqlstate, types::ColumnType};
+use coldfront_core::{ident::TableRef, partition, quote, sqlstate, types::ColumnType};
 use pgrx::{PgSqlErrorCode, PgTryBuilder, iter::TableIterator, name, pg_extern, pg_sys};
 
 use crate::{

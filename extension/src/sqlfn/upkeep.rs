@@ -7,7 +7,7 @@ use std::{
     path::{Component, Path},
 };
 
-use coldfront_common::{frame::Kind, sqlstate, upkeep::Upkeep};
+use coldfront_core::{frame::Kind, sqlstate, upkeep::Upkeep};
 use pgrx::{JsonB, pg_extern};
 
 use crate::{

@@ -10,7 +10,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{IntoDatum, pg_guard, pg_sys};
 
 use super::{

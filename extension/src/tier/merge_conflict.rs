@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::sqlstate;
+use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};
 

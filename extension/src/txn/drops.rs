@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use coldfront_common::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
+use coldfront_core::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
 use pgrx::Spi;
 
 use crate::{

@@ -13,7 +13,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{ident::TableRef, sqlstate};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{IntoDatum, pg_sys};
 
 use crate::{

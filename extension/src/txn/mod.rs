@@ -9,7 +9,7 @@ mod restart;
 pub mod subxact;
 pub mod undo;
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{Committed, Kind},
     sqlstate,
 };
@@ -26,7 +26,7 @@ use crate::{
     session::{self, Dirty, Doom, Session, Transaction, Write},
     watermark,
 };
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 use joint::Change;
 
 /// Takes the table's write lock for this transaction, before anything of the table is read or written. Where a statement does

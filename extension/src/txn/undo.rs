@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use coldfront_common::{
+use coldfront_core::{
     frame::{Done, Exec, Kind, Scope, Undo},
     ident::TableRef,
     repeat::{self, Log, Statement},

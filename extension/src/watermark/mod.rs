@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coldfront_common::{ident::TableRef, sqlstate, watermark::Watermark};
+use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{

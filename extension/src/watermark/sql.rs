@@ -1,6 +1,6 @@
 //! Functions that `sql/83_watermarks.sql` binds.
 
-use coldfront_common::{ident::TableRef, sqlstate, watermark::Watermark};
+use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
 use pgrx::{pg_extern, pg_sys};
 
 use super::{last, reached, refuse_other_past, server};

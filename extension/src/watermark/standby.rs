@@ -3,7 +3,7 @@
 //! The lake shows a commit at once, and PostgreSQL when it has been replayed. In between, snapshots of a standby may miss the
 //! transaction and name the state from before it, which a session that has seen the newer one must not be shown again.
 
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
 
 use crate::{error::Result, pg::xact, session, txn::joint::Version};
 

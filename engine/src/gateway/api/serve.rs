@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 use super::error_model::error;
 use super::headers;
 use super::target::{self, Route};
+use crate::gateway::handlers::{self, Asked};
 use crate::gateway::registry::Registry;
-use crate::gateway::verbs::{self, Asked};
 use crate::metrics;
 
 /// Serves until the runtime ends.
@@ -66,7 +66,7 @@ async fn dispatch(registry: &Registry, request: Request) -> (&'static str, Respo
         body,
         length_bytes,
     };
-    (label, verbs::answer(entry, route, asked).await)
+    (label, handlers::answer(entry, route, asked).await)
 }
 
 /// A client may invent methods, but not make new time series with them.

@@ -1,7 +1,7 @@
 //! What a request's path means: whose lake, which part of the Iceberg REST protocol. It may not decode what is passed on.
 
 use axum::http::Method;
-use coldfront_catalog::percent::{decode, decode_namespace};
+use coldfront_lake::rest::percent::{decode, decode_namespace};
 
 /// Splits `/<id>/v1/…` into the id and the rest from `/v1` on, still encoded.
 pub fn split(path_and_query: &str) -> Option<(&str, &str)> {

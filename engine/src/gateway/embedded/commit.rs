@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use coldfront_common::frame::Moved;
-use coldfront_common::ident::TableRef;
-use coldfront_warehouse::Next;
+use coldfront_core::frame::Moved;
+use coldfront_core::ident::TableRef;
+use coldfront_lake::embedded::Next;
 use iceberg::TableRequirement;
 use iceberg::spec::{FormatVersion, Schema, SortOrder, TableMetadata, TableMetadataBuilder, UnboundPartitionSpec};
 use serde::Deserialize;

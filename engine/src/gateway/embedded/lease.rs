@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use coldfront_common::frame::{Moved, Place};
-use coldfront_common::ident::TableRef;
-use coldfront_common::lake_names;
-use coldfront_warehouse::Written;
+use coldfront_core::frame::{Moved, Place};
+use coldfront_core::ident::TableRef;
+use coldfront_core::lake_names;
+use coldfront_lake::embedded::Written;
 use iceberg::spec::TableMetadata;
 
 use super::{Catalog, Refusal, names};

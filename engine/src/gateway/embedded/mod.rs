@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex};
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
-use coldfront_common::frame::Lake;
-use coldfront_warehouse::{Error, Files};
+use coldfront_core::frame::Lake;
+use coldfront_lake::embedded::{Error, Files};
 
 use super::api::error_model::error;
 use super::store::body::{self, RequestBody};

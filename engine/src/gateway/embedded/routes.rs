@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Method, Response, StatusCode};
-use coldfront_catalog::percent::{decode, decode_namespace};
-use coldfront_common::ident::TableRef;
+use coldfront_core::ident::TableRef;
+use coldfront_lake::rest::percent::{decode, decode_namespace};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

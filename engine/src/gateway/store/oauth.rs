@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method, Request, StatusCode, Uri};
-use coldfront_catalog::token;
+use coldfront_lake::rest::token;
 use tokio::sync::Mutex;
 
 use super::body;

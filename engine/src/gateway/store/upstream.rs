@@ -10,8 +10,8 @@ use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use axum::http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use coldfront_common::address::{AddressError, http_url};
-use coldfront_common::frame::{CatalogAuth, Lake};
+use coldfront_core::address::{AddressError, http_url};
+use coldfront_core::frame::{CatalogAuth, Lake};
 
 use super::body::{RequestBody, with_idle_limit};
 use super::oauth::{OAuth, TokenError};

@@ -1,6 +1,6 @@
 //! An expression as the engine computes it, and what has to be known about it.
 
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::Datum;
 
 use crate::fdw::{deparse, template::Template};

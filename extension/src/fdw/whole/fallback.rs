@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{frame::FallbackCause, sqlstate};
+use coldfront_core::{frame::FallbackCause, sqlstate};
 use pgrx::{
     PgMemoryContexts,
     pg_sys::{self, NodeTag as Tag},

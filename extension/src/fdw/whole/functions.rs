@@ -4,7 +4,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{letters::Case, types::ColumnType};
+use coldfront_core::{case_mapping::Case, types::ColumnType};
 use pgrx::pg_sys;
 
 use super::{

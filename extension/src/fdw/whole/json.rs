@@ -1,6 +1,6 @@
 //! `->` and `->>` of jsonb, by functions of the engine that answer what PostgreSQL does.
 
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::expression::{Expr, Origin, Shipped, stays};

@@ -46,7 +46,7 @@ mod window;
 
 use std::cell::RefCell;
 
-use coldfront_common::frame::FallbackCause;
+use coldfront_core::frame::FallbackCause;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{

@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_core::{quote, types::ColumnType};
 use pgrx::pg_sys;
 
 use super::{

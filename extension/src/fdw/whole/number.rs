@@ -3,7 +3,7 @@
 //! The engine keeps products and sums of short decimals (18 digits) short, six times as fast as long ones, and fails where
 //! one does not fit. What it fails at is computed again with long ones: [`When::Wide`].
 
-use coldfront_common::{quote, types::ColumnType};
+use coldfront_core::{quote, types::ColumnType};
 
 use super::expression::{Decimals, Expr, Origin, Shipped, stays};
 use crate::fdw::template::{Template, When};

@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::types::ColumnType;
+use coldfront_core::types::ColumnType;
 use pgrx::{
     is_a,
     pg_sys::{self, Datum, NodeTag as Tag},

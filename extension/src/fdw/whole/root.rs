@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{ident::TableRef, types::ColumnType};
+use coldfront_core::{ident::TableRef, types::ColumnType};
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},

@@ -9,7 +9,7 @@ mod callbacks;
 
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_common::{
+use coldfront_core::{
     allocator,
     frame::{Delivery, End, FallbackCause, Kind, Query, Scope},
     sqlstate,

@@ -34,7 +34,7 @@ use crate::{
         node::{self, Step},
     },
 };
-use coldfront_common::{ident::TableRef, types::ColumnType};
+use coldfront_core::{ident::TableRef, types::ColumnType};
 
 /// Marks the entry. The parser gives entries for functions no kind of relation, so that no statement can name one.
 const MARK: u8 = b'E';

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{ident::TableRef, quote, types::ColumnType};
+use coldfront_core::{ident::TableRef, quote, types::ColumnType};
 use pgrx::pg_sys;
 
 use super::{

@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use coldfront_common::{letters::Case, quote, regex, types::ColumnType};
+use coldfront_core::{case_mapping::Case, quote, regex, types::ColumnType};
 use pgrx::pg_sys;
 
 use super::{

@@ -1,0 +1,29 @@
+//! What more than one part of ColdFront needs, each thing in one place.
+//!
+//! This crate may not depend on PostgreSQL, DuckDB, Iceberg or an async
+//! runtime: the extension links it into a backend.
+
+pub mod account;
+pub mod address;
+pub mod allocator;
+pub mod case_mapping;
+pub mod config;
+pub mod conninfo;
+pub mod cpu_yield;
+pub mod epoch;
+pub mod frame;
+pub mod ident;
+pub mod lake_names;
+pub mod numeric;
+pub mod partition;
+pub mod pick;
+pub mod quote;
+pub mod ranges;
+pub mod redact;
+pub mod regex;
+pub mod repeat;
+pub mod sqlstate;
+pub mod types;
+pub mod upkeep;
+pub mod watermark;
+pub mod zone;

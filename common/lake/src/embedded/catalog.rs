@@ -1,0 +1,115 @@
+//! The embedded lake in the place of a REST catalog: files of a directory, and a table of PostgreSQL that says which count.
+
+use std::sync::Arc;
+
+use crate::embedded::{Error, Files, Next};
+use coldfront_core::frame::Lake;
+use futures::future::BoxFuture;
+use iceberg::{TableRequirement, TableUpdate};
+
+use crate::catalog::TableId;
+use crate::error::{LakeError, Result};
+
+/// Which metadata file each table has, as PostgreSQL says.
+pub trait Pointers: Send + Sync {
+    fn get<'a>(&'a self, table: &'a TableId) -> BoxFuture<'a, Result<Option<String>>>;
+    /// Puts `to` where `from` still stands, and waits until that is on disk; false if something else stands there.
+    fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool>>;
+    fn tables(&self) -> BoxFuture<'_, Result<Vec<TableId>>>;
+}
+
+pub struct Embedded {
+    files: Arc<Files>,
+    pub pointers: Box<dyn Pointers>,
+}
+
+impl Embedded {
+    pub fn new(lake: &Lake, pointers: Box<dyn Pointers>) -> Self {
+        Self { files: Arc::new(Files::of(lake)), pointers }
+    }
+
+    /// What a REST catalog answers to loading a table.
+    pub async fn load(&self, table: &TableId) -> Result<Vec<u8>> {
+        let at = self.place(table).await?;
+        let (files, location) = (self.files.clone(), at.clone());
+        let metadata = run(table, move || files.read(&location)).await?;
+        Ok(answer(&at, &metadata))
+    }
+
+    /// As [`Self::load`], for a caller that needs only the table's location and properties. If the metadata file is lost or outside
+    /// the warehouse, the location is derived from its path, so that one broken table does not stop the maintenance of the others.
+    pub async fn load_location(&self, table: &TableId) -> Result<Vec<u8>> {
+        let at = self.place(table).await?;
+        let (files, location) = (self.files.clone(), at.clone());
+        let metadata = run(table, move || match files.read(&location) {
+            Ok(content) if serde_json::from_slice::<serde::de::IgnoredAny>(&content).is_ok() => Ok(content),
+            Err(error) if files.contains(&location) && !matches!(error, Error::Lost(_)) => Err(error),
+            _ => {
+                let resolved = files.resolve(&location);
+                let directory = resolved.rsplit_once('/').map_or("", |(directory, _)| directory);
+                let location = directory.strip_suffix("/metadata").unwrap_or(directory);
+                Ok(serde_json::json!({"location": location, "properties": {}}).to_string().into_bytes())
+            }
+        });
+        Ok(answer(&at, &metadata.await?))
+    }
+
+    /// What a REST catalog answers to a commit. Nothing is ever half committed: PostgreSQL's table has the new name or not.
+    pub async fn commit(
+        &self,
+        table: &TableId,
+        requirements: &[TableRequirement],
+        updates: &[TableUpdate],
+    ) -> Result<Vec<u8>> {
+        let from = self.place(table).await?;
+        let (files, name, at) = (self.files.clone(), table.to_string(), from.clone());
+        let (requirements, updates) = (requirements.to_vec(), updates.to_vec());
+        let Next { location: to, content, .. } = run(table, move || {
+            let next = files.write_next(&name, Some(&at), None, &requirements, updates)?;
+            let synced = files.sync_commit(&next.written, [next.location.clone()].into_iter());
+            synced.inspect_err(|_| files.forget(&next.location))?;
+            Ok(next)
+        })
+        .await?;
+        let what = table.to_string();
+        match self.pointers.set(table, &from, &to).await {
+            Ok(true) => Ok(answer(&to, &content)),
+            Ok(false) => {
+                let files = self.files.clone();
+                let forget = move || {
+                    files.forget(&to);
+                    Ok(())
+                };
+                run(table, forget).await?;
+                Err(LakeError::Conflict { what })
+            }
+            Err(error) => match self.pointers.get(table).await {
+                Ok(Some(now)) if now == to => Ok(answer(&to, &content)),
+                // The server may still be at it.
+                _ => Err(LakeError::InDoubt { what, cause: error.to_string() }),
+            },
+        }
+    }
+
+    async fn place(&self, table: &TableId) -> Result<String> {
+        let (what, said) = (table.to_string(), "it was dropped".to_owned());
+        self.pointers.get(table).await?.ok_or(LakeError::NotFound { at: "PostgreSQL".to_owned(), what, said })
+    }
+}
+
+/// Reads and syncs files away from the threads that wait for the network.
+async fn run<T: Send + 'static>(
+    table: &TableId,
+    work: impl FnOnce() -> crate::embedded::Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(LakeError::Task)?;
+    done.map_err(|error| match error {
+        Error::Conflict(_) => LakeError::Conflict { what: table.to_string() },
+        Error::Refused(why) | Error::Denied(why) | Error::Broken(why) | Error::Lost(why) => LakeError::Refused(why),
+    })
+}
+
+fn answer(location: &str, metadata: &[u8]) -> Vec<u8> {
+    let head = format!("{{\"metadata-location\":{},\"metadata\":", serde_json::json!(location));
+    [head.as_bytes(), metadata, b"}"].concat()
+}

@@ -1,0 +1,71 @@
+//! Finds the files that a table's metadata names.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::embedded::avro::Container;
+use crate::embedded::{Error, Files, Result};
+
+/// Field IDs from the Iceberg specification, "Manifests", "Manifest Lists" and "Reserved Field IDs".
+pub mod field {
+    pub const STATUS: i64 = 0;
+    pub const FILE_PATH: i64 = 100;
+    pub const FILE_SIZE: i64 = 104;
+    pub const LOWER_BOUND_KEY: i64 = 126;
+    pub const UPPER_BOUND_KEY: i64 = 129;
+    pub const CONTENT: i64 = 134;
+    pub const REFERENCED_DATA_FILE: i64 = 143;
+    pub const CONTENT_OFFSET: i64 = 144;
+    pub const MANIFEST_PATH: i64 = 500;
+    pub const MANIFEST_LENGTH: i64 = 501;
+    pub const ADDED_SNAPSHOT_ID: i64 = 503;
+    pub const DELETE_FILE_PATH: i64 = 2_147_483_546;
+}
+
+/// The status of a manifest entry whose file is no longer part of the table.
+pub const DELETED: i64 = 2;
+/// The lists of statistics files in a table's metadata.
+pub const STATISTICS: [&str; 2] = ["statistics", "partition-statistics"];
+
+impl Files {
+    /// Reads a metadata file as JSON, which keeps the fields that the `iceberg` crate does not know.
+    pub(crate) fn json(&self, location: &str) -> Result<Value> {
+        let parsed = serde_json::from_slice::<Value>(&self.read(location)?).ok();
+        parsed.filter(|metadata| metadata["location"].is_string()).ok_or_else(|| damaged(location))
+    }
+
+    pub(crate) fn avro(&self, location: &str) -> Result<Container> {
+        Container::parse(&self.read(location)?).ok_or_else(|| damaged(location))
+    }
+
+    /// The manifests of a manifest list, or the live files of a manifest, at their current locations.
+    pub(crate) fn children(&self, location: &str) -> Result<BTreeSet<String>> {
+        let records = self.avro(location)?.records;
+        let live = records.iter().filter(|record| record.long(field::STATUS) != Some(DELETED));
+        let paths =
+            live.filter_map(|record| record.text(field::MANIFEST_PATH).or_else(|| record.text(field::FILE_PATH)));
+        Ok(paths.map(|path| self.resolve(&path)).collect())
+    }
+
+    /// Whether a metadata file is missing or damaged. A store that cannot be reached is an error instead.
+    pub fn is_lost(&self, location: &str) -> Result<bool> {
+        Ok(unless_lost(self.json(&self.resolve(location)))?.is_none())
+    }
+}
+
+/// The string `key` of each object in the array `list`.
+pub fn strings<'a>(metadata: &'a Value, list: &str, key: &'a str) -> Vec<&'a str> {
+    metadata[list].as_array().into_iter().flatten().filter_map(|item| item[key].as_str()).collect()
+}
+
+pub fn unless_lost<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Lost(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+pub fn damaged(location: &str) -> Error {
+    Error::Lost(format!("{location} in the warehouse is damaged"))
+}

@@ -1,0 +1,126 @@
+//! Makes the next metadata file of a table out of what a commit says, and sees to it that everything is on disk.
+
+use std::collections::BTreeSet;
+
+use iceberg::spec::{FormatVersion, ManifestList, ManifestStatus, TableMetadata, TableMetadataBuilder};
+use iceberg::{ErrorKind, TableRequirement, TableUpdate};
+use uuid::Uuid;
+
+use crate::embedded::layout::METADATA_PATH;
+use crate::embedded::{Error, Files, Result, manifest};
+
+/// A metadata file that was written. It does not count yet.
+pub struct Next {
+    pub location: String,
+    pub content: Vec<u8>,
+    pub written: Vec<Written>,
+}
+
+/// A new snapshot: where its list of manifests is.
+pub struct Written {
+    manifest_list: String,
+    snapshot: i64,
+    format: FormatVersion,
+}
+
+impl Files {
+    /// A metadata file, whole.
+    pub fn metadata(&self, location: &str) -> Result<TableMetadata> {
+        let text = self.read(location)?;
+        serde_json::from_slice(&text).map_err(|e| Error::Broken(format!("{location} cannot be read: {e}")))
+    }
+
+    /// Writes the metadata file that follows `from`. A table that is being made has none, and is `staged` instead.
+    pub fn write_next(
+        &self,
+        table: &str,
+        from: Option<&str>,
+        staged: Option<TableMetadata>,
+        requirements: &[TableRequirement],
+        updates: Vec<TableUpdate>,
+    ) -> Result<Next> {
+        let refused = |error| refused(table, &error);
+        let now = from.map(|at| self.metadata(at)).transpose()?;
+        for requirement in requirements {
+            requirement.check(now.as_ref()).map_err(refused)?;
+        }
+        let base = now.or(staged).ok_or_else(|| Error::Conflict(format!("table {table} does not exist any more")))?;
+        let written = updates.iter().filter_map(|update| Written::by(update, base.format_version())).collect();
+        let is_expiry = updates.iter().any(|update| matches!(update, TableUpdate::RemoveSnapshots { .. }));
+        let mut builder = TableMetadataBuilder::new_from_metadata(base, from.map(str::to_owned));
+        for update in updates {
+            builder = update.apply(builder).map_err(refused)?;
+        }
+        let metadata = builder.build().map_err(refused)?.metadata;
+        let content = serde_json::to_vec(&metadata).map_err(|e| Error::Broken(e.to_string()))?;
+        let version = from.map_or(0, |from| version(from) + 1);
+        let directory = match metadata.properties().get(METADATA_PATH) {
+            Some(directory) => directory.trim_end_matches('/').to_owned(),
+            None => format!("{}/metadata", metadata.location()),
+        };
+        let location = format!("{directory}/{version:05}-{}.metadata.json", Uuid::new_v4());
+        self.adjust_reserve(is_expiry, content.len() as u64);
+        self.write(&location, &content)?;
+        Ok(Next { location, content, written })
+    }
+
+    /// Waits until metadata files and everything that new snapshots refer to are on disk: what is told to be committed survives
+    /// a power cut. Returns the names of the files.
+    pub fn sync_commit(&self, written: &[Written], metadata: impl Iterator<Item = String>) -> Result<BTreeSet<String>> {
+        let mut files: BTreeSet<String> = metadata.collect();
+        for snapshot in written {
+            let broken = |e: iceberg::Error| Error::Broken(format!("{} cannot be read: {e}", snapshot.manifest_list));
+            let list = self.read(&snapshot.manifest_list)?;
+            files.insert(snapshot.manifest_list.clone());
+            let list = ManifestList::parse_with_version(&list, snapshot.format).map_err(broken)?;
+            for added in list.entries().iter().filter(|m| m.added_snapshot_id == snapshot.snapshot) {
+                let (entries, _) = manifest::parse(&self.read(&added.manifest_path)?).map_err(broken)?;
+                let data = entries.entries().iter().filter(|entry| entry.status() == ManifestStatus::Added);
+                files.extend(data.map(|entry| entry.file_path().to_owned()));
+                files.insert(added.manifest_path.clone());
+            }
+        }
+        self.sync(&files)?;
+        Ok(files)
+    }
+}
+
+impl Written {
+    fn by(update: &TableUpdate, format: FormatVersion) -> Option<Self> {
+        let TableUpdate::AddSnapshot { snapshot } = update else { return None };
+        Some(Self { manifest_list: snapshot.manifest_list().to_owned(), snapshot: snapshot.snapshot_id(), format })
+    }
+}
+
+/// The number that the name of a metadata file begins with (`00012-….metadata.json`, `v12.metadata.json`).
+pub(crate) fn version(location: &str) -> u32 {
+    let name = location.rsplit('/').next().unwrap_or_default();
+    let name = name.strip_prefix('v').unwrap_or(name);
+    let digits = name.find(|c: char| !c.is_ascii_digit()).unwrap_or(name.len());
+    name[..digits].parse().unwrap_or(0)
+}
+
+fn refused(table: &str, error: &iceberg::Error) -> Error {
+    let text = format!("table {table}: {}", error.message());
+    match error.kind() {
+        ErrorKind::CatalogCommitConflicts | ErrorKind::TableNotFound => Error::Conflict(text),
+        _ => Error::Refused(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_counted_on() {
+        for (name, expected) in [
+            ("/w/t/metadata/00012-7c.metadata.json", 12),
+            ("/w/t/metadata/v3.metadata.json", 3),
+            ("/w/t/metadata/vx.metadata.json", 0),
+            ("", 0),
+        ] {
+            assert_eq!(version(name), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Owner marks. Each copy of a database has its own embedded catalog, so a change of a table's owner has to be recorded in the
+//! warehouse, which all copies share. A table without a mark still belongs to the database that created or adopted it.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::embedded::contents::unless_lost;
+use crate::embedded::{Error, Files, Result};
+
+impl Files {
+    /// The database that the mark of a table names.
+    pub fn owner(&self, table_uuid: &str) -> Result<Option<String>> {
+        let mark = unless_lost(self.read(&self.owner_mark(table_uuid)?))?;
+        Ok(mark.map(|mark| String::from_utf8_lossy(&mark).into_owned()))
+    }
+
+    pub fn set_owner(&self, table_uuid: &str, owner: &str) -> Result<()> {
+        let mark = self.owner_mark(table_uuid)?;
+        self.replace(&mark, owner.as_bytes())?;
+        self.sync(&BTreeSet::from([mark]))
+    }
+
+    /// Marks are outside the locations of tables, where orphan removal does not reach them. They are named like the
+    /// statistics files of a table, because a table bucket of SeaweedFS rejects all paths that Iceberg does not use.
+    pub(crate) fn owner_mark(&self, table_uuid: &str) -> Result<String> {
+        let uuid =
+            Uuid::parse_str(table_uuid).map_err(|_| Error::Refused(format!("{table_uuid} is not a table UUID")))?;
+        Ok(format!("{}/coldfront/owners/metadata/{uuid}.stats", self.root))
+    }
+}

@@ -1,0 +1,77 @@
+//! Removes the files of a dropped table. Only files that its metadata names are removed, because another table can share its
+//! directory.
+
+use std::collections::BTreeSet;
+
+use crate::embedded::contents::{STATISTICS, strings, unless_lost};
+use crate::embedded::relocate::RELOCATED_FROM;
+use crate::embedded::{Files, Result};
+
+impl Files {
+    /// Each file is removed before the file that names it, so an interrupted call can be repeated.
+    pub fn purge(&self, location: &str) -> Result<()> {
+        let location = self.resolve(location);
+        let Some(current) = unless_lost(self.json(&location))? else { return Ok(()) };
+        let history = self.metadata_history(&location)?;
+        let mut lists = BTreeSet::new();
+        let mut data = BTreeSet::new();
+        for file in &history.with_snapshots {
+            let Some(metadata) = unless_lost(self.json(file))? else { continue };
+            lists.extend(strings(&metadata, "snapshots", "manifest-list").into_iter().map(|list| self.resolve(list)));
+            let statistics = STATISTICS.iter().flat_map(|list| strings(&metadata, list, "statistics-path"));
+            data.extend(statistics.map(|file| self.resolve(file)));
+        }
+        let manifests = self.children_of_all(&lists)?;
+        // With this property, the data files belong to another table as well.
+        if !current["properties"]["gc.enabled"].as_str().is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+            data.extend(self.children_of_all(&manifests)?);
+        }
+        for files in [data, manifests, lists].iter().chain(history.generations.iter().rev()) {
+            self.remove(files)?;
+        }
+        if let Some(uuid) = current["table-uuid"].as_str() {
+            self.remove(&BTreeSet::from([self.owner_mark(uuid)?]))?;
+        }
+        self.remove_empty_table(current["location"].as_str().unwrap_or_default());
+        tracing::info!(location, "removed the files of a dropped table");
+        Ok(())
+    }
+
+    fn children_of_all(&self, parents: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+        let mut all = BTreeSet::new();
+        for parent in parents.iter().filter(|parent| self.contains(parent)) {
+            all.extend(unless_lost(self.children(parent))?.unwrap_or_default());
+        }
+        Ok(all)
+    }
+
+    /// A metadata log has a limited length, so the log of its oldest entry is read too, and so on.
+    fn metadata_history(&self, location: &str) -> Result<History> {
+        let first = BTreeSet::from([location.to_owned()]);
+        let mut history = History { with_snapshots: first.clone(), generations: vec![first] };
+        let (mut pending, mut visited) = (vec![location.to_owned()], BTreeSet::new());
+        while let Some(file) = pending.pop() {
+            if !visited.insert(file.clone()) || !self.contains(&file) {
+                continue;
+            }
+            let Some(metadata) = unless_lost(self.json(&file))? else { continue };
+            let log = strings(&metadata, "metadata-log", "metadata-file");
+            let log: Vec<String> = log.into_iter().map(|file| self.resolve(file)).collect();
+            let mut source = metadata["properties"][RELOCATED_FROM].as_str().map(|file| self.resolve(file));
+            // A new table can inherit the property when a client copies the properties of another one.
+            source.take_if(|file| !self.json(file).is_ok_and(|old| old["table-uuid"] == metadata["table-uuid"]));
+            pending.extend(log.first().cloned().into_iter().chain(source.clone()));
+            history.with_snapshots.extend(source.clone());
+            history.generations.push(log.into_iter().chain(source).collect());
+        }
+        Ok(history)
+    }
+}
+
+/// The metadata files of a table.
+struct History {
+    /// The current file, and the last one before each relocation.
+    with_snapshots: BTreeSet<String>,
+    /// All files, in groups. Each group is named by a file of an earlier group.
+    generations: Vec<BTreeSet<String>>,
+}

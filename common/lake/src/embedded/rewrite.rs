@@ -1,0 +1,188 @@
+//! Writes copies of manifest lists, manifests and position delete files in which data files have other paths. Snapshot IDs,
+//! sequence numbers, row positions and column statistics stay the same.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+use parquet::basic::Compression;
+use parquet::file::properties::WriterProperties;
+
+use crate::embedded::avro::{Container, Record};
+use crate::embedded::contents::{DELETED, damaged, field};
+use crate::embedded::layout::hash;
+use crate::embedded::{Files, Result};
+
+/// The content type of a position delete file.
+const POSITION_DELETES: i64 = 1;
+const BATCH_ROWS: usize = 8192;
+
+pub struct Rewriter<'a> {
+    files: &'a Files,
+    /// The table's location, and the directory of its metadata files.
+    table: &'a str,
+    metadata: &'a str,
+    /// Gives the new path of a file.
+    new_path: &'a dyn Fn(&str) -> String,
+    /// Gives the path at which a file can be read.
+    source: &'a dyn Fn(&str) -> String,
+    /// If set, only the manifests that these snapshots added can name files that move.
+    pub only_snapshots: Option<Vec<i64>>,
+    /// The copy of each file that was rewritten, by the old path.
+    pub copies: HashMap<String, Rewritten>,
+    /// The old paths of the live files that get a new path and keep their content.
+    pub moved: BTreeSet<String>,
+}
+
+#[derive(Clone)]
+pub struct Rewritten {
+    pub path: String,
+    bytes: i64,
+    /// The lowest and the highest path in a position delete file.
+    bounds: Option<(String, String)>,
+}
+
+impl<'a> Rewriter<'a> {
+    pub fn new(
+        files: &'a Files,
+        table: &'a str,
+        metadata: &'a str,
+        new_path: &'a dyn Fn(&str) -> String,
+        source: &'a dyn Fn(&str) -> String,
+    ) -> Self {
+        Self {
+            files,
+            table,
+            metadata,
+            new_path,
+            source,
+            only_snapshots: None,
+            copies: HashMap::new(),
+            moved: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the path of the copy.
+    pub fn manifest_list(&mut self, path: &str) -> Result<String> {
+        let mut list = self.files.avro(&(self.source)(path))?;
+        for record in &mut list.records {
+            if let (Some(only), Some(added_by)) = (&self.only_snapshots, record.long(field::ADDED_SNAPSHOT_ID))
+                && !only.contains(&added_by)
+            {
+                continue;
+            }
+            let copy = self.manifest(&record.text(field::MANIFEST_PATH).ok_or_else(|| damaged(path))?)?;
+            record.set_text(field::MANIFEST_PATH, &copy.path);
+            record.set_long(field::MANIFEST_LENGTH, copy.bytes);
+        }
+        Ok(self.write_avro(path, &format!("snap-{}.avro", self.name(path)), &list)?.path)
+    }
+
+    fn manifest(&mut self, path: &str) -> Result<Rewritten> {
+        if let Some(copy) = self.copies.get(path) {
+            return Ok(copy.clone());
+        }
+        let mut manifest = self.files.avro(&(self.source)(path))?;
+        for entry in &mut manifest.records {
+            let file = entry.text(field::FILE_PATH).ok_or_else(|| damaged(path))?;
+            self.entry(entry, file)?;
+        }
+        self.write_avro(path, &format!("{}-m0.avro", self.name(path)), &manifest)
+    }
+
+    fn entry(&mut self, entry: &mut Record, file: String) -> Result<()> {
+        let new_path = (self.new_path)(&file);
+        if new_path == file {
+            return Ok(());
+        }
+        if let Some(referenced) = entry.text(field::REFERENCED_DATA_FILE) {
+            entry.set_text(field::REFERENCED_DATA_FILE, &(self.new_path)(&referenced));
+        }
+        let is_live = entry.long(field::STATUS) != Some(DELETED);
+        // A deletion vector, which has an offset, is tied to its data file by the manifest alone.
+        if entry.long(field::CONTENT) != Some(POSITION_DELETES) || entry.long(field::CONTENT_OFFSET).is_some() {
+            entry.set_text(field::FILE_PATH, &new_path);
+            self.moved.extend(is_live.then_some(file));
+            return Ok(());
+        }
+        let new_path = format!("{}/data/{}-deletes.parquet", self.table, self.name(&file));
+        entry.set_text(field::FILE_PATH, &new_path);
+        if is_live {
+            let copy = self.position_deletes(&file, new_path)?;
+            entry.set_long(field::FILE_SIZE, copy.bytes);
+            if let Some((lower, upper)) = &copy.bounds {
+                entry.set_map_value(field::LOWER_BOUND_KEY, field::DELETE_FILE_PATH, lower);
+                entry.set_map_value(field::UPPER_BOUND_KEY, field::DELETE_FILE_PATH, upper);
+            }
+        }
+        Ok(())
+    }
+
+    fn position_deletes(&mut self, path: &str, new_path: String) -> Result<Rewritten> {
+        if let Some(copy) = self.copies.get(path) {
+            return Ok(copy.clone());
+        }
+        let content = self.files.read(&(self.source)(path))?;
+        let (content, paths) = rewrite_deletes(content, self.new_path).ok_or_else(|| damaged(path))?;
+        self.write(path, new_path, &content, paths.first().cloned().zip(paths.last().cloned()))
+    }
+
+    /// The name of a copy depends only on its source and its table, so a repeated rewrite leaves no extra files.
+    pub fn name(&self, path: &str) -> String {
+        format!("{:032x}", hash(&format!("{path}\n{}", self.table)))
+    }
+
+    fn write_avro(&mut self, old: &str, name: &str, container: &Container) -> Result<Rewritten> {
+        let content = container.encode().ok_or_else(|| damaged(old))?;
+        self.write(old, format!("{}/{name}", self.metadata), &content, None)
+    }
+
+    fn write(
+        &mut self,
+        old: &str,
+        path: String,
+        content: &[u8],
+        bounds: Option<(String, String)>,
+    ) -> Result<Rewritten> {
+        self.files.replace(&path, content)?;
+        let copy = Rewritten { path, bytes: content.len() as i64, bounds };
+        self.copies.insert(old.to_owned(), copy.clone());
+        Ok(copy)
+    }
+}
+
+/// Returns the new content of a position delete file, sorted by path as the specification requires, and the paths in it.
+fn rewrite_deletes(content: Vec<u8>, new_path: &dyn Fn(&str) -> String) -> Option<(Vec<u8>, Vec<String>)> {
+    let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+    let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes::Bytes::from(content), options).ok()?;
+    let columns = [reader.schema().index_of("file_path").ok()?, reader.schema().index_of("pos").ok()?];
+    let schema = Arc::new(reader.schema().project(&columns).ok()?);
+    let mut runs: Vec<(String, Vec<i64>)> = Vec::new();
+    for batch in reader.build().ok()? {
+        let batch = batch.ok()?;
+        let paths = batch.column(columns[0]).as_string_opt::<i32>()?;
+        for (path, position) in paths.iter().zip(batch.column(columns[1]).as_primitive_opt::<Int64Type>()?) {
+            match runs.last_mut() {
+                Some((last, positions)) if Some(last.as_str()) == path => positions.push(position?),
+                _ => runs.push((path?.to_owned(), vec![position?])),
+            }
+        }
+    }
+    runs.iter_mut().for_each(|(path, _)| *path = new_path(path));
+    runs.sort();
+    let properties =
+        WriterProperties::builder().set_compression(Compression::SNAPPY).set_statistics_truncate_length(None);
+    let mut writer = ArrowWriter::try_new(Vec::new(), schema.clone(), Some(properties.build())).ok()?;
+    for (path, positions) in &runs {
+        for positions in positions.chunks(BATCH_ROWS) {
+            let paths: ArrayRef = Arc::new(StringArray::from(vec![path.as_str(); positions.len()]));
+            let positions: ArrayRef = Arc::new(Int64Array::from(positions.to_vec()));
+            writer.write(&RecordBatch::try_new(schema.clone(), vec![paths, positions]).ok()?).ok()?;
+        }
+    }
+    Some((writer.into_inner().ok()?, runs.into_iter().map(|(path, _)| path).collect()))
+}

@@ -1,0 +1,3 @@
+//! Logging and monitoring, shared by the engine, the archiver and the compactor.
+
+pub mod log;

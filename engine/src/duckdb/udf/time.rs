@@ -1,0 +1,83 @@
+//! Scalar functions of ours between moments and the local time of a zone, which comes with the statement.
+
+use std::cell::RefCell;
+use std::ffi::CStr;
+
+use coldfront_core::zone::Zone;
+use libduckdb_sys as ffi;
+
+use super::text;
+use crate::duckdb::connection::Connection;
+use crate::duckdb::error::Error;
+
+const MOMENT: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ;
+const LOCAL: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP;
+const TEXT: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR;
+
+thread_local! {
+    /// The zone that was used last, with its text.
+    static LAST: RefCell<(String, Zone)> = RefCell::default();
+}
+
+/// Registers them on the connection's database.
+pub(super) fn register(connection: &Connection) -> Result<(), Error> {
+    let add = |name: &CStr, from, to, callback| text::add(connection, name, &[from, TEXT], to, callback);
+    add(c"coldfront_local", MOMENT, LOCAL, to_local)?;
+    add(c"coldfront_moment", LOCAL, MOMENT, to_moment)
+}
+
+unsafe extern "C" fn to_local(
+    info: ffi::duckdb_function_info,
+    input: ffi::duckdb_data_chunk,
+    output: ffi::duckdb_vector,
+) {
+    // SAFETY: the arguments are those of DuckDB's call.
+    unsafe { text::guarded(info, || convert(input, output, Zone::to_local)) }
+}
+
+unsafe extern "C" fn to_moment(
+    info: ffi::duckdb_function_info,
+    input: ffi::duckdb_data_chunk,
+    output: ffi::duckdb_vector,
+) {
+    // SAFETY: the arguments are those of DuckDB's call.
+    unsafe { text::guarded(info, || convert(input, output, Zone::to_moment)) }
+}
+
+/// # Safety
+/// The arguments of the callback of a function that takes a time and the text of a zone, which is the same in all rows.
+unsafe fn convert(
+    input: ffi::duckdb_data_chunk,
+    output: ffi::duckdb_vector,
+    function: fn(&Zone, i64) -> i64,
+) -> Result<(), String> {
+    // SAFETY: flat vectors of 64-bit integers and of texts, with as many rows as the chunk has. What stands in rows with NULL is
+    // any number.
+    unsafe {
+        let rows = ffi::duckdb_data_chunk_get_size(input) as usize;
+        if rows == 0 {
+            return Ok(());
+        }
+        let data = |vector| ffi::duckdb_vector_get_data(vector);
+        let times = std::slice::from_raw_parts(data(ffi::duckdb_data_chunk_get_vector(input, 0)).cast::<i64>(), rows);
+        let out = std::slice::from_raw_parts_mut(data(output).cast::<i64>(), rows);
+        let text = text::text(data(ffi::duckdb_data_chunk_get_vector(input, 1)).cast()).unwrap_or_default();
+        let given = ffi::duckdb_vector_get_validity(ffi::duckdb_data_chunk_get_vector(input, 0));
+        if !given.is_null() {
+            ffi::duckdb_vector_ensure_validity_writable(output);
+            let words = rows.div_ceil(64);
+            let validity = ffi::duckdb_vector_get_validity(output);
+            std::slice::from_raw_parts_mut(validity, words).copy_from_slice(std::slice::from_raw_parts(given, words));
+        }
+        LAST.with_borrow_mut(|(known, zone)| {
+            if known != text {
+                *zone = Zone::parse(text).ok_or("a time zone that cannot be read")?;
+                text.clone_into(known);
+            }
+            for (time, result) in times.iter().zip(out) {
+                *result = function(zone, *time);
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! `Query` opens a result stream, `Fetch` takes its next batch.
+
+use coldfront_core::frame::{Delivery, End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
+use coldfront_core::ident::TableRef;
+use coldfront_core::{lake_names, sqlstate};
+
+use super::{json, make_ready, parse};
+use crate::duckdb::ResultStream;
+use crate::error;
+use crate::server::request::Request;
+use crate::server::stream::{Stream, StreamError};
+use crate::server::worker::{Answer, Worker};
+
+pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Answer, Failure> {
+    let mut query: Query = parse(frame)?;
+    for number in &query.release {
+        worker.streams.close_scope(Scope::Read(*number), &mut worker.scopes);
+        worker.scopes.release(*number);
+    }
+    if worker.streams.contains(query.stream) {
+        return Err(error::protocol(format!("stream {} is open already", query.stream)));
+    }
+    let instance = make_ready(worker, request, query.scope, &texts(&query))?;
+    if let Some(registration) = instance.registration().filter(|lake| lake.embedded().is_none()) {
+        // What the engine knows of a table before it reads it, it will see in it.
+        for table in lake_names::tables(&query.sql) {
+            let sequence = registration.sequence_number(&table.namespace, &table.name);
+            worker.served.insert(table, sequence);
+        }
+    }
+    let places = std::mem::take(&mut worker.places);
+    let transaction = worker.scopes.get(query.scope, &instance, &worker.session.inputs)?;
+    let asked = query.pick.take().filter(|_| query.scope != Scope::Write).map(|pick| (pick, query.sql.clone()));
+    query.sql = transaction.locate(places, query.sql);
+    if let (Some(shortcut), Some(lease)) = (&mut query.shortcut, &transaction.lease) {
+        let Shortcut { table, unless, sql } = &*shortcut;
+        *shortcut = Shortcut { table: lease.table(table), unless: lease.sql(unless), sql: lease.sql(sql) };
+    }
+    if let Some((pick, sql)) = asked {
+        let (opened, same_state) = transaction.open_on_files(request, &pick, &sql);
+        if let Some(pinned) = transaction.pinned.get(&pick.table).filter(|_| opened.is_some() || same_state.is_some()) {
+            query.tracked.retain(|table| *table != pick.table);
+            worker.tracked.insert(pick.table, pinned.current_snapshot_id());
+        }
+        if let Some((live, files)) = opened {
+            return answer(worker, request, &query, live, |end| end.files = Some(files));
+        }
+        query.sql = same_state.unwrap_or(query.sql);
+    }
+    transaction.reads_tables = true;
+    let sql = transaction.prepare(&query.sql)?;
+    let located = |table| transaction.lease.as_ref().map_or_else(|| TableRef::clone(table), |lease| lease.table(table));
+    let tracked: Vec<_> = query.tracked.iter().map(|table| (table.clone(), located(table))).collect();
+    let opened = transaction.call(request, |connection| {
+        for (table, located) in tracked {
+            worker.tracked.insert(table, connection.current_snapshot(&located)?);
+        }
+        let shortcut = match &query.shortcut {
+            Some(shortcut) if !connection.has_row(&shortcut.table, &shortcut.unless)? => Some(&*shortcut.sql),
+            _ => None,
+        };
+        let sql = shortcut.unwrap_or(&sql);
+        let live = match query.scope {
+            _ if query.delivery == Delivery::Ahead => connection.stream_ahead(sql),
+            Scope::Read(_) => connection.stream_query(sql),
+            Scope::Write => connection.stream(sql),
+        };
+        Ok((live?, shortcut.is_some()))
+    });
+    worker.scopes.undo_failed_write();
+    let (live, is_shortcut) = opened?;
+    answer(worker, request, &query, live, |end| end.shortcut = is_shortcut)
+}
+
+/// Keeps the stream and sends its schema; `note` adds what is told at its end.
+fn answer(
+    worker: &mut Worker,
+    request: &Request,
+    query: &Query,
+    live: ResultStream,
+    note: impl FnOnce(&mut End),
+) -> Result<Answer, Failure> {
+    let (mut stream, schema) = Stream::new(query.scope, live).map_err(|e| stream_failure(worker, request, &e))?;
+    note(&mut stream.end);
+    stream.is_buffering = query.delivery == Delivery::Buffered;
+    worker.streams.add(query.stream, stream, &mut worker.scopes);
+    Ok(Answer::Frame(Kind::Schema, schema))
+}
+
+pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Answer, Failure> {
+    let StreamId { stream } = parse(frame)?;
+    let fetched = worker.streams.fetch(stream, &mut worker.scopes, request);
+    worker.scopes.undo_failed_write();
+    match fetched {
+        None => Err(error::protocol(format!("stream {stream} is not open"))),
+        Some(Ok(Ok(batch))) => Ok(Answer::Frame(Kind::Batch, batch)),
+        Some(Ok(Err(end))) => json(Kind::End, &end),
+        Some(Err(error)) => Err(stream_failure(worker, request, &error)),
+    }
+}
+
+/// Everything that may run for a query.
+fn texts(query: &Query) -> Vec<&str> {
+    let shortcut = query.shortcut.iter().flat_map(|shortcut| [&*shortcut.unless, &*shortcut.sql]);
+    std::iter::once(&*query.sql).chain(shortcut).collect()
+}
+
+fn stream_failure(worker: &Worker, request: &Request, error: &StreamError) -> Failure {
+    match error {
+        _ if request.is_cancelled() => error::failure(sqlstate::QUERY_CANCELED, "the statement was cancelled"),
+        StreamError::DuckDb(error) => match &worker.instance {
+            Some(instance) => instance.explain(error, request.began),
+            None => error::failure(sqlstate::INTERNAL, &error.message),
+        },
+        StreamError::Spill(error) => error::from_spill(error),
+        // SQLSTATE `program_limit_exceeded`.
+        StreamError::RowTooLarge { .. } => error::failure("54000", error.to_string()),
+        StreamError::Encode(error) => error::failure(sqlstate::FEATURE_NOT_SUPPORTED, error.to_string()),
+    }
+}

@@ -1,0 +1,19 @@
+//! `Stats`: how large a table is, from its current snapshot's summary.
+
+use coldfront_core::frame::{Failure, Frame, Kind, Stats, TableStats};
+use coldfront_core::ident::TableRef;
+
+use super::{instance, json, parse};
+use crate::server::worker::{Answer, Worker};
+
+pub fn stats(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
+    let stats: Stats = parse(frame)?;
+    if stats.served {
+        let table = TableRef::new(stats.namespace, stats.table);
+        let sequence = worker.served.get(&table).copied().unwrap_or_default();
+        let snapshot = worker.tracked.get(&table).copied().flatten();
+        return json(Kind::TableStats, &TableStats { sequence, snapshot, ..TableStats::default() });
+    }
+    let instance = instance(worker)?;
+    json(Kind::TableStats, &instance.table_stats(&stats)?)
+}
