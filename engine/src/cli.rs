@@ -14,14 +14,14 @@ Examples:
 
 Exit codes:
   0  stopped by SIGTERM or SIGINT
-  2  wrong arguments or configuration
+  2  invalid arguments or configuration
   3  the state directory, the socket or a port cannot be used
   4  another engine uses the same state directory or socket";
 
-/// Default of `--memory-limit-mb`: enough for sorts and joins of some size beside a PostgreSQL server.
+/// The default of `--memory-limit-mb`. It allows moderate sorts and joins on a machine shared with PostgreSQL.
 const MEMORY_LIMIT_MB: u64 = 2048;
-/// Memory for each thread that runs by default. One that changes wide rows holds a page of 100 MB to read, one to write,
-/// and rows that wait for it.
+/// The memory per thread from which the default thread count is derived. A thread that updates wide rows holds a 100 MB
+/// input page, an output page and its pending rows.
 const THREAD_MEMORY_MB: u64 = 512;
 /// Default of `--spill-limit-mb`.
 const SPILL_LIMIT_MB: u64 = 20 * 1024;
@@ -39,7 +39,7 @@ pub struct Cli {
     /// Directory that holds DuckDB's signed extensions
     #[arg(long, env = "COLDFRONT_ENGINE_EXTENSION_DIR")]
     extension_dir: Option<PathBuf>,
-    /// Configuration file (TOML, table [engine]) [default: that of COLDFRONT_CONFIG]
+    /// Configuration file (TOML, table [engine]) [default: $COLDFRONT_CONFIG]
     #[arg(long, env = "COLDFRONT_ENGINE_CONFIG")]
     config: Option<PathBuf>,
     /// Loopback address of /metrics and /healthz, for instance 127.0.0.1:9187
@@ -48,21 +48,21 @@ pub struct Cli {
     /// DuckDB memory limit per instance, in MiB [default: 2048]
     #[arg(long, env = "COLDFRONT_ENGINE_MEMORY_LIMIT_MB", value_parser = clap::value_parser!(u64).range(ENGINE_MEMORY_LIMIT_MIN_MB..))]
     memory_limit_mb: Option<u64>,
-    /// DuckDB threads per instance [default: one for each 512 MiB of the memory limit, at most all cores]
+    /// DuckDB threads per instance [default: one per 512 MiB of the memory limit, up to the number of cores]
     #[arg(long, env = "COLDFRONT_ENGINE_THREADS", value_parser = clap::value_parser!(u32).range(1..=i64::from(ENGINE_THREADS_MAX)))]
     threads: Option<u32>,
-    /// Cap of the spill directory, in MiB [default: 20480]
+    /// Size limit of the spill directory, in MiB [default: 20480]
     #[arg(long, env = "COLDFRONT_ENGINE_SPILL_LIMIT_MB")]
     spill_limit_mb: Option<u64>,
-    /// How old the state of a table may be that reads see, in milliseconds; 0 asks the catalog each time [default: 0]
+    /// How long reads may use cached table metadata, in milliseconds; 0 disables the cache [default: 0]
     #[arg(long, env = "COLDFRONT_ENGINE_HEAD_REFRESH_MS")]
     head_refresh_ms: Option<u64>,
-    /// End with the process that started this one
+    /// Exit when the parent process exits
     #[arg(long, env = "COLDFRONT_ENGINE_DIE_WITH_PARENT")]
     pub die_with_parent: bool,
 }
 
-/// What the engine runs with.
+/// The effective settings of the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub socket: PathBuf,
@@ -75,7 +75,7 @@ pub struct Settings {
     pub head_refresh_ms: u64,
 }
 
-/// Why the settings are not complete.
+/// A setting is missing or invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error(transparent)]
@@ -86,14 +86,15 @@ pub enum SettingsError {
     MemoryLimit,
     #[error("threads must be between 1 and {ENGINE_THREADS_MAX}")]
     Threads,
-    #[error("{option} is not set: give it on the command line, as {variable}, or as {key} in the configuration file")]
+    #[error("{option} is not set: set it on the command line, as {variable}, or as {key} in the configuration file")]
     Missing { option: &'static str, variable: &'static str, key: &'static str },
 }
 
 impl Cli {
-    /// Fills what the command line and the environment left open from the configuration file and the defaults.
+    /// Completes the command line and the environment with the configuration file and the defaults.
     pub fn settings(&self) -> Result<Settings, SettingsError> {
-        // One that the server runs is told everything by the server: another program's mistake in the file must not stop it.
+        // A supervised engine gets all its settings from the server. An error in another program's section of the
+        // shared file must not stop it.
         let shared = std::env::var_os("COLDFRONT_CONFIG").filter(|_| !self.die_with_parent).map(PathBuf::from);
         let file = coldfront_core::config::load(self.config.as_ref().or(shared.as_ref()).map(PathBuf::as_path))?.engine;
         self.merge(file)

@@ -1,9 +1,9 @@
-//! How long the steps of a commit may take. Whoever waits for a step has to outlast it, so each limit is made of those
-//! that have to fit into it.
+//! Timeouts for the steps of a commit. A caller must wait longer than the step that it waits for, so each timeout is
+//! derived from those nested inside it.
 //!
-//! A COMMIT goes from the session through DuckDB and the gateway to the catalog. DuckDB takes a late answer for a failure,
-//! so the gateway answers before DuckDB gives up. The session waits until the gateway knows the outcome or gives up. What
-//! was staged is removed only after everything that was sent has either arrived or got lost.
+//! A COMMIT passes from the session through DuckDB and the gateway to the catalog. DuckDB treats a late response as a
+//! failure, so the gateway responds before DuckDB times out. The session waits until the gateway knows the outcome or
+//! gives up. Staged files are removed only when no request can still be in flight.
 
 use std::time::Duration;
 
@@ -11,33 +11,33 @@ const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// DuckDB gives a request up after this long, and its own error names nobody.
-const DUCKDB_PATIENCE: Duration = seconds(30);
-/// For what happens between two steps on a busy machine.
+/// DuckDB's own request timeout. Its error does not say which service failed.
+const DUCKDB_TIMEOUT: Duration = seconds(30);
+/// An allowance for delays between two steps on a busy machine.
 const MARGIN: Duration = seconds(5);
 
-/// How long the catalog may take to begin an answer, and how long DuckDB is kept waiting for that to a commit.
-pub const ANSWER_LIMIT: Duration = DUCKDB_PATIENCE.saturating_sub(MARGIN);
+/// How long the catalog may take to begin a response, and how long the gateway lets DuckDB wait for a commit.
+pub const ANSWER_LIMIT: Duration = DUCKDB_TIMEOUT.saturating_sub(MARGIN);
 
-/// How long the gateway may send a commit, again if need be, and wait for the answers.
+/// How long the gateway may spend sending a commit, including retries.
 pub const SEND_LIMIT: Duration = seconds(120);
-/// How long it may read the tables of a commit back, each time.
+/// How long each attempt to read back the tables of a commit may take.
 pub const READ_BACK_LIMIT: Duration = seconds(20);
-/// Its pause before the next attempt to send or to read.
+/// The delay before the gateway retries a commit or a read-back.
 pub const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a session waits for the gateway to learn what became of its commit.
+/// How long a session waits for the gateway to determine the outcome of a commit.
 pub const SETTLE_LIMIT: Duration =
     SEND_LIMIT.saturating_add(ROUND_PAUSE).saturating_add(READ_BACK_LIMIT).saturating_add(MARGIN);
-/// How long it then asks the catalog itself.
+/// How long the session then polls the catalog itself.
 pub const ASK_LIMIT: Duration = seconds(10);
-/// Pause between two such questions.
+/// The interval between two such polls.
 pub const ASK_PAUSE: Duration = Duration::from_millis(500);
 
-/// When to try again to remove what was staged.
+/// The interval between attempts to remove staged files.
 pub const RETRY: Duration = seconds(15);
-/// How long after it was last sent a commit may still be applied: the gateway may wait that long for the answer, and a
-/// catalog that lost its client may go on for a while.
+/// How long a commit may still be applied after it was last sent. The gateway may wait [`SEND_LIMIT`] for the response,
+/// and a catalog may continue after its client has disconnected.
 pub const ARRIVAL_LIMIT: Duration = SEND_LIMIT.saturating_add(seconds(60));
 
 #[cfg(test)]
@@ -45,10 +45,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_waits_outlasts_what_he_waits_for() {
-        assert!(ANSWER_LIMIT < DUCKDB_PATIENCE);
+    fn each_timeout_exceeds_those_nested_in_it() {
+        assert!(ANSWER_LIMIT < DUCKDB_TIMEOUT);
         assert!(ANSWER_LIMIT < SEND_LIMIT, "there is time to send a commit again");
-        // The last attempt begins within SEND_LIMIT and may take a pause longer; one look at the tables may follow.
+        // The last attempt starts within SEND_LIMIT and may overrun it by one pause. One read-back may follow.
         assert!(SEND_LIMIT + ROUND_PAUSE + READ_BACK_LIMIT < SETTLE_LIMIT);
         assert!(ROUND_PAUSE < READ_BACK_LIMIT && ASK_PAUSE < ASK_LIMIT);
         assert!(SEND_LIMIT < ARRIVAL_LIMIT, "nothing is removed while an answer may still come");

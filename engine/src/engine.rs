@@ -1,4 +1,4 @@
-//! What all sessions of the process share, and the thread that works in the background.
+//! The state that all sessions share, and the background cleanup thread.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,24 +11,24 @@ use crate::instance::Instances;
 use crate::spill::Spill;
 use crate::staging;
 
-/// How often to look for something to tidy up.
-const TIDY_EVERY: Duration = Duration::from_secs(1);
+/// The interval between checks for staged files to remove.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a removal in hand may hold the end of the process up.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a removal in progress may delay shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The engine.
+/// The process-wide state of the engine.
 pub struct Engine {
     pub instances: Instances,
     pub spill: Arc<Spill>,
     stopping: AtomicBool,
     background: Mutex<Option<JoinHandle<()>>>,
-    /// Wakes the thread in the background.
+    /// Wakes the cleanup thread.
     wake: Sender<()>,
 }
 
 impl Engine {
-    /// Starts the engine. `wake` gets the thread in the background to work.
+    /// Starts the engine. A message on `wake` triggers a cleanup.
     pub fn start(
         instances: Instances,
         spill: Arc<Spill>,
@@ -37,22 +37,22 @@ impl Engine {
         let (stopping, background) = (AtomicBool::default(), Mutex::default());
         let engine = Arc::new(Self { instances, spill, stopping, background, wake });
         let weak = Arc::downgrade(&engine);
-        let thread = std::thread::Builder::new().name("tidy".into()).spawn(move || tidy(&weak, &woken))?;
+        let thread = std::thread::Builder::new().name("cleanup".into()).spawn(move || clean_up(&weak, &woken))?;
         *engine.background.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
         Ok(engine)
     }
 
-    /// Announces the end of the process.
+    /// Requests shutdown.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         let _ = self.wake.send(());
     }
 
-    /// Waits until the thread in the background has ended, but not for ever: what it leaves undone, the next start does.
+    /// Waits a limited time for the cleanup thread to exit. The next start completes any unfinished cleanup.
     pub fn join(&self) {
         let thread = self.background.lock().unwrap_or_else(PoisonError::into_inner).take();
         let began = Instant::now();
-        while thread.as_ref().is_some_and(|thread| !thread.is_finished()) && began.elapsed() < STOP_PATIENCE {
+        while thread.as_ref().is_some_and(|thread| !thread.is_finished()) && began.elapsed() < STOP_TIMEOUT {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -62,12 +62,13 @@ impl Engine {
     }
 }
 
-/// Makes an instance in advance; then removes what interrupted transactions left, once the credentials for it are known: with a lake's first session.
-fn tidy(engine: &Weak<Engine>, woken: &Receiver<()>) {
+/// Opens a spare instance, then keeps removing the files of interrupted transactions. That needs the lake's
+/// credentials, so it begins with the lake's first session.
+fn clean_up(engine: &Weak<Engine>, woken: &Receiver<()>) {
     if let Some(engine) = engine.upgrade() {
         engine.instances.warm_up();
     }
-    while woken.recv_timeout(TIDY_EVERY) != Err(RecvTimeoutError::Disconnected) {
+    while woken.recv_timeout(CLEANUP_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
         let Some(engine) = engine.upgrade().filter(|engine| !engine.is_stopping()) else { return };
         for instance in engine.instances.all() {
             staging::recover(&instance);

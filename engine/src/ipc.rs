@@ -1,4 +1,4 @@
-//! Record batches as Arrow IPC messages, the form in which they travel and are spilled.
+//! Encodes and decodes Arrow IPC messages, the format of record batches on the socket and in spill files.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -71,12 +71,12 @@ pub fn decode_batch(schema: &SchemaRef, message: &Buffer) -> Result<RecordBatch,
     let length = message.get(4..PREFIX_BYTES).ok_or_else(|| broken("too short"))?;
     let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
     let body_at = PREFIX_BYTES.saturating_add(length);
-    let metadata = message.get(PREFIX_BYTES..body_at).ok_or_else(|| broken("its metadata is cut off"))?;
+    let metadata = message.get(PREFIX_BYTES..body_at).ok_or_else(|| broken("the metadata is truncated"))?;
     let parsed = root_as_message(metadata).map_err(|error| broken(&error.to_string()))?;
-    let batch = parsed.header_as_record_batch().ok_or_else(|| broken("it is of another kind"))?;
+    let batch = parsed.header_as_record_batch().ok_or_else(|| broken("unexpected message type"))?;
     let body = message.slice(body_at);
     if usize::try_from(parsed.bodyLength()).is_ok_and(|expected| expected > body.len()) {
-        return Err(broken("its body is cut off"));
+        return Err(broken("the body is truncated"));
     }
     read_record_batch(&body, batch, schema.clone(), &HashMap::new(), None, &parsed.version())
 }

@@ -1,4 +1,4 @@
-//! `coldfront-engine`: arguments, start, stop.
+//! The entry point of `coldfront-engine`: argument parsing, startup and shutdown.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tikv_jemallocator::Jemalloc;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// DuckDB gets its memory here, too. With the C library's allocator a third of a short query's time went there.
+/// DuckDB also allocates through jemalloc. The C library's allocator took a third of the time of a short query.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Wrong arguments or configuration; also what clap uses.
+/// The arguments or the configuration are invalid. clap uses the same code.
 const EXIT_USAGE: u8 = 2;
 /// Something in the environment is missing or cannot be used.
 const EXIT_ENVIRONMENT: u8 = 3;
-/// Another engine is there already.
+/// Another engine is already running.
 const EXIT_IN_USE: u8 = 4;
 
 /// The engine warns if it cannot open this many files.
@@ -38,7 +38,7 @@ const OPEN_FILES_ADVISED: u64 = 16_384;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     if let Err(error) = coldfront_telemetry::log::start("engine") {
-        tracing::warn!("{error}; the log is as usual");
+        tracing::warn!("{error}; using the default log settings");
     }
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -100,14 +100,15 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
         threads: settings.threads,
         spill_limit_mb: settings.spill_limit_mb,
     };
-    let journals = JournalDir::open(state.journal_dir()).context("cannot read the staging journals")?;
+    let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     let (wake, woken) = std::sync::mpsc::channel();
     let instances = Instances::new(limits, gateway, journals, wake.clone());
     let engine = Engine::start(instances, spill, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
 }
 
-/// Raises the soft limit to the hard one. One process has the sockets and files of all sessions, so the usual 1024 are too few.
+/// Raises the soft limit to the hard limit. This process holds the sockets and files of all sessions, so the usual 1024
+/// are too few.
 fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
@@ -120,11 +121,11 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Asks the kernel for SIGTERM when the parent ends; the parent may have ended just before.
+/// Requests SIGTERM for when the parent exits, and checks that it has not exited already.
 fn end_with_parent() -> anyhow::Result<()> {
     let parent = rustix::process::getppid();
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-        .context("cannot ask to end with the parent process")?;
-    anyhow::ensure!(rustix::process::getppid() == parent, "the parent process ended during the start");
+        .context("could not set the parent-death signal")?;
+    anyhow::ensure!(rustix::process::getppid() == parent, "the parent process exited during startup");
     Ok(())
 }

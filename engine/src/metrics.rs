@@ -1,6 +1,6 @@
-//! Names, units and meanings of the engine's metrics, all in one place. It may not compute any of them.
+//! The names and help texts of the engine's metrics. Their values are computed elsewhere.
 //!
-//! A new metric is a constant here and a line in the list of its kind.
+//! To add a metric, define a constant and add it to the list for its type.
 
 use coldfront_core::frame::FallbackCause;
 
@@ -33,7 +33,7 @@ pub const SPILLED_BYTES_TOTAL: &str = "coldfront_engine_spilled_bytes_total";
 pub const SPILL_BYTES: &str = "coldfront_engine_spill_bytes";
 pub const STAGED_REMOVED_TOTAL: &str = "coldfront_engine_staged_objects_removed_total";
 
-/// Of relations on the write path `wal`. Labels: `database`, `table`.
+/// The delta metrics describe relations on the write path `wal`. Labels: `database`, `table`.
 pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
 pub const DELTA_OLDEST: &str = "coldfront_delta_oldest_timestamp_seconds";
@@ -44,22 +44,22 @@ pub const DELTA_DRAIN_SECONDS: &str = "coldfront_delta_drain_seconds";
 /// Counters with their help texts.
 pub const COUNTERS: &[(&str, &str)] = &[
     (GATEWAY_REQUESTS_TOTAL, "Requests served by the Iceberg gateway"),
-    (GATEWAY_UPSTREAM_RETRIES_TOTAL, "Requests repeated towards the Iceberg catalog"),
-    (GATEWAY_TOKEN_REQUESTS_TOTAL, "Access tokens asked of an OAuth2 endpoint"),
-    (GATEWAY_COMMITS_TOTAL, "Iceberg commits that passed the gateway, by outcome"),
-    (STATEMENTS_TOTAL, "Statements ended"),
+    (GATEWAY_UPSTREAM_RETRIES_TOTAL, "Retried requests to the Iceberg catalog"),
+    (GATEWAY_TOKEN_REQUESTS_TOTAL, "Access tokens requested from an OAuth2 endpoint"),
+    (GATEWAY_COMMITS_TOTAL, "Iceberg commits handled by the gateway, by outcome"),
+    (STATEMENTS_TOTAL, "Completed statements, by kind and outcome"),
     (PUSHDOWN_FALLBACKS_TOTAL, "Queries that were planned for pushdown and then executed by PostgreSQL, by cause"),
     (ROWS_SENT_TOTAL, "Rows sent to PostgreSQL"),
-    (SENT_BYTES_TOTAL, "Bytes of Arrow sent to PostgreSQL"),
+    (SENT_BYTES_TOTAL, "Bytes of Arrow data sent to PostgreSQL"),
     (ROWS_RECEIVED_TOTAL, "Rows received from PostgreSQL"),
-    (RECEIVED_BYTES_TOTAL, "Bytes of Arrow received from PostgreSQL"),
-    (PARKED_STREAMS_TOTAL, "Result streams that had to make way for another statement of their transaction"),
+    (RECEIVED_BYTES_TOTAL, "Bytes of Arrow data received from PostgreSQL"),
+    (PARKED_STREAMS_TOTAL, "Result streams buffered so that another statement of their transaction could run"),
     (SPILLED_BYTES_TOTAL, "Bytes of parked streams and spooled inputs written to disk"),
-    (STAGED_REMOVED_TOTAL, "Objects written for transactions that then failed, and removed again"),
+    (STAGED_REMOVED_TOTAL, "Staged objects removed because their transaction did not commit"),
 ];
 
-/// Counters whose labels are known beforehand. They stand at zero from the start: a rate misses the event that a series
-/// begins with.
+/// Counters whose labels are known in advance. They are initialised to zero, because `rate()` misses the event that
+/// creates a series.
 pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (GATEWAY_TOKEN_REQUESTS_TOTAL, &[("outcome", "ok")]),
     (GATEWAY_TOKEN_REQUESTS_TOTAL, &[("outcome", "failed")]),
@@ -86,24 +86,24 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
 
 /// Gauges with their help texts.
 pub const GAUGES: &[(&str, &str)] = &[
-    (GATEWAY_REGISTRATIONS, "Lakes registered at the Iceberg gateway"),
-    (SESSIONS, "Sessions connected now"),
-    (INSTANCES, "DuckDB instances alive now"),
-    (SPILL_BYTES, "Bytes of parked streams and spooled inputs on disk now"),
+    (GATEWAY_REGISTRATIONS, "Lakes registered with the Iceberg gateway"),
+    (SESSIONS, "Connected sessions"),
+    (INSTANCES, "Open DuckDB instances"),
+    (SPILL_BYTES, "Bytes of parked streams and spooled inputs currently on disk"),
 ];
 
-/// Gauges that come with their labels.
+/// Gauges whose labels are known only at run time.
 pub const LABELLED_GAUGES: &[(&str, &str)] = &[
-    (DELTA_ROWS, "Rows that wait for a drain to bring them to the lake"),
-    (DELTA_BYTES, "Bytes of rows that wait for a drain"),
-    (DELTA_OLDEST, "When the oldest row that waits for a drain was committed; 0 for none"),
-    (DELTA_HOLDERS, "Open transactions that keep the next drain waiting"),
+    (DELTA_ROWS, "Rows waiting to be drained to the lake"),
+    (DELTA_BYTES, "Bytes of rows waiting to be drained"),
+    (DELTA_OLDEST, "Commit time of the oldest row waiting to be drained, or 0 if there is none"),
+    (DELTA_HOLDERS, "Open transactions that block the next drain"),
     (DELTA_DRAINS, "Drains since the server started"),
-    (DELTA_DRAIN_SECONDS, "Time that drains took since the server started"),
+    (DELTA_DRAIN_SECONDS, "Time spent in drains since the server started"),
 ];
 
 /// Histograms with their help texts; all in seconds.
 pub const HISTOGRAMS: &[(&str, &str)] = &[
-    (GATEWAY_REQUEST_SECONDS, "Time from the head of a gateway request to the head of its answer"),
-    (STATEMENT_SECONDS, "Time from a statement's arrival to its answer, in seconds"),
+    (GATEWAY_REQUEST_SECONDS, "Time from the headers of a gateway request to the headers of its response"),
+    (STATEMENT_SECONDS, "Time from a statement's arrival to its response, in seconds"),
 ];

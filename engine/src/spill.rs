@@ -1,7 +1,7 @@
-//! Files that hold what does not fit in memory: parked result streams and spooled inputs.
+//! Spill files for parked result streams and spooled inputs that do not fit in memory.
 //!
-//! A spill file has no name once it is open, so a crash leaves none behind. All files of the process share one cap.
-//! DuckDB's own spill directories are capped by DuckDB and not counted here.
+//! A spill file is unlinked as soon as it is open, so a crash leaves none behind. All files of the process share one
+//! size limit. DuckDB limits its own spill directories, which are not counted here.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,18 +14,18 @@ use metrics::{counter, gauge};
 
 use crate::metrics as names;
 
-/// Why something could not be spilled.
+/// A spill file could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SpillError {
     #[error("the spill directory {directory} reached its limit of {limit_mb} MiB")]
     Full { directory: PathBuf, limit_mb: u64 },
     #[error("the disk that holds the spill directory {directory} is full")]
     Disk { directory: PathBuf, source: io::Error },
-    #[error("cannot use the spill directory {directory}")]
+    #[error("could not use the spill directory {directory}")]
     Io { directory: PathBuf, source: io::Error },
 }
 
-/// The spill directory and its cap.
+/// The spill directory and its size limit.
 #[derive(Debug)]
 pub struct Spill {
     directory: PathBuf,
@@ -82,7 +82,7 @@ impl Spill {
     }
 }
 
-/// A file of blocks; its space is given back when it is dropped.
+/// A file of blocks. Dropping it releases its space.
 #[derive(Debug)]
 pub struct SpillFile {
     file: File,
@@ -90,7 +90,7 @@ pub struct SpillFile {
     spill: Arc<Spill>,
 }
 
-/// Where a block stands in its file.
+/// The position of a block in its file.
 #[derive(Debug, Clone, Copy)]
 pub struct Block {
     offset: u64,
@@ -101,7 +101,7 @@ impl SpillFile {
     pub fn append(&mut self, bytes: &[u8]) -> Result<Block, SpillError> {
         self.spill.reserve(bytes.len() as u64)?;
         let block = Block { offset: self.length, length: bytes.len() };
-        // Counted before it is written, so that a partial write is given back too.
+        // Count the bytes first, so that the reservation is also released after a partial write.
         self.length += bytes.len() as u64;
         self.file.write_all_at(bytes, block.offset).map_err(|source| self.spill.error(source))?;
         Ok(block)

@@ -1,4 +1,4 @@
-//! The state directory: at most one engine uses it, and what a crashed one left in it is removed.
+//! Locks the state directory for one engine, and removes spill files left by a crash.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 pub enum StateError {
     #[error("another engine uses the state directory {path}")]
     InUse { path: PathBuf },
-    #[error("cannot use {path} in the state directory")]
+    #[error("could not use {path} in the state directory")]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// The directory, locked for as long as this lives.
+/// The state directory, which stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateDir {
     root: PathBuf,
-    /// The lock goes with the file.
+    /// Closing the file releases the lock.
     _lock: File,
 }
 
@@ -59,7 +59,7 @@ impl StateDir {
     }
 }
 
-/// For the owner only: spilled rows are user data.
+/// Creates a directory that only its owner can access, because spill files contain user data.
 fn make_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

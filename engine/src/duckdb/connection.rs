@@ -1,4 +1,4 @@
-//! A connection: runs statements to their end, or opens result streams.
+//! DuckDB connections, which execute statements and open result streams.
 
 use std::ffi::{CStr, CString};
 use std::ptr;
@@ -13,7 +13,7 @@ use super::error::{Error, Kind};
 use super::pending::Pending;
 use super::stream::ResultStream;
 
-/// A connection and the transaction in it. Only one result stream may be open on it; another statement ends it.
+/// A connection with its transaction. It has at most one open result stream, which the next statement invalidates.
 pub struct Connection {
     raw: Arc<RawConnection>,
     id: u64,
@@ -22,7 +22,7 @@ pub struct Connection {
 /// The C handle. Shared so that an [`Interrupter`] can reach it from another thread.
 pub(super) struct RawConnection {
     pub(super) handle: ffi::duckdb_connection,
-    /// Whether somebody asked the latest statement to stop.
+    /// Whether an interrupt was requested for the latest statement.
     interrupted: AtomicBool,
     /// Keeps the database open for as long as the connection lives.
     _database: Arc<Database>,
@@ -31,13 +31,13 @@ pub(super) struct RawConnection {
 // SAFETY: the only call made through a shared reference from another thread is `duckdb_interrupt`, which is meant for
 // that; every other use goes through `&mut Connection` or a `ResultStream`, which one thread owns at a time.
 unsafe impl Send for RawConnection {}
-// SAFETY: as above.
+// SAFETY: concurrent threads only call `duckdb_interrupt`, which is thread-safe.
 unsafe impl Sync for RawConnection {}
 
 impl RawConnection {
-    /// An interrupt that nobody asked for is DuckDB's own: when one thread of a statement fails, the others are stopped,
-    /// and what is reported may be that (DuckDB 1.5.5). The error itself is lost then.
-    pub(super) fn judge(&self, error: Error) -> Error {
+    /// Reclassifies an interrupt that was not requested. When one thread of a statement fails, DuckDB 1.5.5 interrupts
+    /// the others and may report that interrupt instead of the original error.
+    pub(super) fn classify(&self, error: Error) -> Error {
         match error.is_interrupt() && !self.interrupted.load(Ordering::Acquire) {
             true => Error::new(Kind::CauseLost, error.message),
             false => error,
@@ -47,12 +47,12 @@ impl RawConnection {
 
 impl Drop for RawConnection {
     fn drop(&mut self) {
-        // SAFETY: opened by us, closed once.
+        // SAFETY: this value owns the handle and closes it only here.
         unsafe { ffi::duckdb_disconnect(&mut self.handle) };
     }
 }
 
-/// Stops whatever runs on a connection, from any thread. Does nothing once the connection is closed.
+/// Interrupts a connection's statement from any thread. It does nothing once the connection is closed.
 #[derive(Clone)]
 pub struct Interrupter(Weak<RawConnection>);
 
@@ -71,7 +71,7 @@ impl Connection {
         let mut handle = ptr::null_mut();
         // SAFETY: the database is open and the out-pointer valid.
         if unsafe { ffi::duckdb_connect(database.raw(), &mut handle) } != ffi::DuckDBSuccess {
-            return Err(Error::new(Kind::Connection, "cannot open a connection"));
+            return Err(Error::new(Kind::Connection, "could not open a DuckDB connection"));
         }
         let raw = Arc::new(RawConnection { handle, interrupted: AtomicBool::new(false), _database: database });
         let mut context = ptr::null_mut();
@@ -85,7 +85,7 @@ impl Connection {
         Ok(Self { raw, id })
     }
 
-    /// DuckDB's number for this connection, unique within its database.
+    /// Returns DuckDB's connection ID, which is unique within the database.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -96,9 +96,9 @@ impl Connection {
 
     /// Runs every statement in `sql` and returns how many rows the last one changed.
     ///
-    /// Statements are prepared and then executed, never run by `duckdb_query`: that way a write is bound twice, and the
-    /// second time its scan sees the same state of an Iceberg table as its commit. Bound once, the scan may see an older
-    /// one (DuckDB 1.5.5).
+    /// Statements are prepared and then executed instead of being passed to `duckdb_query`. This binds a write twice,
+    /// and the second time its scan sees the same state of an Iceberg table as its commit. With a single bind, the scan
+    /// may see an older state (DuckDB 1.5.5).
     pub fn execute(&mut self, sql: &str) -> Result<u64, Error> {
         self.statement(|connection| {
             let script = Script::parse(connection, sql)?;
@@ -121,8 +121,9 @@ impl Connection {
         })
     }
 
-    /// The same for a query in a transaction that only reads, which is bound once. A prepared statement is bound again before it
-    /// runs, with all that the catalog is asked for each table; here its text is a parameter, without which nothing can be.
+    /// Streams a query of a read-only transaction, binding it only once. DuckDB normally rebinds a prepared statement
+    /// before it runs, which repeats the catalog requests for each table. Passing the query as a parameter defers
+    /// binding until execution.
     pub fn stream_query(&mut self, sql: &str) -> Result<ResultStream, Error> {
         if !is_select(sql) {
             return self.stream(sql);
@@ -134,7 +135,7 @@ impl Connection {
         })
     }
 
-    /// The same for one statement, which is begun only: its first rows are waited for when they are asked for.
+    /// Starts one statement as a stream, without waiting for its first rows.
     pub fn stream_ahead(&mut self, sql: &str) -> Result<ResultStream, Error> {
         self.statement(|connection| {
             let script = Script::parse(connection, sql)?;
@@ -144,7 +145,7 @@ impl Connection {
 
     fn statement<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         self.raw.interrupted.store(false, Ordering::Release);
-        run(self).map_err(|error| self.raw.judge(error))
+        run(self).map_err(|error| self.raw.classify(error))
     }
 
     pub(super) fn handle(&self) -> ffi::duckdb_connection {
@@ -157,7 +158,7 @@ fn is_select(sql: &str) -> bool {
     ["SELECT", "WITH"].iter().any(|word| first.get(..word.len()).is_some_and(|first| first.eq_ignore_ascii_case(word)))
 }
 
-/// A parsed text of one or more statements.
+/// One or more parsed statements.
 struct Script {
     raw: ffi::duckdb_extracted_statements,
     count: ffi::idx_t,
@@ -174,7 +175,7 @@ impl Script {
             // SAFETY: `raw` was set by the call above and owns the text.
             let reason = unsafe { ffi::duckdb_extract_statements_error(script.raw) };
             if reason.is_null() {
-                return Err(Error::new(Kind::Parser, "the text holds no statement"));
+                return Err(Error::new(Kind::Parser, "the query string contains no statement"));
             }
             // SAFETY: not null, owned by `raw`, which is still alive.
             return Err(unsafe { Error::from_c(reason) });
@@ -197,7 +198,7 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // SAFETY: destroyed once, also after a failed parse, as the API asks.
+        // SAFETY: this value owns the handle. The API requires destroying it even after a failed parse.
         unsafe { ffi::duckdb_destroy_extracted(&mut self.raw) };
     }
 }
@@ -208,13 +209,13 @@ pub(super) struct Prepared {
 
 impl Prepared {
     fn execute(&self) -> Result<u64, Error> {
-        // SAFETY: the statement is prepared, and outlives its run.
+        // SAFETY: the statement is prepared and outlives the pending result.
         let mut result = unsafe { Pending::new(self.raw, false) }?.run()?;
-        // SAFETY: a successful result.
+        // SAFETY: the result is valid, because execution succeeded.
         Ok(unsafe { ffi::duckdb_rows_changed(&mut result.raw) })
     }
 
-    /// Gives the only parameter its value.
+    /// Binds the statement's only parameter.
     fn bind(&self, text: &str) -> Result<(), Error> {
         // SAFETY: the statement is prepared; the text is copied.
         let state =
@@ -226,16 +227,17 @@ impl Prepared {
         ResultStream::new(self.begin()?.run()?, connection)
     }
 
-    /// Begins to run it as a stream. The statement has to live as long.
+    /// Starts streaming execution. The statement must outlive the returned value.
     pub(super) fn begin(&self) -> Result<Pending, Error> {
         // SAFETY: the statement is prepared; both callers keep it for as long as it runs.
         unsafe { Pending::new(self.raw, true) }
     }
 
-    /// Names and types of the columns that it is going to have.
+    /// Returns the names and types of the result columns.
     pub(super) fn columns(&self) -> (Vec<CString>, LogicalTypes) {
         let (mut names, mut types) = (Vec::new(), LogicalTypes::default());
-        // SAFETY: the statement is prepared; indexes are in range. Types and names are ours, and the latter are copied.
+        // SAFETY: the statement is prepared and the indexes are in range. We own the returned types and names, and copy
+        // each name before freeing it.
         unsafe {
             for column in 0..ffi::duckdb_prepared_statement_column_count(self.raw) {
                 types.0.push(ffi::duckdb_prepared_statement_column_logical_type(self.raw, column));
@@ -250,12 +252,12 @@ impl Prepared {
 
 impl Drop for Prepared {
     fn drop(&mut self) {
-        // SAFETY: destroyed once, also after a failed prepare, as the API asks.
+        // SAFETY: this value owns the handle. The API requires destroying it even after a failed prepare.
         unsafe { ffi::duckdb_destroy_prepare(&mut self.raw) };
     }
 }
 
-/// A result that is destroyed with its owner.
+/// A DuckDB result that is destroyed on drop.
 pub(super) struct OwnedResult {
     pub(super) raw: ffi::duckdb_result,
 }
@@ -281,18 +283,18 @@ impl OwnedResult {
     pub(super) fn error(&mut self) -> Option<Error> {
         // SAFETY: the result is initialised; the text belongs to it.
         let text = unsafe { ffi::duckdb_result_error(&mut self.raw) };
-        // SAFETY: not null, and valid until the result is destroyed.
+        // SAFETY: the string is not null and stays valid until the result is destroyed.
         (!text.is_null()).then(|| unsafe { Error::from_c(text) })
     }
 }
 
 pub(super) fn no_reason() -> Error {
-    Error::new(Kind::Other, "DuckDB gave no reason")
+    Error::new(Kind::Other, "DuckDB returned no error message")
 }
 
 impl Drop for OwnedResult {
     fn drop(&mut self) {
-        // SAFETY: destroyed once; an unused result is allowed.
+        // SAFETY: this value owns the result, and the API accepts an empty one.
         unsafe { ffi::duckdb_destroy_result(&mut self.raw) };
     }
 }
@@ -302,14 +304,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupt_is_a_cancel_only_if_somebody_asked() {
+    fn an_interrupt_is_a_cancel_only_if_requested() {
         let mut connection = Database::open(&[]).unwrap().connect().unwrap();
         let stopped = || Error::from_text("INTERRUPT Error: Interrupted!");
-        assert_eq!(connection.raw.judge(stopped()).kind, Kind::CauseLost);
+        assert_eq!(connection.raw.classify(stopped()).kind, Kind::CauseLost);
         connection.interrupter().interrupt();
-        assert_eq!(connection.raw.judge(stopped()).kind, Kind::Interrupt);
+        assert_eq!(connection.raw.classify(stopped()).kind, Kind::Interrupt);
         connection.execute("SELECT 1").unwrap();
-        assert_eq!(connection.raw.judge(stopped()).kind, Kind::CauseLost);
-        assert_eq!(connection.raw.judge(Error::from_text("IO Error: x")).kind, Kind::Io);
+        assert_eq!(connection.raw.classify(stopped()).kind, Kind::CauseLost);
+        assert_eq!(connection.raw.classify(Error::from_text("IO Error: x")).kind, Kind::Io);
     }
 }

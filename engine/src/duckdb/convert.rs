@@ -15,17 +15,17 @@ use super::error::{Error, Kind};
 /// DuckDB's settings for the Arrow arrays it produces.
 pub(super) struct ArrowOptions(ffi::duckdb_arrow_options);
 
-// SAFETY: a plain settings object without thread affinity.
+// SAFETY: the options are plain data without thread affinity.
 unsafe impl Send for ArrowOptions {}
 
 impl ArrowOptions {
-    /// Takes the settings that belong to a result.
+    /// Returns the options of a result.
     pub(super) fn of_result(result: &mut ffi::duckdb_result) -> Self {
         // SAFETY: the result is initialised; we own what is returned.
         Self(unsafe { ffi::duckdb_result_get_arrow_options(result) })
     }
 
-    /// Takes the settings of a connection.
+    /// Returns the options of a connection.
     pub(super) fn of_connection(connection: &RawConnection) -> Self {
         let mut out = ptr::null_mut();
         // SAFETY: the connection is open; we own what is returned.
@@ -70,7 +70,7 @@ impl ArrowOptions {
 
 impl Drop for ArrowOptions {
     fn drop(&mut self) {
-        // SAFETY: destroyed once.
+        // SAFETY: this value owns the options and destroys them only here.
         unsafe { ffi::duckdb_destroy_arrow_options(&mut self.0) };
     }
 }
@@ -105,7 +105,7 @@ impl Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        // SAFETY: destroyed once.
+        // SAFETY: this value owns the chunk and destroys it only here.
         unsafe { ffi::duckdb_destroy_data_chunk(&mut self.0) };
     }
 }
@@ -116,7 +116,7 @@ pub(super) struct FromArrow {
     schema: SchemaRef,
 }
 
-// SAFETY: a description of types without thread affinity; it is used by one thread at a time.
+// SAFETY: the converted schema has no thread affinity, and one thread uses it at a time.
 unsafe impl Send for FromArrow {}
 
 impl FromArrow {
@@ -134,12 +134,12 @@ impl FromArrow {
     /// The chunk shares the batch's buffers and keeps them alive.
     pub(super) fn chunk(&self, connection: &Connection, batch: &RecordBatch) -> Result<Chunk, Error> {
         if batch.schema_ref().fields() != self.schema.fields() {
-            return Err(Error::new(Kind::InvalidInput, "a batch has other columns than its input"));
+            return Err(Error::new(Kind::InvalidInput, "record batch does not match the schema of its input"));
         }
         let (mut array, _) = to_ffi(&StructArray::from(batch.clone()).to_data()).map_err(arrow_error)?;
         let mut raw = ptr::null_mut();
-        // SAFETY: all handles are alive and the array has the columns of the converted schema. DuckDB takes the array
-        // over by moving out of the struct; `release` in what stays behind tells whether it did.
+        // SAFETY: all handles are valid and the array matches the converted schema. If DuckDB takes ownership of the
+        // array, it clears the struct's `release` callback, so the array is released only once.
         let error = unsafe {
             ffi::duckdb_data_chunk_from_arrow(connection.handle(), ptr::from_mut(&mut array).cast(), self.raw, &mut raw)
         };
@@ -161,7 +161,7 @@ impl FromArrow {
 
 impl Drop for FromArrow {
     fn drop(&mut self) {
-        // SAFETY: destroyed once.
+        // SAFETY: this value owns the converted schema and destroys it only here.
         unsafe { ffi::duckdb_destroy_arrow_converted_schema(&mut self.raw) };
     }
 }
@@ -170,16 +170,16 @@ pub(super) fn take_error(mut data: ffi::duckdb_error_data) -> Result<(), Error> 
     if data.is_null() {
         return Ok(());
     }
-    // SAFETY: not null, and owned by us until the destroy below.
+    // SAFETY: `data` is not null, and we own it until it is destroyed below.
     let error = unsafe {
         let failed = ffi::duckdb_error_data_has_error(data);
         failed.then(|| Error::from_c(ffi::duckdb_error_data_message(data)))
     };
-    // SAFETY: destroyed once.
+    // SAFETY: we own `data` and do not use it again.
     unsafe { ffi::duckdb_destroy_error_data(&mut data) };
     error.map_or(Ok(()), Err)
 }
 
 pub(super) fn arrow_error(error: arrow_schema::ArrowError) -> Error {
-    Error::new(Kind::Internal, format!("Arrow conversion: {error}"))
+    Error::new(Kind::Internal, format!("could not convert Arrow data: {error}"))
 }

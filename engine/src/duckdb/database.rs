@@ -1,4 +1,4 @@
-//! Opens and closes a DuckDB database in memory.
+//! Opens and closes in-memory DuckDB databases.
 
 use std::ffi::{CStr, CString};
 use std::ptr;
@@ -12,14 +12,14 @@ use super::input::{self, InputSource};
 use super::log::{self, LogSink};
 use super::udf;
 
-/// One in-memory database. It is closed when this and the last of its connections are gone.
+/// An in-memory database. Its connections keep it open.
 pub struct Database {
     raw: ffi::duckdb_database,
 }
 
 // SAFETY: DuckDB synchronises everything that is reached through a database handle; the handle itself never changes.
 unsafe impl Send for Database {}
-// SAFETY: as above.
+// SAFETY: DuckDB synchronises concurrent calls on a database handle.
 unsafe impl Sync for Database {}
 
 impl Database {
@@ -28,10 +28,10 @@ impl Database {
         let mut config = ptr::null_mut();
         // SAFETY: the out-pointer is valid; the object is destroyed below on every path.
         if unsafe { ffi::duckdb_create_config(&mut config) } != ffi::DuckDBSuccess {
-            return Err(Error::new(Kind::OutOfMemory, "cannot allocate a configuration"));
+            return Err(Error::new(Kind::OutOfMemory, "could not allocate a DuckDB configuration"));
         }
         let opened = Self::open_with(config, settings);
-        // SAFETY: created above and not used afterwards.
+        // SAFETY: we own `config` and do not use it again.
         unsafe { ffi::duckdb_destroy_config(&mut config) };
         opened
     }
@@ -53,7 +53,7 @@ impl Database {
         if state != ffi::DuckDBSuccess {
             // SAFETY: on failure `reason` is null or a string that we own and must free.
             let error = unsafe { Error::from_c(reason) };
-            // SAFETY: as above; freeing null is allowed.
+            // SAFETY: DuckDB allocated `reason`, and `duckdb_free` accepts null.
             unsafe { ffi::duckdb_free(reason.cast()) };
             return Err(error);
         }
@@ -65,7 +65,7 @@ impl Database {
         Connection::open(self.clone())
     }
 
-    /// Offers `source` as the table function [`input::INPUT_FUNCTION`] on every connection of this database.
+    /// Registers `source` as the table function [`input::INPUT_FUNCTION`] for all connections.
     pub fn serve_inputs(self: &Arc<Self>, source: Arc<dyn InputSource>) -> Result<(), Error> {
         input::register(&self.connect()?, source)
     }
@@ -87,18 +87,18 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // SAFETY: opened by us and closed once; connections hold an `Arc` to us, so none is left.
+        // SAFETY: this value owns the handle. Every connection holds an `Arc` to it, so none is still open.
         unsafe { ffi::duckdb_close(&mut self.raw) };
     }
 }
 
 /// The version of the library that is loaded.
 pub fn library_version() -> String {
-    // SAFETY: returns a static NUL-terminated string.
+    // SAFETY: the function returns a static NUL-terminated string.
     unsafe { CStr::from_ptr(ffi::duckdb_library_version()) }.to_string_lossy().into_owned()
 }
 
-/// SQL text cannot hold a NUL; saying so beats a silent cut.
+/// Converts to a C string. A NUL character is an error, because it would silently truncate the SQL.
 pub(super) fn c_string(text: &str) -> Result<CString, Error> {
-    CString::new(text).map_err(|_| Error::new(Kind::Parser, "the text holds a NUL character"))
+    CString::new(text).map_err(|_| Error::new(Kind::Parser, "the query string contains a NUL character"))
 }

@@ -1,10 +1,9 @@
-//! DuckDB errors as values. It classifies by the prefix that DuckDB itself puts before every message and
-//! interprets nothing else.
+//! DuckDB's errors, classified only by the prefix that DuckDB adds to each message.
 
 use std::ffi::CStr;
 use std::os::raw::c_char;
 
-/// DuckDB's own class of an error.
+/// DuckDB's error class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     OutOfRange,
@@ -28,7 +27,7 @@ pub enum Kind {
     Http,
     MissingExtension,
     InvalidConfiguration,
-    /// A part of the statement failed, and all that is known is that the other parts were stopped.
+    /// One thread of the statement failed, but DuckDB reported only that the others were interrupted.
     CauseLost,
     Other,
 }
@@ -59,7 +58,7 @@ const PREFIXES: &[(&str, Kind)] = &[
     ("Invalid Configuration Error", Kind::InvalidConfiguration),
 ];
 
-/// What DuckDB puts before the error of a statement that failed while its result was read.
+/// The prefix that DuckDB adds if a statement fails while its result is being read.
 const FAILED_BEFORE: &str =
     "Invalid Input Error: Attempting to execute an unsuccessful or closed pending query result\nError: ";
 
@@ -94,13 +93,13 @@ impl Error {
     /// `text` is null or points to a NUL-terminated string that stays valid during the call.
     pub(super) unsafe fn from_c(text: *const c_char) -> Self {
         if text.is_null() {
-            return Self::new(Kind::Other, "DuckDB gave no reason");
+            return Self::new(Kind::Other, "DuckDB returned no error message");
         }
-        // SAFETY: not null, and the caller vouches for the rest.
+        // SAFETY: `text` is not null, so it points to a NUL-terminated string that is valid during this call.
         Self::from_text(&unsafe { CStr::from_ptr(text) }.to_string_lossy())
     }
 
-    /// True when a statement ended because someone asked it to.
+    /// Returns true if the statement was interrupted on request.
     pub fn is_interrupt(&self) -> bool {
         self.kind == Kind::Interrupt
     }

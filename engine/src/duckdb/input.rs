@@ -1,7 +1,7 @@
-//! The table function that reads rows coming from outside: `coldfront_input(N)`.
+//! The table function `coldfront_input(N)`, which reads rows sent by a backend.
 //!
-//! What number N means is decided by an [`InputSource`], which is told the connection that asks. Panics must not
-//! cross into C++, so the callbacks only delegate and turn every failure into DuckDB's own error.
+//! An [`InputSource`] resolves the number N for the calling connection. Panics must not unwind into C++, so the
+//! callbacks only delegate, and report every failure as a DuckDB error.
 
 use std::ffi::{CString, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,24 +19,24 @@ use super::error::{Error, Kind};
 /// Name of the table function.
 pub const INPUT_FUNCTION: &str = "coldfront_input";
 
-/// Knows the inputs that may be read.
+/// Resolves input numbers.
 pub trait InputSource: Send + Sync {
-    /// Opens input `number` for the statement on connection `connection_id`; the error names what is wrong.
+    /// Opens input `number` for the statement on connection `connection_id`.
     fn open(&self, connection_id: u64, number: u64) -> Result<Arc<dyn InputReader>, String>;
 }
 
-/// A scan in progress: gives batches until `None`.
+/// A running scan, which returns batches and then `None`.
 pub type BatchSource = Box<dyn FnMut() -> Result<Option<RecordBatch>, String> + Send>;
 
 /// One input.
 pub trait InputReader: Send + Sync {
-    /// Columns; waits until they are known.
+    /// Returns the schema, waiting for it if necessary.
     fn schema(&self) -> Result<SchemaRef, String>;
     /// Number of rows, when it is known.
     fn rows(&self) -> Option<u64>;
-    /// A connection for type conversion, used by nobody else.
+    /// Opens a dedicated connection for type conversion.
     fn converter(&self) -> Result<Connection, String>;
-    /// Starts reading from the first row; the scan that results ends with `None`.
+    /// Starts a scan at the first row.
     fn scan(self: Arc<Self>) -> Result<BatchSource, String>;
 }
 
@@ -64,12 +64,12 @@ pub(super) fn register(connection: &Connection, source: Arc<dyn InputSource>) ->
     if state == ffi::DuckDBSuccess {
         Ok(())
     } else {
-        Err(Error::new(Kind::Catalog, format!("cannot register {INPUT_FUNCTION}")))
+        Err(Error::new(Kind::Catalog, format!("could not register {INPUT_FUNCTION}")))
     }
 }
 
-/// What binding leaves for execution.
-struct Bound {
+/// The state that the bind callback passes to execution.
+struct BindData {
     reader: Arc<dyn InputReader>,
 }
 
@@ -110,7 +110,7 @@ impl ScanState {
 }
 
 unsafe extern "C" fn free<T>(data: *mut c_void) {
-    // SAFETY: DuckDB passes back, once, the pointer that was made by `Box::into_raw` for this type.
+    // SAFETY: DuckDB calls this once, with the pointer that `Box::into_raw` returned for this type.
     drop(unsafe { Box::from_raw(data.cast::<T>()) });
 }
 
@@ -124,7 +124,7 @@ fn guarded<T>(body: impl FnOnce() -> Result<T, String>) -> Result<T, CString> {
 unsafe extern "C" fn bind_callback(info: ffi::duckdb_bind_info) {
     // SAFETY: `info` is valid during the callback.
     if let Err(text) = guarded(|| unsafe { bind(info) }) {
-        // SAFETY: as above.
+        // SAFETY: `info` is valid during the callback, and DuckDB copies the message.
         unsafe { ffi::duckdb_bind_set_error(info, text.as_ptr()) };
     }
 }
@@ -158,16 +158,16 @@ unsafe fn bind(info: ffi::duckdb_bind_info) -> Result<(), String> {
         // SAFETY: `info` is valid.
         unsafe { ffi::duckdb_bind_set_cardinality(info, rows, true) };
     }
-    let bound = Box::into_raw(Box::new(Bound { reader }));
-    // SAFETY: handed over together with the callback that frees it.
-    unsafe { ffi::duckdb_bind_set_bind_data(info, bound.cast(), Some(free::<Bound>)) };
+    let bound = Box::into_raw(Box::new(BindData { reader }));
+    // SAFETY: DuckDB takes ownership of the box, and frees it with the matching callback.
+    unsafe { ffi::duckdb_bind_set_bind_data(info, bound.cast(), Some(free::<BindData>)) };
     Ok(())
 }
 
 unsafe extern "C" fn init_callback(info: ffi::duckdb_init_info) {
     // SAFETY: `info` is valid during the callback.
     if let Err(text) = guarded(|| unsafe { init(info) }) {
-        // SAFETY: as above.
+        // SAFETY: `info` is valid during the callback, and DuckDB copies the message.
         unsafe { ffi::duckdb_init_set_error(info, text.as_ptr()) };
     }
 }
@@ -177,10 +177,10 @@ unsafe extern "C" fn init_callback(info: ffi::duckdb_init_info) {
 unsafe fn init(info: ffi::duckdb_init_info) -> Result<(), String> {
     // SAFETY: the bind data was set by `bind`; indexes are below the count.
     let (bound, projection) = unsafe {
-        let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<Bound>();
+        let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<BindData>();
         let columns = ffi::duckdb_init_get_column_count(info);
         let projection = (0..columns).map(|i| ffi::duckdb_init_get_column_index(info, i) as usize).collect();
-        // Rows arrive in one order from one place.
+        // The input is a single ordered stream.
         ffi::duckdb_init_set_max_threads(info, 1);
         (bound, projection)
     };
@@ -189,7 +189,7 @@ unsafe fn init(info: ffi::duckdb_init_info) -> Result<(), String> {
     let next = bound.reader.clone().scan()?;
     let state = Mutex::new(ScanState { connection, from_arrow, next, batch: None });
     let scan = Box::into_raw(Box::new(Scan { state, projection }));
-    // SAFETY: handed over together with the callback that frees it.
+    // SAFETY: DuckDB takes ownership of the box, and frees it with the matching callback.
     unsafe { ffi::duckdb_init_set_init_data(info, scan.cast(), Some(free::<Scan>)) };
     Ok(())
 }
@@ -197,7 +197,7 @@ unsafe fn init(info: ffi::duckdb_init_info) -> Result<(), String> {
 unsafe extern "C" fn rows_callback(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     // SAFETY: `info` and `output` are valid during the callback.
     if let Err(text) = guarded(|| unsafe { rows(info, output) }) {
-        // SAFETY: as above.
+        // SAFETY: `info` is valid during the callback, and DuckDB copies the message.
         unsafe { ffi::duckdb_function_set_error(info, text.as_ptr()) };
     }
 }
@@ -207,16 +207,17 @@ unsafe extern "C" fn rows_callback(info: ffi::duckdb_function_info, output: ffi:
 unsafe fn rows(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) -> Result<(), String> {
     // SAFETY: the init data was set by `init` and lives as long as the scan.
     let scan = unsafe { &*ffi::duckdb_function_get_init_data(info).cast::<Scan>() };
-    // SAFETY: a pure function of the library.
+    // SAFETY: the function has no preconditions.
     let limit = unsafe { ffi::duckdb_vector_size() } as usize;
     let mut state = scan.state.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(chunk) = state.chunk(limit)? else {
-        // SAFETY: an empty output ends the scan.
+        // SAFETY: `output` is valid during the callback. An empty chunk ends the scan.
         unsafe { ffi::duckdb_data_chunk_set_size(output, 0) };
         return Ok(());
     };
     for (target, source) in scan.projection.iter().enumerate() {
-        // The virtual row number stands beyond the columns; it is asked for when no column is (`count(*)`), and any value does.
+        // DuckDB requests the virtual row ID if it needs no column, as for `count(*)`. Its index is out of range, and
+        // its value does not matter.
         let vector = chunk.vector(*source);
         if !vector.is_null() {
             // SAFETY: both vectors are alive and have the same type; the reference keeps the source's buffers alive.
@@ -228,7 +229,7 @@ unsafe fn rows(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) 
             };
         }
     }
-    // SAFETY: at most `limit` rows, which is the capacity of the output.
+    // SAFETY: the chunk has at most `limit` rows, which is the capacity of the output.
     unsafe { ffi::duckdb_data_chunk_set_size(output, chunk.rows() as ffi::idx_t) };
     Ok(())
 }

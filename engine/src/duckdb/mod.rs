@@ -1,7 +1,7 @@
 //! A small safe wrapper around DuckDB's C API: the only place in the engine with `unsafe`.
 //!
-//! It knows about databases, connections, statements, result streams, Arrow conversion, table inputs and log
-//! storage. It may not know about sessions, frames, Iceberg or configuration.
+//! It covers databases, connections, statements, result streams, Arrow conversion, table inputs and log storage. It
+//! must not depend on sessions, frames, Iceberg or configuration.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 

@@ -1,7 +1,7 @@
-//! Runs a prepared statement and leaves the processor to others while a thread of DuckDB waits for the store.
+//! Executes a prepared statement without busy-waiting.
 //!
-//! `duckdb_execute_prepared` asks for the next task again and again until there is one, which takes a whole core for as long
-//! as another thread has the only task and waits for an answer.
+//! `duckdb_execute_prepared` spins until a task is available. That occupies a whole core while another thread holds the
+//! only task and waits for the object store.
 
 use std::time::{Duration, Instant};
 use std::{ptr, thread};
@@ -11,8 +11,8 @@ use libduckdb_sys as ffi;
 use super::connection::{OwnedResult, no_reason};
 use super::error::Error;
 
-/// What a wait may add to itself, as a part of it, and at the least and the most.
-const PAUSE_PART: u32 = 16;
+/// Each sleep lasts the time waited so far divided by this number, within the bounds below.
+const PAUSE_DIVISOR: u32 = 16;
 const PAUSE_MIN: Duration = Duration::from_micros(10);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
@@ -22,10 +22,10 @@ pub(super) struct Pending {
 
 impl Pending {
     /// # Safety
-    /// The statement is prepared and outlives this.
+    /// `statement` must be prepared and must outlive the returned value.
     pub(super) unsafe fn new(statement: ffi::duckdb_prepared_statement, streams: bool) -> Result<Self, Error> {
         let mut pending = Self { raw: ptr::null_mut() };
-        // SAFETY: the caller's promise; the out-pointer is valid.
+        // SAFETY: the statement is prepared and outlives `pending`, and the out-pointer is valid.
         let state = unsafe {
             match streams {
                 true => ffi::duckdb_pending_prepared_streaming(statement, &mut pending.raw),
@@ -35,7 +35,7 @@ impl Pending {
         if state == ffi::DuckDBSuccess { Ok(pending) } else { Err(pending.error()) }
     }
 
-    /// Works on the statement until its result, or the first rows of its stream, are there.
+    /// Executes tasks until the result, or the first rows of a stream, are available.
     pub(super) fn run(self) -> Result<OwnedResult, Error> {
         let mut waiting_since = None;
         loop {
@@ -45,13 +45,13 @@ impl Pending {
                 ffi::duckdb_pending_state_DUCKDB_PENDING_RESULT_NOT_READY => waiting_since = None,
                 ffi::duckdb_pending_state_DUCKDB_PENDING_NO_TASKS_AVAILABLE => {
                     let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
-                    thread::sleep((waited / PAUSE_PART).clamp(PAUSE_MIN, PAUSE_MAX));
+                    thread::sleep((waited / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX));
                 }
                 _ => return Err(self.error()),
             }
         }
         let mut result = OwnedResult::empty();
-        // SAFETY: both are alive; the result is ours to fill.
+        // SAFETY: the pending result is valid, and `result` is an empty result that we own.
         let state = unsafe { ffi::duckdb_execute_pending(self.raw, &mut result.raw) };
         result.check(state)?;
         Ok(result)
@@ -60,14 +60,14 @@ impl Pending {
     fn error(&self) -> Error {
         // SAFETY: the text is null or belongs to the pending result, which is alive.
         let text = unsafe { ffi::duckdb_pending_error(self.raw) };
-        // SAFETY: not null.
+        // SAFETY: a non-null `text` is a NUL-terminated string that the pending result owns.
         if text.is_null() { no_reason() } else { unsafe { Error::from_c(text) } }
     }
 }
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        // SAFETY: destroyed once, also after a failure, as the API asks.
+        // SAFETY: this value owns the handle. The API requires destroying it even after a failure.
         unsafe { ffi::duckdb_destroy_pending(&mut self.raw) };
     }
 }

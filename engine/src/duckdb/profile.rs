@@ -1,4 +1,4 @@
-//! What a finished statement tells about itself: how many files its scans read.
+//! Extracts the number of scanned files from the profile of a finished statement.
 
 use std::ffi::CStr;
 
@@ -10,7 +10,7 @@ use super::connection::RawConnection;
 pub const ENABLE_SQL: &str = "PRAGMA enable_profiling = 'no_output'; \
      PRAGMA custom_profiling_settings = '{\"EXTRA_INFO\": \"true\"}'";
 
-/// How DuckDB names the number in a scan's description.
+/// The label of the file count in a scan's description.
 const LABEL: &str = "Total Files Read";
 
 /// Files read by all scans of the last statement on `connection`, if its scans read files.
@@ -20,13 +20,13 @@ pub(super) fn files_read(connection: &RawConnection) -> Option<u64> {
     (!root.is_null()).then(|| sum(root)).flatten()
 }
 
-/// Adds up a node of the tree and everything below it.
+/// Sums the file counts of a node and its descendants.
 fn sum(node: ffi::duckdb_profiling_info) -> Option<u64> {
     let mut total = of_node(node);
-    // SAFETY: a valid node; children are asked for below their count.
+    // SAFETY: `node` belongs to the connection's current profile.
     let children = unsafe { ffi::duckdb_profiling_info_get_child_count(node) };
     for index in 0..children {
-        // SAFETY: as above.
+        // SAFETY: `node` is valid and `index` is less than its child count.
         let child = unsafe { ffi::duckdb_profiling_info_get_child(node, index) };
         if let Some(files) = sum(child) {
             total = Some(total.unwrap_or(0) + files);
@@ -36,21 +36,21 @@ fn sum(node: ffi::duckdb_profiling_info) -> Option<u64> {
 }
 
 fn of_node(node: ffi::duckdb_profiling_info) -> Option<u64> {
-    // SAFETY: a valid node and a NUL-terminated key; we own the value.
+    // SAFETY: `node` is valid and the key is NUL-terminated. We own the returned value.
     let mut value = unsafe { ffi::duckdb_profiling_info_get_value(node, c"EXTRA_INFO".as_ptr()) };
     if value.is_null() {
         return None;
     }
-    // SAFETY: a live value; the text is ours to free.
+    // SAFETY: `value` is valid. We own the returned string.
     let text = unsafe { ffi::duckdb_get_varchar(value) };
-    // SAFETY: destroyed once.
+    // SAFETY: we own `value` and do not use it again.
     unsafe { ffi::duckdb_destroy_value(&mut value) };
     if text.is_null() {
         return None;
     }
-    // SAFETY: not null, NUL-terminated.
+    // SAFETY: `text` is a non-null, NUL-terminated string.
     let files = parse(&unsafe { CStr::from_ptr(text) }.to_string_lossy());
-    // SAFETY: allocated by DuckDB, freed once.
+    // SAFETY: DuckDB allocated `text`, and we do not use it again.
     unsafe { ffi::duckdb_free(text.cast()) };
     files
 }

@@ -1,4 +1,4 @@
-//! A result that is produced while it is read.
+//! Streaming query results, which DuckDB computes as they are read.
 
 use std::ffi::CString;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use super::profile;
 
 /// The rows of one statement. Dropping it early stops the statement.
 pub struct ResultStream {
-    /// The statement, until it has rows. It runs on DuckDB's threads meanwhile.
+    /// The statement, until its first rows are fetched. Meanwhile it runs on DuckDB's threads.
     pending: Option<(Pending, Prepared)>,
     result: OwnedResult,
     options: ArrowOptions,
     schema: SchemaRef,
-    /// The database's sessions need this machine too.
-    turns: CpuYield,
+    /// Yields the CPU periodically, because PostgreSQL's backends share the machine.
+    cpu_yield: CpuYield,
     /// Keeps the connection open for as long as the result lives; declared last so that it is dropped last.
     connection: Arc<RawConnection>,
 }
@@ -33,7 +33,7 @@ unsafe impl Send for ResultStream {}
 impl ResultStream {
     pub(super) fn new(mut result: OwnedResult, connection: Arc<RawConnection>) -> Result<Self, Error> {
         let options = ArrowOptions::of_result(&mut result.raw);
-        // SAFETY: an executed result.
+        // SAFETY: the result belongs to a statement that was executed successfully.
         let columns = unsafe { ffi::duckdb_column_count(&mut result.raw) };
         let mut types = LogicalTypes::default();
         let mut names = Vec::<CString>::new();
@@ -45,19 +45,19 @@ impl ResultStream {
                 .push(unsafe { std::ffi::CStr::from_ptr(ffi::duckdb_column_name(&mut result.raw, column)) }.to_owned());
         }
         let schema = options.schema(&names, &mut types)?;
-        Ok(Self { pending: None, result, options, schema, turns: CpuYield::begin(), connection })
+        Ok(Self { pending: None, result, options, schema, cpu_yield: CpuYield::begin(), connection })
     }
 
-    /// Begins a statement, and does not wait for its first row.
+    /// Starts a statement without waiting for its first row.
     pub(super) fn ahead(statement: Prepared, connection: Arc<RawConnection>) -> Result<Self, Error> {
         let options = ArrowOptions::of_connection(&connection);
         let (names, mut types) = statement.columns();
         let schema = options.schema(&names, &mut types)?;
         let pending = Some((statement.begin()?, statement));
-        Ok(Self { pending, result: OwnedResult::empty(), options, schema, turns: CpuYield::begin(), connection })
+        Ok(Self { pending, result: OwnedResult::empty(), options, schema, cpu_yield: CpuYield::begin(), connection })
     }
 
-    /// Whether nobody has waited for the first row yet.
+    /// Returns true until the first fetch.
     pub fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
@@ -66,23 +66,23 @@ impl ResultStream {
         &self.schema
     }
 
-    /// Files that the statement's scans read, if they read any. To be asked at the end of the stream.
+    /// Returns the number of files that the statement scanned, if any. It is valid only at the end of the stream.
     pub fn files_read(&self) -> Option<u64> {
         profile::files_read(&self.connection)
     }
 
-    /// The next rows, as many as DuckDB hands out at a time; `None` at the end.
+    /// Returns the next chunk of rows, or `None` at the end.
     pub fn next_chunk(&mut self) -> Result<Option<RecordBatch>, Error> {
         if let Some((pending, _statement)) = self.pending.take() {
-            self.result = pending.run().map_err(|error| self.connection.judge(error))?;
+            self.result = pending.run().map_err(|error| self.connection.classify(error))?;
         }
         loop {
-            self.turns.offer();
+            self.cpu_yield.offer();
             // SAFETY: the result is alive; the struct is passed by value as a handle and stays ours.
             let chunk = unsafe { ffi::duckdb_fetch_chunk(self.result.raw) };
             if chunk.is_null() {
                 // Null means both "no more" and "failed".
-                return self.result.error().map_or(Ok(None), |error| Err(self.connection.judge(error)));
+                return self.result.error().map_or(Ok(None), |error| Err(self.connection.classify(error)));
             }
             let chunk = Chunk(chunk);
             if chunk.rows() > 0 {

@@ -1,4 +1,4 @@
-//! Maps DuckDB's errors and names the part that is at fault: the statement, the catalog, the object store, the memory
+//! Translates DuckDB's errors and identifies their source: the statement, the catalog, the object store, the memory
 //! limit or the spill directory.
 
 use std::time::Instant;
@@ -13,45 +13,45 @@ use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::{Registration, client};
 use crate::instance::settings::Limits;
 
-/// Where a statement ran.
-pub struct Surroundings<'a> {
+/// The environment in which a statement failed.
+pub struct ErrorContext<'a> {
     pub lake: &'a Lake,
     pub registration: Option<&'a Registration>,
     pub limits: &'a Limits,
-    /// When the request began; trouble of the catalog before that is not its cause.
+    /// The start of the request. Earlier catalog problems cannot have caused its failure.
     pub since: Instant,
 }
 
-impl Surroundings<'_> {
-    /// A text of DuckDB in one line, without the address of our own gateway.
+impl ErrorContext<'_> {
+    /// Joins a DuckDB message into one line and removes the gateway's address.
     pub fn plain(&self, text: &str) -> String {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         self.registration.map_or(text.clone(), |registration| text.replace(&registration.endpoint, ""))
     }
 }
 
-/// Maps an error.
-pub fn from_duckdb(error: &Error, at: &Surroundings<'_>) -> Failure {
+/// Translates a DuckDB error.
+pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
     let text = error.message.as_str();
     if error.is_interrupt() {
         return failure(sqlstate::QUERY_CANCELED, "the statement was cancelled");
     }
     if error.kind == Kind::CauseLost {
-        let hint = "Run the statement again, which is likely to tell the error.";
-        let message = "the statement failed in one of the engine's threads, whose error got lost";
+        let hint = "Run the statement again; it will probably report the original error.";
+        let message = "the statement failed in an engine thread, and the original error was lost";
         return Failure { hint: Some(hint.into()), ..failure(sqlstate::INTERNAL, message) };
     }
-    if let Some(failure) = own_state(error) {
+    if let Some(failure) = explicit_sqlstate(error) {
         return failure;
     }
-    // DuckDB goes on with a setting of its own.
+    // DuckDB's message goes on to recommend a DuckDB setting, which does not apply here.
     if text.contains("More than one row returned by a subquery") {
         return failure(
             rules::state::CARDINALITY_VIOLATION,
             "more than one row returned by a subquery used as an expression",
         );
     }
-    // The placeholder of a new list column (`gateway/verbs/list_columns.rs`).
+    // The placeholder of a new list column (`gateway/handlers/list_columns.rs`).
     if text.contains("Unimplemented type for cast (FLOAT[] -> BOOLEAN)") {
         let message = "cannot write a real[] or vector column to the lake in the transaction that adds it";
         let hint = "Add the column without a default and commit. Then set the default and update the rows.";
@@ -63,39 +63,39 @@ pub fn from_duckdb(error: &Error, at: &Surroundings<'_>) -> Failure {
     if error.kind == Kind::OutOfMemory {
         return out_of_memory(text, at);
     }
-    if let Some(failure) = of_catalog(error, at) {
+    if let Some(failure) = catalog_error(error, at) {
         return failure;
     }
-    if is_of_store(error) {
-        return of_store(error, at);
+    if is_store_error(error) {
+        return store_error(error, at);
     }
     if matches!(error.kind, Kind::Fatal | Kind::Internal) {
         let state = rules::find(STATEMENT, error.kind, text).unwrap_or(sqlstate::INTERNAL);
-        return Failure { detail: Some(text.to_owned()), ..failure(state, "the engine met an internal error") };
+        return Failure { detail: Some(text.to_owned()), ..failure(state, "internal error in the engine") };
     }
-    of_statement(error)
+    statement_error(error)
 }
 
 /// An error raised on purpose by `error('22012: division by zero')` keeps its SQLSTATE.
-fn own_state(error: &Error) -> Option<Failure> {
+fn explicit_sqlstate(error: &Error) -> Option<Failure> {
     let (state, rest) = error.message.split_at_checked(5)?;
     let message = rest.strip_prefix(": ")?;
     let is_state = state.chars().all(|c| c.is_ascii_digit() || c.is_ascii_uppercase());
     (error.kind == Kind::InvalidInput && is_state).then(|| failure(state, body(message).0))
 }
 
-fn of_statement(error: &Error) -> Failure {
+fn statement_error(error: &Error) -> Failure {
     let state = rules::find(STATEMENT, error.kind, &error.message).unwrap_or(sqlstate::INTERNAL);
     let (message, rest) = body(&error.message);
     Failure { detail: rest.map(str::to_owned), ..failure(state, message) }
 }
 
-/// Separates the first paragraph from DuckDB's explanations; the excerpt of the statement is left out, because it is
-/// text that the user did not write.
+/// Splits a message into its first line and DuckDB's explanation. The statement excerpt is dropped, because the user
+/// did not write that SQL.
 fn body(text: &str) -> (&str, Option<&str>) {
     let text = text.split("\n\nLINE ").next().unwrap_or(text).trim();
     match text.split_once('\n') {
-        // DuckDB's guesses name objects that the user never made.
+        // DuckDB's suggestions name internal objects.
         Some((first, rest)) if rest.trim().is_empty() || rest.trim().starts_with("Did you mean") => {
             (first.trim(), None)
         }
@@ -104,7 +104,7 @@ fn body(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn is_disk_full(error: &Error, at: &Surroundings<'_>) -> bool {
+fn is_disk_full(error: &Error, at: &ErrorContext<'_>) -> bool {
     let text = &error.message;
     let spill = at.limits.spill_dir.display().to_string();
     text.contains("max_temp_directory_size")
@@ -113,7 +113,7 @@ fn is_disk_full(error: &Error, at: &Surroundings<'_>) -> bool {
         || (error.kind == Kind::Io && text.contains(&spill) && text.contains("rite"))
 }
 
-fn disk_full(text: &str, at: &Surroundings<'_>) -> Failure {
+fn disk_full(text: &str, at: &ErrorContext<'_>) -> Failure {
     let directory = at.limits.spill_dir.display();
     let message = match text.contains("No space left on device")
         || text.contains("the disk that holds the spill directory")
@@ -127,7 +127,7 @@ fn disk_full(text: &str, at: &Surroundings<'_>) -> Failure {
     Failure { detail: Some(body(text).0.to_owned()), hint: Some(hint.into()), ..failure(sqlstate::DISK_FULL, message) }
 }
 
-fn out_of_memory(text: &str, at: &Surroundings<'_>) -> Failure {
+fn out_of_memory(text: &str, at: &ErrorContext<'_>) -> Failure {
     let message = format!("the engine's memory limit of {} MiB was reached", at.limits.memory_limit_mb);
     let hint = "Raise coldfront.engine_memory_limit_mb, or lower coldfront.engine_threads: each thread needs memory of its own.";
     Failure {
@@ -138,31 +138,31 @@ fn out_of_memory(text: &str, at: &Surroundings<'_>) -> Failure {
 }
 
 /// True if the text is about a request to the gateway.
-fn is_of_catalog(error: &Error, registration: &Registration) -> bool {
+fn is_catalog_error(error: &Error, registration: &Registration) -> bool {
     let text = &error.message;
     text.contains(&registration.endpoint) || text.contains("endpoint returned response code")
 }
 
-fn of_catalog(error: &Error, at: &Surroundings<'_>) -> Option<Failure> {
+fn catalog_error(error: &Error, at: &ErrorContext<'_>) -> Option<Failure> {
     let registration = at.registration?;
-    // The warehouse shows to be missing only when something is looked up in it.
+    // A missing warehouse is noticed only when a lookup in it fails.
     let is_missing = |text: &str| text.starts_with("Table with name") && text.contains("does not exist");
     if error.kind == Kind::Catalog && is_missing(&error.message) {
         let _ = client::check_warehouse(registration);
         let problem = registration.problem_since(at.since).filter(|p| p.kind == ProblemKind::NoWarehouse);
-        return problem.map(|problem| of_problem(&problem, None));
+        return problem.map(|problem| from_problem(&problem, None));
     }
-    if !is_of_catalog(error, registration) {
+    if !is_catalog_error(error, registration) {
         return None;
     }
     let detail = at.plain(body(&error.message).0);
     match registration.problem_since(at.since) {
-        Some(problem) => Some(of_problem(&problem, Some(detail))),
-        None => Some(of_refusal(error, detail)),
+        Some(problem) => Some(from_problem(&problem, Some(detail))),
+        None => Some(from_rejection(error, detail)),
     }
 }
 
-fn of_problem(problem: &Problem, detail: Option<String>) -> Failure {
+fn from_problem(problem: &Problem, detail: Option<String>) -> Failure {
     let (state, hint) = match problem.kind {
         ProblemKind::Unreachable => (sqlstate::UNABLE_TO_CONNECT, super::CATALOG_HINT),
         ProblemKind::Anonymous => (
@@ -174,7 +174,7 @@ fn of_problem(problem: &Problem, detail: Option<String>) -> Failure {
             "Check the credentials given to coldfront.set_catalog_secret or coldfront.set_catalog_token.",
         ),
         ProblemKind::Forbidden => {
-            (sqlstate::INSUFFICIENT_PRIVILEGE, "Give the catalog credentials the right to do this.")
+            (sqlstate::INSUFFICIENT_PRIVILEGE, "Grant the required privilege in the Iceberg catalog.")
         }
         ProblemKind::StoreForbidden => (
             sqlstate::INVALID_AUTHORIZATION,
@@ -187,14 +187,14 @@ fn of_problem(problem: &Problem, detail: Option<String>) -> Failure {
         ProblemKind::Behind => (sqlstate::IO_ERROR, "The statement may be retried once the replicas have caught up."),
         ProblemKind::OtherTable => (sqlstate::NOT_IN_PREREQUISITE_STATE, super::OTHER_TABLE_HINT),
         ProblemKind::Failing(_) => {
-            (sqlstate::IO_ERROR, "The catalog's own log tells more; the statement may be retried.")
+            (sqlstate::IO_ERROR, "See the catalog's log for details. The statement may be retried.")
         }
     };
     Failure { detail, hint: Some(hint.into()), ..failure(state, &problem.message) }
 }
 
-/// The catalog is well and said no.
-fn of_refusal(error: &Error, detail: String) -> Failure {
+/// Translates a rejection by a catalog that is otherwise healthy.
+fn from_rejection(error: &Error, detail: String) -> Failure {
     let state = match error.message.as_str() {
         text if text.contains("AlreadyExists") && text.contains("/namespaces' ") => rules::state::DUPLICATE_SCHEMA,
         text if text.contains("AlreadyExists") => sqlstate::DUPLICATE_TABLE,
@@ -206,12 +206,12 @@ fn of_refusal(error: &Error, detail: String) -> Failure {
         text if text.contains("BadRequest_400") => sqlstate::INVALID_PARAMETER,
         _ => sqlstate::IO_ERROR,
     };
-    let said = said_by_catalog(&error.message).unwrap_or_else(|| detail.clone());
+    let said = catalog_message(&error.message).unwrap_or_else(|| detail.clone());
     Failure { detail: Some(detail), ..failure(state, format!("the Iceberg catalog refused the request: {said}")) }
 }
 
-/// The catalog's own words in an error of DuckDB, which quotes the answer's body in one of several ways.
-fn said_by_catalog(text: &str) -> Option<String> {
+/// Extracts the catalog's message from a DuckDB error, which quotes the response body in one of several ways.
+fn catalog_message(text: &str) -> Option<String> {
     if let Some(at) = text.find("{\"error\"") {
         let mut answers = serde_json::Deserializer::from_str(&text[at..]).into_iter::<serde_json::Value>();
         if let Some(Ok(answer)) = answers.next() {
@@ -224,33 +224,33 @@ fn said_by_catalog(text: &str) -> Option<String> {
 }
 
 /// True if the text is about a request to the object store.
-fn is_of_store(error: &Error) -> bool {
+fn is_store_error(error: &Error) -> bool {
     const SIGNS: &[&str] = &["HTTP ", "http://", "https://", "s3://", "abfss://", "az://", "azure://", "gs://"];
     matches!(error.kind, Kind::Io | Kind::Http | Kind::Permission | Kind::Other | Kind::Connection | Kind::Transaction)
         && SIGNS.iter().any(|sign| error.message.contains(sign))
-        // Nobody was asked: the path is outside of an embedded lake.
+        // No request was sent: the path is outside the embedded lake.
         && !error.message.contains("disabled by configuration")
 }
 
-fn of_store(error: &Error, at: &Surroundings<'_>) -> Failure {
+fn store_error(error: &Error, at: &ErrorContext<'_>) -> Failure {
     let store = store_name(at.lake);
     let text = &error.message;
     let state = rules::find(STORE, error.kind, text).unwrap_or(sqlstate::IO_ERROR);
     let (message, hint) = match state {
         sqlstate::UNABLE_TO_CONNECT if at.lake.storage.is_none() => (
             format!("{store} does not answer"),
-            "This database has no storage credentials, which name the store too: set them with coldfront.set_storage_secret.",
+            "This database has no storage credentials or endpoint. Set them with coldfront.set_storage_secret.",
         ),
         sqlstate::UNABLE_TO_CONNECT if text.contains("SSL connect error") => (
             format!("{store} does not speak TLS"),
-            "An endpoint without a scheme is reached by TLS: give coldfront.set_storage_secret one that begins with http://.",
+            "An endpoint without a scheme uses TLS. Pass one that begins with http:// to coldfront.set_storage_secret.",
         ),
         sqlstate::UNABLE_TO_CONNECT => (
             format!("{store} does not answer"),
-            "Check the endpoint given to coldfront.set_storage_secret and that the store runs; the next statement tries again.",
+            "Check the endpoint given to coldfront.set_storage_secret and that the store is running. The next statement will reconnect.",
         ),
         sqlstate::INVALID_AUTHORIZATION | sqlstate::INSUFFICIENT_PRIVILEGE if at.lake.storage.is_none() => (
-            format!("{store} wants credentials, and this database has none"),
+            format!("{store} requires credentials, but this database has none"),
             "Set them in this database with coldfront.set_storage_secret.",
         ),
         sqlstate::INVALID_AUTHORIZATION => (
@@ -258,18 +258,18 @@ fn of_store(error: &Error, at: &Surroundings<'_>) -> Failure {
             "Check the credentials given to coldfront.set_storage_secret.",
         ),
         sqlstate::INSUFFICIENT_PRIVILEGE if has_empty_value(text) => (
-            format!("{store} does not allow paths of rows with the empty string in a column that partitions the table"),
-            "Change it to NULL, or partition by bucket(n, column).",
+            format!("{store} does not allow the path for the empty string in a partition column"),
+            "Use NULL instead, or partition by bucket(n, column).",
         ),
         sqlstate::INSUFFICIENT_PRIVILEGE => (
             format!("{store} does not allow this with the configured credentials"),
-            "Give the storage credentials the right to read and write the warehouse.",
+            "Grant the storage credentials read and write access to the warehouse.",
         ),
         sqlstate::UNDEFINED_OBJECT => {
             (format!("{store} has no such bucket"), "Create the bucket, or check coldfront.warehouse.")
         }
         _ if text.contains("404") => {
-            (format!("{store} lacks an object that the table refers to"), "Something outside of ColdFront removed it.")
+            (format!("{store} lacks an object that the table refers to"), "The object was removed outside ColdFront.")
         }
         _ => (format!("{store} failed"), "The statement may be retried."),
     };
@@ -321,7 +321,7 @@ mod tests {
             threads: 1,
             spill_limit_mb: 100,
         };
-        let at = Surroundings { lake: &lake, registration: None, limits: &limits, since: Instant::now() };
+        let at = ErrorContext { lake: &lake, registration: None, limits: &limits, since: Instant::now() };
         from_duckdb(&Error::from_text(text), &at)
     }
 
@@ -391,11 +391,11 @@ mod tests {
     fn the_words_of_the_catalog_are_found() {
         let body =
             "Request to 'x' returned 409, body: {\"error\":{\"message\":\"namespace t already exists\",\"code\":409}}";
-        assert_eq!(said_by_catalog(body).unwrap(), "namespace t already exists");
+        assert_eq!(catalog_message(body).unwrap(), "namespace t already exists");
         let quoted = "GetTableInformation endpoint returned response code X with message \"no such thing\"";
-        assert_eq!(said_by_catalog(quoted).unwrap(), "no such thing");
-        assert_eq!(said_by_catalog("(Conflict_409).\n message: it changed\n type: T").unwrap(), "it changed");
-        assert_eq!(said_by_catalog("nothing"), None);
+        assert_eq!(catalog_message(quoted).unwrap(), "no such thing");
+        assert_eq!(catalog_message("(Conflict_409).\n message: it changed\n type: T").unwrap(), "it changed");
+        assert_eq!(catalog_message("nothing"), None);
     }
 
     #[test]
@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(map_with(None, unknown).message, "the object store does not answer");
         assert!(map_with(None, unknown).hint.unwrap().starts_with("This database has no storage credentials"));
         let refused = map_with(None, "HTTP Error: HTTP GET error on 'https://lake.s3.amazonaws.com/x.avro' (HTTP 403)");
-        assert_eq!(refused.message, "the object store wants credentials, and this database has none");
+        assert_eq!(refused.message, "the object store requires credentials, but this database has none");
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Says in PostgreSQL's terms what went wrong: SQLSTATE, message, detail, hint.
+//! Translates errors into PostgreSQL's form: SQLSTATE, message, detail and hint.
 //!
-//! `duckdb` maps DuckDB's errors; everything else in the engine makes a [`Failure`] here.
+//! The `duckdb` submodule handles DuckDB's errors. The rest of the engine builds each [`Failure`] here.
 
 mod duckdb;
 mod rules;
@@ -9,7 +9,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 
-pub use duckdb::{Surroundings, from_duckdb};
+pub use duckdb::{ErrorContext, from_duckdb};
 
 use crate::gateway::client::ClientError;
 use crate::gateway::embedded::Refusal;
@@ -21,29 +21,29 @@ pub fn failure(sqlstate: &str, message: impl Into<String>) -> Failure {
     Failure { sqlstate: sqlstate.into(), message: message.into(), detail: None, hint: None }
 }
 
-/// The client broke the protocol.
+/// The error for a protocol violation by the client.
 pub fn protocol(message: impl Into<String>) -> Failure {
     failure(sqlstate::PROTOCOL_VIOLATION, message)
 }
 
-/// UPDATE or DELETE of a table with several partition specs.
-pub fn partitioned_anew(table: &TableRef) -> Failure {
+/// The error for UPDATE or DELETE on a table with several partition specs.
+pub fn multiple_partition_specs(table: &TableRef) -> Failure {
     let message =
         format!("another program changed the partitioning of {table}, so its rows cannot be updated or deleted");
-    let hint = "Let that program change them, or copy the rows to a new table. SELECT and INSERT work.";
+    let hint = "Modify the rows with that program, or copy them to a new table. SELECT and INSERT still work.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) }
 }
 
-/// A second table in a transaction, where the catalog cannot commit two at once.
-pub fn one_by_one(first: &TableRef, second: &TableRef) -> Failure {
+/// The error for writing a second table in a transaction if the catalog has no multi-table commits.
+pub fn no_multi_table_commit(first: &TableRef, second: &TableRef) -> Failure {
     let message = format!(
         "the Iceberg catalog commits one table at a time, so {second} cannot be changed in the transaction that changed {first}"
     );
-    let hint = "Change each cold table in a transaction of its own, or use a catalog that has the endpoint transactions/commit.";
+    let hint = "Change each cold table in a separate transaction, or use a catalog that supports transactions/commit.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) }
 }
 
-/// Maps trouble with the spill directory.
+/// Translates a spill file error.
 pub fn from_spill(error: &SpillError) -> Failure {
     match error {
         SpillError::Full { .. } => Failure {
@@ -59,16 +59,15 @@ pub fn from_spill(error: &SpillError) -> Failure {
     }
 }
 
-/// What to do about a catalog that does not answer.
-const CATALOG_HINT: &str = "Check coldfront.lakekeeper_endpoint, or token_url of coldfront.set_catalog_secret where it is the \
-                            token endpoint, and that the service runs; the next statement tries again.";
+/// The hint for an unreachable catalog.
+const CATALOG_HINT: &str = "Check coldfront.lakekeeper_endpoint (for the token endpoint, token_url of coldfront.set_catalog_secret) and that the service is running. The next statement will reconnect.";
 
-/// What to do about another table than the relation's.
-const OTHER_TABLE_HINT: &str = "Try again if another server has just made the table anew. Otherwise set coldfront.lakekeeper_endpoint and \
-                                coldfront.warehouse to what they were for this relation. If its rows were moved to this table on purpose, \
-                                SELECT coldfront.take_over(schema, table) makes it the relation's.";
+/// The hint for a table whose UUID differs from the registered one.
+const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated the table. Otherwise set coldfront.lakekeeper_endpoint and \
+                                coldfront.warehouse to their original values for this relation. If its rows were moved to this table on purpose, \
+                                SELECT coldfront.take_over(schema, table) binds the relation to it.";
 
-/// Maps an answer of the catalog to a question of the engine itself.
+/// Translates the failure of a catalog request that the engine itself sent.
 pub fn from_catalog(error: &ClientError) -> Failure {
     let state = match error {
         ClientError::Unreachable(_) => sqlstate::UNABLE_TO_CONNECT,
@@ -86,20 +85,20 @@ pub fn from_catalog(error: &ClientError) -> Failure {
     Failure { hint, ..failure(state, error.to_string()) }
 }
 
-/// Maps what the embedded catalog refuses.
+/// Translates an error of the embedded catalog.
 pub fn from_embedded(error: &Refusal) -> Failure {
     failure(sqlstate::IO_ERROR, error.to_string())
 }
 
-/// Maps a commit that is not known to have succeeded.
-pub fn from_commit(error: &CommitError, surroundings: &Surroundings<'_>) -> Failure {
+/// Translates a commit that failed or whose outcome is unknown.
+pub fn from_commit(error: &CommitError, error_context: &ErrorContext<'_>) -> Failure {
     if let CommitError::Refused { status: 409, error } = error {
-        // Plain words first: this one is met in ordinary operation, and asks for a retry.
-        let detail = Some(surroundings.plain(&error.message));
+        // Conflicts are routine and call for a retry, so the catalog's message goes into the detail.
+        let detail = Some(error_context.plain(&error.message));
         return Failure { detail, ..failure(sqlstate::SERIALIZATION_FAILURE, "another writer changed a table first") };
     }
     let state = match error {
-        CommitError::DuckDb(error) => return from_duckdb(error, surroundings),
+        CommitError::DuckDb(error) => return from_duckdb(error, error_context),
         CommitError::Refused { status: 401, .. } => sqlstate::INVALID_AUTHORIZATION,
         CommitError::Refused { status: 403, .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
         CommitError::Refused { .. } => sqlstate::IO_ERROR,
@@ -107,5 +106,5 @@ pub fn from_commit(error: &CommitError, surroundings: &Surroundings<'_>) -> Fail
             sqlstate::RESOLUTION_UNKNOWN
         }
     };
-    failure(state, surroundings.plain(&error.to_string()))
+    failure(state, error_context.plain(&error.to_string()))
 }

@@ -1,7 +1,7 @@
-//! The table of texts by which DuckDB's errors are told apart. First match wins.
+//! Rules that map DuckDB's error messages to SQLSTATEs. The first match wins.
 //!
-//! DuckDB has few error classes and no codes, so its words decide. Each text was seen from DuckDB 1.5.5; the
-//! integration tests provoke most of them.
+//! DuckDB has few error classes and no error codes, so the rules match on message text. Each pattern was observed in
+//! DuckDB 1.5.5, and the integration tests trigger most of them.
 
 use coldfront_core::sqlstate;
 
@@ -28,9 +28,9 @@ pub mod state {
     pub const SYNTAX_OR_ACCESS: &str = "42000";
 }
 
-/// What one kind of text means.
+/// A message pattern and its SQLSTATE.
 pub struct Rule {
-    /// Classes it applies to; empty for all.
+    /// The error classes that the rule applies to. An empty list matches all of them.
     pub kinds: &'static [Kind],
     /// All of these must occur.
     pub words: &'static [&'static str],
@@ -49,9 +49,9 @@ pub const STATEMENT: &[Rule] = &[
     rule(&[], &["database has been invalidated"], sqlstate::SYSTEM_ERROR),
     rule(&[], &["is not a valid Iceberg Type"], sqlstate::FEATURE_NOT_SUPPORTED),
     rule(&[], &["Can't drop column", "partition spec"], sqlstate::FEATURE_NOT_SUPPORTED),
-    // A column added, dropped and added in one transaction: DuckDB gives the same id twice.
+    // DuckDB reuses a schema ID if a column is added, dropped and added again in one transaction.
     rule(&[], &["Attempted to add schema with id"], sqlstate::FEATURE_NOT_SUPPORTED),
-    // One that never was, or that is older than those the gateway shows.
+    // The snapshot never existed, or is older than those that the gateway exposes.
     rule(&[], &["Could not find snapshot with id"], sqlstate::SNAPSHOT_TOO_OLD),
     rule(&[Kind::Transaction], &["transaction is aborted"], state::IN_FAILED_TRANSACTION),
     rule(&[Kind::Transaction, Kind::InvalidInput], &["read-only mode"], state::READ_ONLY_TRANSACTION),
@@ -100,7 +100,7 @@ pub const STATEMENT: &[Rule] = &[
     rule(&[Kind::Fatal], &[], sqlstate::SYSTEM_ERROR),
 ];
 
-/// What can be wrong with the object store, from the answers of S3 and Azure and of the network below.
+/// Object store errors, as reported by S3, Azure and the network layer.
 pub const STORE: &[Rule] = &[
     rule(&[], &["Could not connect"], sqlstate::UNABLE_TO_CONNECT),
     rule(&[], &["Could not resolve"], sqlstate::UNABLE_TO_CONNECT),
@@ -119,7 +119,7 @@ pub const STORE: &[Rule] = &[
     rule(&[], &["ExpiredToken"], sqlstate::INVALID_AUTHORIZATION),
     rule(&[], &["RequestTimeTooSkewed"], sqlstate::INVALID_AUTHORIZATION),
     rule(&[], &["AuthenticationFailed"], sqlstate::INVALID_AUTHORIZATION),
-    // The number alone also stands in names of files.
+    // A bare status code could also be part of a file name.
     rule(&[], &["HTTP code 401"], sqlstate::INVALID_AUTHORIZATION),
     rule(&[], &["HTTP 401"], sqlstate::INVALID_AUTHORIZATION),
     rule(&[], &["NoSuchBucket"], sqlstate::UNDEFINED_OBJECT),

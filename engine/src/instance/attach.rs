@@ -1,16 +1,16 @@
-//! The SQL that gives an instance its lake: secrets, and the attachment `ice`.
+//! Builds the SQL that connects an instance to its lake: the secrets and the catalog attachment `ice`.
 //!
-//! The texts hold credentials: they go to DuckDB and nowhere else.
+//! These statements contain credentials and must be passed only to DuckDB.
 
 use coldfront_core::frame::{Lake, Storage};
 use coldfront_core::ident::{CATALOG_ALIAS, PURGE_ALIAS};
 use coldfront_core::quote::{ident, literal};
 
-/// Where the catalog is reached, and with which bearer token.
+/// The catalog's URI and bearer token.
 pub struct Endpoint<'a> {
     pub uri: &'a str,
     pub token: &'a str,
-    /// Ends the name of the warehouse, which the gateway knows.
+    /// A suffix of the warehouse name, which the gateway recognises.
     pub mark: &'a str,
 }
 
@@ -26,7 +26,8 @@ pub fn store_extension(lake: &Lake) -> Option<&'static str> {
     }
 }
 
-/// Keeps DuckDB to the warehouse of an embedded lake: whoever may write its catalog chooses the paths that are opened.
+/// Restricts DuckDB to the warehouse of an embedded lake, because anyone who can write its catalog controls which paths
+/// are opened.
 pub fn confine(lake: &Lake) -> String {
     let warehouse = literal(&format!("{}/", lake.warehouse));
     format!("SET GLOBAL allowed_directories = [{warehouse}]; SET GLOBAL enable_external_access = false")
@@ -43,7 +44,8 @@ pub fn storage_secrets(lake: &Lake) -> Vec<String> {
             let place = format!("REGION {}, URL_STYLE {}", literal(region), literal(url_style));
             vec![
                 format!("CREATE OR REPLACE SECRET coldfront_storage (TYPE s3, {shared}, {place})"),
-                // The same keys as HMAC keys of Google Cloud: for gs:// DuckDB looks at secrets of this type only.
+                // Register the same keys as Google Cloud HMAC keys, because DuckDB uses only secrets of this type for
+                // gs://.
                 format!("CREATE OR REPLACE SECRET coldfront_storage_gcs (TYPE gcs, {shared})"),
             ]
         }
@@ -60,7 +62,7 @@ pub fn catalog_secret(endpoint: &Endpoint<'_>) -> String {
     format!("CREATE OR REPLACE SECRET coldfront_catalog (TYPE iceberg, TOKEN {})", literal(endpoint.token))
 }
 
-/// Attaches the catalog, in place of an earlier attachment: transactions that are open keep that one.
+/// Attaches the catalog, replacing any earlier attachment. Open transactions keep using the old one.
 pub fn attach(lake: &Lake, endpoint: &Endpoint<'_>) -> String {
     let delegation = match &lake.storage {
         Some(Storage::Vended { .. }) => "vended_credentials",
@@ -74,7 +76,7 @@ pub fn attach(lake: &Lake, endpoint: &Endpoint<'_>) -> String {
     )
 }
 
-/// True if `sql` seems to use the lake. It errs on the side of yes.
+/// Returns true if `sql` may use the lake. False positives are possible.
 pub fn mentions_lake(sql: &str) -> bool {
     mentions(sql, CATALOG_ALIAS) || mentions(sql, PURGE_ALIAS)
 }
@@ -90,7 +92,7 @@ fn mentions(sql: &str, alias: &str) -> bool {
     })
 }
 
-/// True if `sql` seems to name an object in a store. It errs on the side of yes.
+/// Returns true if `sql` may name an object in a store. False positives are possible.
 pub fn mentions_store(sql: &str) -> bool {
     sql.contains("://")
 }

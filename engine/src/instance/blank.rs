@@ -1,4 +1,4 @@
-//! An instance before it is given to anybody: extensions are loaded and settings made, which takes most of a second.
+//! Initialises an instance before it is assigned to a lake. Loading extensions and settings takes most of a second.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::staging::{Attribution, LOG_STORAGE};
 /// Extensions every instance loads, in an order that satisfies their dependencies.
 const EXTENSIONS: &[&str] = &["avro", "httpfs", "icu", "json", "iceberg"];
 
-/// See the module.
+/// An initialised DuckDB database that has no lake yet.
 pub struct Blank {
     pub number: u64,
     pub database: Arc<Database>,

@@ -1,4 +1,4 @@
-//! Which queries were found to have no row, and in which state of their table; so that they are not asked again.
+//! Caches which queries returned no rows, so that they are not run again until their table changes.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,18 +11,18 @@ use super::SessionConnection;
 use crate::duckdb::Error;
 use crate::gateway::STATE;
 
-/// Most queries that are remembered: some for each tiered table.
+/// The capacity of the cache. Each tiered table needs a few entries.
 const QUERIES_MAX: usize = 1000;
 
-/// The state in which a query had no row, by its text.
+/// Maps the text of a query to the table state in which its result was empty.
 #[derive(Default)]
-pub struct AbsentRows(Mutex<HashMap<String, String>>);
+pub struct EmptyResultCache(Mutex<HashMap<String, String>>);
 
 impl SessionConnection {
-    /// Whether `sql` has a row. It reads `table` alone, in a transaction that has not changed it.
+    /// Returns true if `sql` returns a row. It must read only `table`, which the transaction must not have modified.
     pub fn has_row(&mut self, table: &TableRef, sql: &str) -> Result<bool, Error> {
         let state = self.state(table)?;
-        if state.is_some() && self.instance.absent.lock().get(sql) == state.as_ref() {
+        if state.is_some() && self.instance.empty_results.lock().get(sql) == state.as_ref() {
             return Ok(false);
         }
         let mut rows = self.stream(sql)?;
@@ -32,21 +32,21 @@ impl SessionConnection {
             }
         }
         if let Some(state) = state {
-            let mut absent = self.instance.absent.lock();
-            if absent.len() >= QUERIES_MAX {
-                absent.clear();
+            let mut empty_results = self.instance.empty_results.lock();
+            if empty_results.len() >= QUERIES_MAX {
+                empty_results.clear();
             }
-            absent.insert(sql.to_owned(), state);
+            empty_results.insert(sql.to_owned(), state);
         }
         Ok(false)
     }
 
-    /// The snapshot that the transaction reads as a table's newest. It is the second word of the state.
+    /// Returns the table's current snapshot as seen by this transaction. It is the second word of the state string.
     pub fn current_snapshot(&mut self, table: &TableRef) -> Result<Option<i64>, Error> {
         Ok(self.state(table)?.and_then(|state| state.split(' ').nth(1)?.parse().ok()).filter(|id| *id != -1))
     }
 
-    /// The state of a table that the transaction reads, as the gateway names it.
+    /// Returns the gateway's identifier for the table state that this transaction reads.
     fn state(&mut self, table: &TableRef) -> Result<Option<String>, Error> {
         let (table, key) = (quote::literal(&table.to_string()), quote::literal(STATE));
         let sql = format!("SELECT value FROM iceberg_table_properties({table}) WHERE key = {key}");
@@ -61,7 +61,7 @@ impl SessionConnection {
     }
 }
 
-impl AbsentRows {
+impl EmptyResultCache {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! Which session's inputs a connection may read. A connection never sees another session's.
+//! Maps DuckDB connections to their session's inputs, so that no connection can read those of another session.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -47,7 +47,7 @@ impl InputSource for ConnectionInputs {
             let mut connections = self.lock();
             let entry = connections.get_mut(&connection_id).ok_or("this connection has no inputs")?;
             entry.used.push(number);
-            entry.session.upgrade().ok_or("the session is over")?
+            entry.session.upgrade().ok_or("the session has ended")?
         };
         let input = session.get(number).ok_or_else(|| format!("there is no input {number} in this session"))?;
         Ok(Arc::new(SessionInput { input, database: self.database.clone() }))

@@ -1,8 +1,8 @@
 //! DuckDB instances: one per PostgreSQL database and lake.
 //!
-//! The newest instance of a database stays warm between sessions; an older one (its lake was changed) goes with its
-//! last session. The catalog is attached by the first statement that needs it, and again by the next one if that
-//! failed, so nothing has to be restarted after an outage.
+//! The newest instance of a database stays open between sessions. An older one, whose lake configuration has changed,
+//! closes with its last session. The first statement that needs the catalog attaches it, and the next one retries after
+//! a failure, so an outage requires no restart.
 
 pub mod attach;
 mod blank;
@@ -24,7 +24,7 @@ use coldfront_core::sqlstate;
 use metrics::gauge;
 
 use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream};
-use crate::error::{self, Surroundings, failure};
+use crate::error::{self, ErrorContext, failure};
 use crate::gateway::{Gateway, RegisterError, Registration};
 use crate::metrics as names;
 use crate::pick::Picker;
@@ -34,28 +34,28 @@ pub use pool::Instances;
 
 use attach::Endpoint;
 use blank::Blank;
-use empty_result_cache::AbsentRows;
+use empty_result_cache::EmptyResultCache;
 use inputs::ConnectionInputs;
 use settings::Limits;
 use stats::StatsCache;
 
-/// One instance.
+/// A DuckDB database that is connected to one lake.
 pub struct Instance {
     pub number: u64,
     pub lake: Lake,
     database: Arc<Database>,
     inputs: Arc<ConnectionInputs>,
-    /// The lake's place in the gateway; an error if no catalog is configured.
+    /// The lake's registration with the gateway, or an error if no catalog is configured.
     registration: Result<Registration, RegisterError>,
-    /// Held while something is attached.
+    /// Serialises calls of [`Instance::attach_for`].
     attaching: Mutex<()>,
-    /// The secret for the object store is there.
+    /// Whether the object store secret has been created.
     store: AtomicBool,
     /// The catalog is attached as `ice`.
     ice: AtomicBool,
     stats: Arc<StatsCache>,
-    absent: AbsentRows,
-    /// Chooses files, where it can.
+    empty_results: EmptyResultCache,
+    /// Prunes data files, if the lake supports that.
     pub picker: Option<Arc<Picker>>,
     pub attribution: Arc<Attribution>,
     pub journals: Arc<JournalDir>,
@@ -69,12 +69,12 @@ pub struct SessionConnection {
     connection: Connection,
     inputs: Arc<ConnectionInputs>,
     pub instance: Arc<Instance>,
-    /// DuckDB asks the store whether a file is still the one that it has in memory.
-    doubts_files: bool,
+    /// Whether DuckDB validates its cached files against the object store.
+    validates_cache: bool,
 }
 
 impl Instance {
-    /// Gives a blank its lake. Contacts nothing.
+    /// Assigns a lake to a blank instance, without any network access.
     fn new(blank: Blank, lake: Lake, gateway: &Gateway, journals: Arc<JournalDir>) -> Result<Arc<Self>, Error> {
         let Blank { number, database, inputs, attribution, limits } = blank;
         let mut connection = database.connect()?;
@@ -103,7 +103,7 @@ impl Instance {
             store: AtomicBool::default(),
             ice: AtomicBool::default(),
             stats,
-            absent: AbsentRows::default(),
+            empty_results: EmptyResultCache::default(),
             attribution,
             journals,
             limits,
@@ -116,10 +116,10 @@ impl Instance {
         let mut connection = self.database.connect()?;
         connection.execute(&settings::connection_sql())?;
         self.inputs.add(connection.id(), session);
-        Ok(SessionConnection { connection, inputs: self.inputs.clone(), instance: self.clone(), doubts_files: true })
+        Ok(SessionConnection { connection, inputs: self.inputs.clone(), instance: self.clone(), validates_cache: true })
     }
 
-    /// The lake's place in the gateway, if a catalog is configured.
+    /// Returns the lake's registration with the gateway, if a catalog is configured.
     pub fn registration(&self) -> Option<&Registration> {
         self.registration.as_ref().ok()
     }
@@ -135,7 +135,7 @@ impl Instance {
         !self.ice.load(Ordering::Acquire) || self.registration().is_some_and(|lake| lake.missing().are_in(sql))
     }
 
-    /// Attaches what `sql` mentions, on behalf of `request`. What fails is tried again by the next statement.
+    /// Attaches what `sql` refers to, on behalf of `request`. After a failure, the next statement retries.
     pub fn attach_for(&self, sql: &str, request: &Request) -> Result<(), Failure> {
         let explain = |error: Error| self.explain(&error, request.began);
         let _attaching = self.attaching.lock().unwrap_or_else(PoisonError::into_inner);
@@ -149,7 +149,7 @@ impl Instance {
         }
         if attach::mentions_lake(sql) && self.lacks_catalog_for(sql) {
             let registration = self.registration.as_ref().map_err(no_catalog)?;
-            // What fails is tried again.
+            // Clear the flag first, so that a failed attempt is retried.
             self.ice.store(false, Ordering::Release);
             let mark = registration.missing().forget();
             let endpoint = Endpoint { uri: &registration.endpoint, token: &registration.token, mark: &mark };
@@ -161,18 +161,18 @@ impl Instance {
         Ok(())
     }
 
-    /// Says in PostgreSQL's terms what went wrong with a request that began at `since`.
+    /// Translates the error of a request that began at `since`, and marks the instance as broken if it is fatal.
     pub fn explain(&self, error: &Error, since: Instant) -> Failure {
         if error.kind == Kind::Fatal || error.message.contains("database has been invalidated") {
             self.broken.store(true, Ordering::Release);
             tracing::error!(instance = self.number, %error, "a DuckDB instance is broken");
         }
-        error::from_duckdb(error, &self.surroundings(since))
+        error::from_duckdb(error, &self.error_context(since))
     }
 
-    /// For mapping errors of a request that began at `since`.
-    pub fn surroundings(&self, since: Instant) -> Surroundings<'_> {
-        Surroundings { lake: &self.lake, registration: self.registration(), limits: &self.limits, since }
+    /// Returns the context for translating the errors of a request that began at `since`.
+    pub fn error_context(&self, since: Instant) -> ErrorContext<'_> {
+        ErrorContext { lake: &self.lake, registration: self.registration(), limits: &self.limits, since }
     }
 
     pub fn is_broken(&self) -> bool {
@@ -180,21 +180,21 @@ impl Instance {
     }
 
     /// The size of a table's current snapshot.
-    pub fn table_stats(&self, asked: &Stats) -> Result<TableStats, Failure> {
+    pub fn table_stats(&self, request: &Stats) -> Result<TableStats, Failure> {
         let registration = self.registration.as_ref().map_err(no_catalog)?;
-        let name = TableRef::new(&*asked.namespace, &*asked.table);
-        registration.bind(vec![Bound { table: name.clone(), uuid: asked.uuid.clone() }]);
-        if let (Some(catalog), Some(metadata)) = (registration.embedded(), &asked.metadata) {
+        let name = TableRef::new(&*request.namespace, &*request.table);
+        registration.bind(vec![Bound { table: name.clone(), uuid: request.uuid.clone() }]);
+        if let (Some(catalog), Some(metadata)) = (registration.embedded(), &request.metadata) {
             let table = catalog.table(metadata).map_err(|e| error::from_embedded(&e))?;
             registration.refuse_other(&name, &table.table_uuid).map_err(|e| error::from_catalog(&e))?;
-            let has = asked.has.is_some_and(|id| table.snapshot(id).is_some());
+            let has = request.has.is_some_and(|id| table.snapshot(id).is_some());
             return Ok(TableStats {
                 has,
-                appended_to: stats::appended_to(&table, asked.has),
+                appended_to: stats::appended_to(&table, request.has),
                 ..stats::of_table(&table)
             });
         }
-        self.stats.get(registration, asked).map_err(|e| error::from_catalog(&e))
+        self.stats.get(registration, request).map_err(|e| error::from_catalog(&e))
     }
 }
 
@@ -218,31 +218,31 @@ impl SessionConnection {
     }
 
     pub fn stream(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.doubt_files(true)?;
+        self.validate_cache(true)?;
         self.connection.stream(sql)
     }
 
     pub fn stream_query(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.doubt_files(true)?;
+        self.validate_cache(true)?;
         self.connection.stream_query(sql)
     }
 
     pub fn stream_ahead(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.doubt_files(true)?;
+        self.validate_cache(true)?;
         self.connection.stream_ahead(sql)
     }
 
     /// Runs a query that reads files of tables only, which never change.
     pub fn stream_table_files(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.doubt_files(false)?;
+        self.validate_cache(false)?;
         self.connection.stream_query(sql)
     }
 
-    /// Files that a client names may have changed since they were read.
-    pub fn doubt_files(&mut self, doubts: bool) -> Result<(), Error> {
-        if self.doubts_files != doubts {
-            self.connection.execute(settings::doubt_files_sql(doubts))?;
-            self.doubts_files = doubts;
+    /// Turns validation of cached files on or off. Files named in raw SQL may have changed since they were cached.
+    pub fn validate_cache(&mut self, validate: bool) -> Result<(), Error> {
+        if self.validates_cache != validate {
+            self.connection.execute(settings::validate_cache_sql(validate))?;
+            self.validates_cache = validate;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The instances of the process: who shares one, which stay warm, and a blank one made in advance.
+//! The pool of instances: the newest one of each database, which its sessions share, and a blank spare.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use super::Instance;
 use super::blank::Blank;
 use super::settings::Limits;
 use crate::duckdb::Error;
-use crate::error::{self, Surroundings};
+use crate::error::{self, ErrorContext};
 use crate::gateway::Gateway;
 use crate::staging::JournalDir;
 
@@ -21,18 +21,18 @@ pub struct Instances {
     limits: Limits,
     gateway: Gateway,
     journals: Arc<JournalDir>,
-    /// Told when an instance was opened.
+    /// Notified whenever an instance is opened.
     opened: Sender<()>,
     next: AtomicU64,
-    /// A blank made in advance. Held while it is made.
+    /// The spare instance. The lock is held while it is being opened.
     spare: Mutex<Option<Blank>>,
     newest: Mutex<HashMap<String, Arc<Instance>>>,
-    /// Why no instance can be opened, if that is so.
+    /// The error of the last attempt to open an instance, if it failed.
     trouble: Mutex<Option<String>>,
 }
 
 impl Instances {
-    /// `opened` is told whenever an instance was opened.
+    /// Creates an empty pool, which notifies `opened` whenever it opens an instance.
     pub fn new(limits: Limits, gateway: Gateway, journals: Arc<JournalDir>, opened: Sender<()>) -> Self {
         Self {
             limits,
@@ -46,7 +46,7 @@ impl Instances {
         }
     }
 
-    /// The instance for `database` and `lake`, opened if need be.
+    /// Returns the instance for `database` and `lake`, opening it if necessary.
     pub fn acquire(&self, database: &str, lake: &Lake) -> Result<Arc<Instance>, Failure> {
         if let Some(instance) = self.newest().get(database)
             && instance.lake == *lake
@@ -54,9 +54,10 @@ impl Instances {
         {
             return Ok(instance.clone());
         }
-        // Opened outside the lock: it takes most of a second. Two sessions may race; the second keeps the first's.
+        // Opening takes most of a second, so do it without the lock. If two sessions race, both use the winner's
+        // instance.
         let instance = self.open(lake).map_err(|error| {
-            let at = Surroundings { lake, registration: None, limits: &self.limits, since: Instant::now() };
+            let at = ErrorContext { lake, registration: None, limits: &self.limits, since: Instant::now() };
             error::from_duckdb(&error, &at)
         })?;
         tracing::info!(instance = instance.number, database, ?lake, "opened a DuckDB instance");
@@ -69,9 +70,9 @@ impl Instances {
         }
         let replaced = newest.insert(database.to_owned(), instance.clone());
         drop(newest);
-        // Closing may take a while, so not under the lock.
+        // Closing can be slow, so do it without the lock.
         drop(replaced);
-        // Nobody listens while the engine stops.
+        // The receiver is gone during shutdown.
         let _ = self.opened.send(());
         Ok(instance)
     }
@@ -88,19 +89,19 @@ impl Instances {
         opened
     }
 
-    /// Why no instance can be opened, if that is so.
+    /// Returns the error of the last attempt to open an instance, if it failed.
     pub fn trouble(&self) -> Option<String> {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Makes a blank instance, so that the first session need not wait for it.
+    /// Opens the spare instance, so that the first session does not have to wait.
     pub fn warm_up(&self) {
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         if spare.is_none() {
             match self.blank() {
                 Ok(blank) => *spare = Some(blank),
-                // The session that needs an instance will be told.
-                Err(error) => tracing::error!(%error, "cannot open a DuckDB instance"),
+                // The first session that needs an instance will also get this error.
+                Err(error) => tracing::error!(%error, "could not open a DuckDB instance"),
             }
         }
     }

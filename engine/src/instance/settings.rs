@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use crate::duckdb::PROFILE_SQL;
 
-/// What DuckDB collects of a streamed result before it hands out the first row. Its default of 1 MB keeps the rows of a
-/// selective scan back for long; much less than this costs throughput, and next to nothing makes it hang.
+/// How much of a streamed result DuckDB buffers before it returns the first row. The default of 1 MB delays the rows of
+/// a selective scan. A much smaller value reduces throughput, and a tiny one makes DuckDB hang.
 const STREAM_BUFFER: &str = "256KB";
 
-/// Largest object that can be uploaded. DuckDB divides it by 10,000 to get the size of an upload part, which it allocates
-/// in full for every open file: its default makes that 80 MB, this makes it 5 MB, the smallest that S3 takes.
+/// The largest object that can be uploaded. DuckDB divides this by 10,000 to get the part size, which it allocates for
+/// every open file. The default gives 80 MB; this gives 5 MB, the minimum for S3.
 const UPLOAD_MAX: &str = "50GB";
 
 /// SQL that every new connection runs.
@@ -17,9 +17,9 @@ pub fn connection_sql() -> String {
     format!("SET streaming_buffer_size = '{STREAM_BUFFER}'; {PROFILE_SQL}")
 }
 
-/// Whether a connection asks the store about each file that it has in memory, which takes longer than reading a row of it.
-pub fn doubt_files_sql(doubts: bool) -> &'static str {
-    match doubts {
+/// Returns SQL that turns validation of cached files on or off. Validating a file takes longer than reading a row.
+pub fn validate_cache_sql(validate: bool) -> &'static str {
+    match validate {
         true => "SET SESSION validate_external_file_cache = 'VALIDATE_ALL'",
         false => "SET SESSION validate_external_file_cache = 'NO_VALIDATION'",
     }
@@ -30,7 +30,7 @@ pub fn instance_sql() -> String {
     format!("SET GLOBAL TimeZone = 'UTC'; SET GLOBAL s3_uploader_max_filesize = '{UPLOAD_MAX}'")
 }
 
-/// What every instance of this process is given.
+/// The directories and resource limits of every instance.
 #[derive(Debug, Clone)]
 pub struct Limits {
     pub extension_dir: PathBuf,

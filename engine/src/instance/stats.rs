@@ -1,4 +1,4 @@
-//! Sizes of tables, for the planner: read from the catalog and remembered for a moment.
+//! Table statistics for the planner, which are read from the catalog and cached briefly.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError, Snapshot, TableMetadata};
 use crate::gateway::observe::CommitEvent;
 
-/// How long a size is believed when nobody committed through this engine.
+/// How long an entry stays valid unless a commit through this engine invalidates it.
 const MAX_AGE: Duration = Duration::from_secs(10);
 /// Limit of [`appended_to`], which keeps the response small.
 const ANCESTORS_MAX: usize = 100;
@@ -22,7 +22,7 @@ const ANCESTORS_MAX: usize = 100;
 pub struct StatsCache(Mutex<HashMap<(String, String), (Instant, TableStats)>>);
 
 impl StatsCache {
-    /// Forgets a table's size whenever a commit to it passes through the gateway.
+    /// Invalidates a table's entry whenever a commit to it passes through the gateway.
     pub fn follow(cache: &Arc<Self>, registration: &Registration) {
         let cache = Arc::downgrade(cache);
         registration.on_commit(move |event| {
@@ -32,24 +32,24 @@ impl StatsCache {
         });
     }
 
-    /// The size of a table; `fresh` asks the catalog in any case.
-    pub fn get(&self, registration: &Registration, asked: &Stats) -> Result<TableStats, ClientError> {
-        let key = (asked.namespace.clone(), asked.table.clone());
-        if !asked.fresh
+    /// Returns the statistics of a table. A request with `fresh` bypasses the cache.
+    pub fn get(&self, registration: &Registration, request: &Stats) -> Result<TableStats, ClientError> {
+        let key = (request.namespace.clone(), request.table.clone());
+        if !request.fresh
             && let Some((read_at, stats)) = self.lock().get(&key)
             && read_at.elapsed() < MAX_AGE
         {
             return Ok(stats.clone());
         }
-        let asked_at = Instant::now();
-        let metadata = client::load_table(registration, &[&asked.namespace], &asked.table)?;
-        registration.refuse_other(&TableRef::new(&*asked.namespace, &*asked.table), &metadata.table_uuid)?;
+        let requested_at = Instant::now();
+        let metadata = client::load_table(registration, &[&request.namespace], &request.table)?;
+        registration.refuse_other(&TableRef::new(&*request.namespace, &*request.table), &metadata.table_uuid)?;
         let stats = of_table(&metadata);
-        self.lock().insert(key, (asked_at, stats.clone()));
-        let Some(snapshot) = asked.has.and_then(|id| metadata.snapshot(id)) else { return Ok(stats) };
+        self.lock().insert(key, (requested_at, stats.clone()));
+        let Some(snapshot) = request.has.and_then(|id| metadata.snapshot(id)) else { return Ok(stats) };
         Ok(TableStats {
             has: true,
-            appended_to: appended_to(&metadata, asked.has),
+            appended_to: appended_to(&metadata, request.has),
             sequence: snapshot.sequence_number,
             ..stats
         })
@@ -79,7 +79,7 @@ pub fn of_table(metadata: &TableMetadata) -> TableStats {
     TableStats {
         format: metadata.format_version,
         sorted: metadata.default_sort_order_id != 0,
-        obstacle: unsupported::to_writing(metadata, &columns),
+        obstacle: unsupported::why_not_writable(metadata, &columns),
         misplaced: unsupported::misplaced(metadata, &columns),
         sequence: metadata.last_sequence_number,
         ..size

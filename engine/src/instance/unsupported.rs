@@ -1,4 +1,5 @@
-//! What other programs' tables have that DuckDB does not write as Iceberg wants it, or does not read so.
+//! Detects features of other programs' tables that DuckDB does not read or write according to the Iceberg
+//! specification.
 
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
@@ -8,13 +9,11 @@ use crate::gateway::client::TableMetadata;
 /// A column's id, name and type.
 type Column = (i64, String, String);
 
-/// Why the table cannot be written, if it cannot; the end of a sentence that begins with its name.
-pub fn to_writing(metadata: &TableMetadata, columns: &[Column]) -> Option<String> {
+/// Returns the reason why the table cannot be written, if any, as a phrase that follows the table's name.
+pub fn why_not_writable(metadata: &TableMetadata, columns: &[Column]) -> Option<String> {
     let fixed = columns.iter().find(|(_, _, ty)| ty.starts_with("fixed"));
     if let Some((_, name, ty)) = fixed {
-        return Some(format!(
-            "has the column \"{name}\" of type {ty}, in which the engine would put texts of any length"
-        ));
+        return Some(format!("has the column \"{name}\" of type {ty}, whose length the engine cannot enforce"));
     }
     let spec =
         metadata.partition_specs.iter().find(|spec| spec["spec-id"].as_i64() == Some(metadata.default_spec_id))?;
@@ -23,27 +22,27 @@ pub fn to_writing(metadata: &TableMetadata, columns: &[Column]) -> Option<String
         let (_, name, ty) = columns.iter().find(|(id, ..)| field["source-id"].as_i64() == Some(*id))?;
         let is_kept = transform == "identity" || transform.starts_with("truncate");
         let is_odd = ["decimal", "uuid", "binary", "fixed"].iter().any(|odd| ty.starts_with(odd));
-        if transform == "void" || (is_kept && is_odd) || is_misplaced(transform, ty) {
+        if transform == "void" || (is_kept && is_odd) || hashes_incorrectly(transform, ty) {
             return Some(format!(
-                "is partitioned by {transform} of \"{name}\", of type {ty}, which the engine would write otherwise"
+                "is partitioned by {transform} of \"{name}\", of type {ty}, which the engine cannot write correctly"
             ));
         }
         None
     })
 }
 
-/// Columns by whose buckets DuckDB leaves out files that have the rows.
+/// Returns the bucketed columns on which DuckDB would prune files that contain matching rows.
 pub fn misplaced(metadata: &TableMetadata, columns: &[Column]) -> Vec<String> {
     let fields = metadata.partition_specs.iter().filter_map(|spec| spec["fields"].as_array()).flatten();
     let found = fields.filter_map(|field| {
         let (_, name, ty) = columns.iter().find(|(id, ..)| field["source-id"].as_i64() == Some(*id))?;
-        is_misplaced(field["transform"].as_str()?, ty).then(|| name.clone())
+        hashes_incorrectly(field["transform"].as_str()?, ty).then(|| name.clone())
     });
     found.collect()
 }
 
-/// DuckDB hashes a uuid with its first bit turned (iceberg extension 45163a28).
-fn is_misplaced(transform: &str, ty: &str) -> bool {
+/// DuckDB hashes a uuid with its first bit flipped (iceberg extension 45163a28).
+fn hashes_incorrectly(transform: &str, ty: &str) -> bool {
     transform.starts_with("bucket") && ty == "uuid"
 }
 
@@ -78,9 +77,9 @@ mod tests {
         .unwrap()
     }
 
-    fn obstacle(ty: &str, transform: &str) -> Option<String> {
+    fn reason(ty: &str, transform: &str) -> Option<String> {
         let table = table(ty, transform);
-        to_writing(&table, &columns(&table))
+        why_not_writable(&table, &columns(&table))
     }
 
     fn misplaced_by(ty: &str, transform: &str) -> Vec<String> {
@@ -89,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacles() {
+    fn unsupported_features_are_detected() {
         for (ty, transform) in [
             ("decimal(12, 3)", "identity"),
             ("decimal(12, 3)", "truncate[4]"),
@@ -98,12 +97,12 @@ mod tests {
             ("long", "void"),
             ("fixed[4]", "bucket[2]"),
         ] {
-            assert!(obstacle(ty, transform).unwrap().contains("\"k\""), "{ty} {transform}");
+            assert!(reason(ty, transform).unwrap().contains("\"k\""), "{ty} {transform}");
         }
         for (ty, transform) in
             [("long", "identity"), ("string", "truncate[4]"), ("decimal(12, 3)", "bucket[4]"), ("timestamptz", "month")]
         {
-            assert_eq!(obstacle(ty, transform), None, "{ty} {transform}");
+            assert_eq!(reason(ty, transform), None, "{ty} {transform}");
         }
         assert_eq!(misplaced_by("uuid", "bucket[16]"), ["k"]);
         assert_eq!(misplaced_by("long", "bucket[16]"), [""; 0]);

@@ -1,7 +1,7 @@
-//! Hands requests from a session's reader to its worker.
+//! The queue of requests between a session's reader and its worker.
 //!
-//! A worker that hangs in a call nobody can interrupt is retired: it gets nothing more, and a fresh one with the next
-//! generation number takes over.
+//! A worker that is stuck in an uninterruptible call is retired. It receives no more jobs, and a new worker with the
+//! next generation number takes over.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,9 +10,9 @@ use coldfront_core::frame::{Frame, Kind};
 
 use super::request::Request;
 
-/// A request and what it asks.
+/// A received frame and its request state.
 pub struct Job {
-    /// None for frames that are not answered.
+    /// `None` for frames that have no response.
     pub request: Option<Arc<Request>>,
     pub frame: Frame,
 }
@@ -31,7 +31,7 @@ pub struct Inbox {
     changed: Condvar,
 }
 
-/// What a worker finds.
+/// The result of polling the queue.
 pub enum Next {
     Job(Job),
     /// Nothing to do yet.
@@ -46,8 +46,8 @@ impl Inbox {
         self.changed.notify_all();
     }
 
-    /// No more jobs will come. Those that wait are dropped, but for what PostgreSQL has told of a commit: who leaves right after
-    /// a COMMIT still wants the files of a dropped table removed.
+    /// Closes the queue and drops all pending jobs except `Settle`. The outcome of a commit must be applied even if the
+    /// client disconnects right after it.
     pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -55,7 +55,8 @@ impl Inbox {
         self.changed.notify_all();
     }
 
-    /// Retires the worker of `generation`; returns the next one's number, or `None` if somebody else did it before.
+    /// Retires the worker of `generation`. Returns the next generation, or `None` if it was already retired or the
+    /// queue is closed.
     pub fn retire(&self, generation: u64) -> Option<u64> {
         let mut state = self.lock();
         if state.closed || state.generation != generation {
@@ -70,12 +71,12 @@ impl Inbox {
         self.lock().generation
     }
 
-    /// What is there now.
+    /// Takes the next job without waiting.
     pub fn poll(&self, generation: u64) -> Next {
         take(&mut self.lock(), generation)
     }
 
-    /// Waits for the next job; `None` to stop.
+    /// Waits for the next job. Returns `None` if the worker must stop.
     pub fn wait(&self, generation: u64) -> Option<Job> {
         let mut state = self.lock();
         loop {

@@ -1,8 +1,8 @@
-//! Rows that a client sends, kept or passed on until a statement has read them.
+//! Inputs: rows that a client sends for a statement to read.
 //!
-//! An input that an `Exec` named before it was opened is *passed on*: few batches wait in memory and a slow statement
-//! slows the client down. Any other input is *kept*, in memory and then in a spill file, and may be read many times.
-//! The end of a connection is never the end of an input: only `InputEnd` completes it.
+//! An input that an `Exec` names before it is opened is *streamed*: only a few batches are queued, and a slow statement
+//! applies backpressure to the client. Any other input is *spooled*, first in memory and then to a spill file, and can
+//! be read repeatedly. Only `InputEnd` completes an input; a closed connection never does.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,16 +18,16 @@ use crate::ipc;
 use crate::metrics as names;
 use crate::spill::{Block, Spill, SpillFile};
 
-/// Batches of a passed-on input that may wait before the client is slowed down, in bytes.
+/// The queue size at which a streamed input applies backpressure.
 const QUEUE_BYTES: usize = 4 * 1024 * 1024;
-/// Most that may wait when the statement does not progress at all, in bytes.
+/// The hard limit of the queue, which is reached only if the statement makes no progress.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How long a full queue holds the client's frames back before it takes one more, so that a `Cancel` that stands
-/// behind them in the socket is seen.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// What a kept input holds in memory before it goes to disk, in bytes.
-const KEPT_BYTES: usize = 16 * 1024 * 1024;
-/// How often a waiting statement looks whether it was cancelled.
+/// How long a full queue blocks before it accepts one more batch, so that a `Cancel` behind the batches in the socket
+/// is eventually read.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How much of a spooled input stays in memory before the rest is spilled.
+const SPOOL_MEMORY_BYTES: usize = 16 * 1024 * 1024;
+/// How often a waiting statement checks for cancellation.
 const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 /// Why an input cannot be written or read. The text is for the user.
@@ -56,7 +56,7 @@ struct State {
     content: Content,
     /// The client has sent its last frame.
     ended: bool,
-    /// Nobody will read it.
+    /// No statement will read the input any more.
     discarded: bool,
     /// The `Exec` that named this input.
     consumer: Option<Arc<Request>>,
@@ -69,8 +69,8 @@ enum Progress {
 }
 
 enum Content {
-    PassedOn { queue: VecDeque<(RecordBatch, usize)>, bytes: usize, taken: bool },
-    Kept { parts: Vec<Part>, bytes: usize, file: Option<Arc<Mutex<SpillFile>>> },
+    Streamed { queue: VecDeque<(RecordBatch, usize)>, bytes: usize, taken: bool },
+    Spooled { parts: Vec<Part>, bytes: usize, file: Option<Arc<Mutex<SpillFile>>> },
 }
 
 #[derive(Clone)]
@@ -80,15 +80,15 @@ enum Part {
 }
 
 impl Input {
-    /// An input that `consumer` reads while it arrives.
-    pub fn passed_on(number: u64, spill: Arc<Spill>, consumer: Arc<Request>) -> Arc<Self> {
-        let content = Content::PassedOn { queue: VecDeque::new(), bytes: 0, taken: false };
+    /// Creates an input that `consumer` reads while it arrives.
+    pub fn streamed(number: u64, spill: Arc<Spill>, consumer: Arc<Request>) -> Arc<Self> {
+        let content = Content::Streamed { queue: VecDeque::new(), bytes: 0, taken: false };
         Self::new(number, spill, content, Some(consumer))
     }
 
-    /// An input that waits for a statement.
-    pub fn kept(number: u64, spill: Arc<Spill>) -> Arc<Self> {
-        Self::new(number, spill, Content::Kept { parts: Vec::new(), bytes: 0, file: None }, None)
+    /// Creates an input that is stored until a statement reads it.
+    pub fn spooled(number: u64, spill: Arc<Spill>) -> Arc<Self> {
+        Self::new(number, spill, Content::Spooled { parts: Vec::new(), bytes: 0, file: None }, None)
     }
 
     fn new(number: u64, spill: Arc<Spill>, content: Content, consumer: Option<Arc<Request>>) -> Arc<Self> {
@@ -104,7 +104,7 @@ impl Input {
         Arc::new(Self { number, spill, state: Mutex::new(state), changed: Condvar::new() })
     }
 
-    /// Takes the schema message.
+    /// Accepts the schema message.
     pub fn open(&self, message: &[u8]) -> Result<(), InputError> {
         let mut state = self.lock();
         if matches!(state.progress, Progress::Failed(_)) {
@@ -126,7 +126,8 @@ impl Input {
         }
     }
 
-    /// Takes a record batch message. Waits while a passed-on input is full; `abandoned` tells when to stop waiting.
+    /// Accepts a record batch message. If a streamed input is full, waits until it has room or `abandoned` returns
+    /// true.
     pub fn push(&self, message: Vec<u8>, at: usize, abandoned: &dyn Fn() -> bool) -> Result<(), InputError> {
         let mut state = self.lock();
         if matches!(state.progress, Progress::Failed(_)) {
@@ -134,21 +135,21 @@ impl Input {
         }
         let length = message.len() - at;
         let Some(schema) = state.schema.clone() else {
-            return Err(self.fail(&mut state, format!("input {} got rows before it was opened", self.number)));
+            return Err(self.fail(&mut state, format!("input {} received rows before it was opened", self.number)));
         };
         let bytes = Buffer::from_vec(message).slice(at);
         let batch = match ipc::decode_batch(&schema, &bytes) {
             Ok(batch) => batch,
             Err(error) => {
-                return Err(self.fail(&mut state, format!("input {} got a broken batch: {error}", self.number)));
+                return Err(self.fail(&mut state, format!("input {} received an invalid batch: {error}", self.number)));
             }
         };
         counter!(names::ROWS_RECEIVED_TOTAL).increment(batch.num_rows() as u64);
         counter!(names::RECEIVED_BYTES_TOTAL).increment(length as u64);
         state.rows += batch.num_rows() as u64;
         match &mut state.content {
-            Content::PassedOn { .. } => self.push_queue(state, batch, length, abandoned),
-            Content::Kept { .. } => self.keep(&mut state, batch, &bytes),
+            Content::Streamed { .. } => self.push_queue(state, batch, length, abandoned),
+            Content::Spooled { .. } => self.spool(&mut state, batch, &bytes),
         }
     }
 
@@ -164,27 +165,27 @@ impl Input {
             if matches!(state.progress, Progress::Failed(_)) {
                 return Ok(());
             }
-            let Content::PassedOn { queue, bytes, .. } = &mut state.content else { return Ok(()) };
-            let limit = if began.elapsed() < PATIENCE { QUEUE_BYTES } else { QUEUE_BYTES_MAX };
+            let Content::Streamed { queue, bytes, .. } = &mut state.content else { return Ok(()) };
+            let limit = if began.elapsed() < BACKPRESSURE_TIMEOUT { QUEUE_BYTES } else { QUEUE_BYTES_MAX };
             if queue.is_empty() || *bytes + length <= limit {
                 queue.push_back((batch, length));
                 *bytes += length;
                 self.changed.notify_all();
                 return Ok(());
             }
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= BACKPRESSURE_TIMEOUT {
                 began = Instant::now();
                 if abandoned() {
-                    return Err(self.fail(&mut state, format!("the client went away during input {}", self.number)));
+                    return Err(self.fail(&mut state, format!("the client disconnected during input {}", self.number)));
                 }
             }
             state = self.changed.wait_timeout(state, CANCEL_POLL).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
-    fn keep(&self, state: &mut State, batch: RecordBatch, message: &[u8]) -> Result<(), InputError> {
-        let Content::Kept { parts, bytes, file } = &mut state.content else { return Ok(()) };
-        if *bytes + message.len() <= KEPT_BYTES {
+    fn spool(&self, state: &mut State, batch: RecordBatch, message: &[u8]) -> Result<(), InputError> {
+        let Content::Spooled { parts, bytes, file } = &mut state.content else { return Ok(()) };
+        if *bytes + message.len() <= SPOOL_MEMORY_BYTES {
             *bytes += message.len();
             parts.push(Part::Memory(batch));
         } else {
@@ -202,7 +203,7 @@ impl Input {
         Ok(())
     }
 
-    /// The client sent everything.
+    /// Marks the input as complete.
     pub fn complete(&self) -> Result<(), InputError> {
         let mut state = self.lock();
         state.ended = true;
@@ -217,7 +218,7 @@ impl Input {
         Ok(())
     }
 
-    /// Ends the input with an error unless it is complete; what still arrives is discarded.
+    /// Fails the input unless it is complete. Later batches are discarded.
     pub fn abort(&self, text: impl Into<String>) {
         let mut state = self.lock();
         if matches!(state.progress, Progress::Arriving) {
@@ -225,12 +226,12 @@ impl Input {
         }
     }
 
-    /// Throws the content away: nobody will read it any more. True if the client has sent its last frame.
+    /// Discards the content. Returns true if the client has sent its last frame.
     pub fn discard(&self) -> bool {
         let mut state = self.lock();
         state.discarded = true;
         self.fail(&mut state, format!("input {} was already used", self.number));
-        state.content = Content::Kept { parts: Vec::new(), bytes: 0, file: None };
+        state.content = Content::Spooled { parts: Vec::new(), bytes: 0, file: None };
         state.ended
     }
 
@@ -245,12 +246,12 @@ impl Input {
         error
     }
 
-    /// Makes `request` the statement whose cancellation ends waiting for this input.
+    /// Sets the request whose cancellation ends any wait for this input.
     pub fn attach(&self, request: Arc<Request>) {
         self.lock().consumer = Some(request);
     }
 
-    /// The columns; waits until the input is opened.
+    /// Returns the schema, waiting until the input is opened.
     pub fn schema(&self) -> Result<SchemaRef, InputError> {
         let mut state = self.lock();
         loop {
@@ -261,13 +262,13 @@ impl Input {
         }
     }
 
-    /// Number of rows, once all are there.
+    /// Returns the row count once the input is complete.
     pub fn rows(&self) -> Option<u64> {
         let state = self.lock();
         matches!(state.progress, Progress::Complete).then_some(state.rows)
     }
 
-    /// Waits for a change; errors when the input failed or its reader was cancelled.
+    /// Waits for a change. Returns an error if the input failed or its consumer was cancelled.
     fn wait<'a>(&'a self, state: MutexGuard<'a, State>) -> Result<MutexGuard<'a, State>, InputError> {
         if let Progress::Failed(error) = &state.progress {
             return Err(error.clone());
@@ -281,7 +282,7 @@ impl Input {
     /// Starts reading at the first row.
     pub fn reader(self: Arc<Self>) -> Result<Reader, InputError> {
         let mut state = self.lock();
-        if let Content::PassedOn { taken, .. } = &mut state.content
+        if let Content::Streamed { taken, .. } = &mut state.content
             && std::mem::replace(taken, true)
         {
             return Err(InputError::new(format!("input {} can be read only once, while it arrives", self.number)));
@@ -307,7 +308,7 @@ enum Found {
 }
 
 impl Reader {
-    /// The next batch; waits for it if the input is still arriving. `None` only when the input is complete.
+    /// Returns the next batch, waiting for it if necessary. Returns `None` only at the end of a complete input.
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, InputError> {
         match self.find()? {
             None => Ok(None),
@@ -321,20 +322,22 @@ impl Reader {
         loop {
             let state_now = &mut *state;
             match &mut state_now.content {
-                Content::PassedOn { queue, bytes, .. } => {
+                Content::Streamed { queue, bytes, .. } => {
                     if let Some((batch, length)) = queue.pop_front() {
                         *bytes -= length;
                         self.input.changed.notify_all();
                         return Ok(Some(Found::Batch(batch)));
                     }
                 }
-                Content::Kept { parts, file, .. } => {
+                Content::Spooled { parts, file, .. } => {
                     if let Some(part) = parts.get(self.at) {
                         self.at += 1;
                         return Ok(Some(match (part.clone(), file) {
                             (Part::Memory(batch), _) => Found::Batch(batch),
                             (Part::Disk(block), Some(file)) => Found::Disk(block, file.clone()),
-                            (Part::Disk(_), None) => return Err(InputError::new("a spilled batch lost its file")),
+                            (Part::Disk(_), None) => {
+                                return Err(InputError::new("the spill file of a batch is missing"));
+                            }
                         }));
                     }
                 }
@@ -350,7 +353,8 @@ impl Reader {
         let schema = self.input.schema()?;
         let bytes = file.lock().unwrap_or_else(PoisonError::into_inner).read(block);
         let bytes = Buffer::from_vec(bytes.map_err(|e| InputError::new(e.to_string()))?);
-        ipc::decode_batch(&schema, &bytes).map_err(|e| InputError::new(format!("a spilled batch is broken: {e}")))
+        ipc::decode_batch(&schema, &bytes)
+            .map_err(|e| InputError::new(format!("could not decode a spilled batch: {e}")))
     }
 }
 
@@ -389,10 +393,10 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_input_spills_and_reads_twice() {
+    fn a_spooled_input_spills_and_reads_twice() {
         let (_directory, spill) = spill();
         let (head, body) = messages(30, 100_000);
-        let input = Input::kept(7, spill);
+        let input = Input::spooled(7, spill);
         input.open(&head).unwrap();
         for message in body {
             input.push(message, 0, &|| false).unwrap();
@@ -406,10 +410,10 @@ mod tests {
     }
 
     #[test]
-    fn a_passed_on_input_slows_the_client_down_and_reads_once() {
+    fn a_streamed_input_slows_the_client_down_and_reads_once() {
         let (_directory, spill) = spill();
         let (head, body) = messages(30, 100_000);
-        let input = Input::passed_on(7, spill, Request::new(1));
+        let input = Input::streamed(7, spill, Request::new(1));
         let writer = {
             let input = input.clone();
             std::thread::spawn(move || {
@@ -431,29 +435,29 @@ mod tests {
     fn an_unfinished_input_is_an_error_not_an_end() {
         let (_directory, spill) = spill();
         let (head, body) = messages(1, 10);
-        let input = Input::passed_on(3, spill, Request::new(1));
+        let input = Input::streamed(3, spill, Request::new(1));
         input.open(&head).unwrap();
         input.push(body[0].clone(), 0, &|| false).unwrap();
-        input.abort("the client went away");
+        input.abort("the client disconnected");
         let mut reader = input.reader().unwrap();
         reader.next_batch().unwrap();
-        assert_eq!(reader.next_batch(), Err(InputError::new("the client went away")));
+        assert_eq!(reader.next_batch(), Err(InputError::new("the client disconnected")));
     }
 
     #[test]
     fn cancelling_the_reader_ends_its_wait() {
         let (_directory, spill) = spill();
         let request = Request::new(1);
-        let input = Input::passed_on(3, spill, request.clone());
+        let input = Input::streamed(3, spill, request.clone());
         input.open(&messages(1, 1).0).unwrap();
         request.cancel();
         assert!(input.reader().unwrap().next_batch().unwrap_err().0.contains("cancelled"));
     }
 
     #[test]
-    fn rubbish_is_refused() {
+    fn invalid_messages_are_rejected() {
         let (_directory, spill) = spill();
-        let input = Input::kept(3, spill);
+        let input = Input::spooled(3, spill);
         assert!(input.open(b"rubbish!").is_err());
         assert!(input.schema().is_err());
     }

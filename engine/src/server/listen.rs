@@ -1,4 +1,4 @@
-//! The Unix socket: who may connect, and the threads of each session.
+//! Listens on the Unix socket, authenticates clients and starts the threads of each session.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -17,14 +17,14 @@ use crate::http::Health;
 use crate::metrics as names;
 
 /// How long sessions may take to clean up when the engine stops.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why the socket could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    #[error("cannot listen on {path}")]
+    #[error("could not listen on {path}")]
     Bind { path: PathBuf, source: io::Error },
-    #[error("another engine answers on {path}")]
+    #[error("another engine is listening on {path}")]
     InUse { path: PathBuf },
 }
 
@@ -43,7 +43,7 @@ struct Sessions {
 }
 
 impl Server {
-    /// Opens the socket for the owner only. A socket file that nobody answers on is replaced.
+    /// Opens the socket with access for its owner only. A stale socket file is replaced.
     pub fn bind(engine: Arc<Engine>, path: &Path) -> Result<Arc<Self>, ListenError> {
         if UnixStream::connect(path).is_ok() {
             return Err(ListenError::InUse { path: path.to_owned() });
@@ -53,7 +53,7 @@ impl Server {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // The mode must be right from the first moment: between bind and chmod anybody could connect.
+            // Set the umask, because any user could otherwise connect between bind and chmod.
             let before = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o177));
             let listener = UnixListener::bind(path);
             rustix::process::umask(before);
@@ -75,8 +75,8 @@ impl Server {
             match stream {
                 Ok(stream) => self.admit(stream),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    // Out of file descriptors, most likely; trying again at once would only burn a core.
+                    tracing::warn!(%error, "could not accept a connection");
+                    // The process has probably run out of file descriptors, so an immediate retry would spin.
                     std::thread::sleep(Duration::from_millis(50));
                 }
             }
@@ -87,8 +87,8 @@ impl Server {
         let own = rustix::process::geteuid().as_raw();
         match peer::uid(&stream) {
             Ok(uid) if uid == own => {}
-            Ok(uid) => return tracing::warn!(uid, "refused a connection of another user"),
-            Err(error) => return tracing::warn!(%error, "cannot tell who connects"),
+            Ok(uid) => return tracing::warn!(uid, "rejected a connection from another user"),
+            Err(error) => return tracing::warn!(%error, "could not get peer credentials"),
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let session = Session::new(number, self.engine.clone(), stream);
@@ -96,7 +96,7 @@ impl Server {
         let thread = std::thread::Builder::new().name(format!("reader-{number}")).spawn(move || serve(&owned));
         match thread {
             Ok(thread) => self.sessions.add(session, thread),
-            Err(error) => tracing::error!(%error, "cannot start a thread for a session"),
+            Err(error) => tracing::error!(%error, "could not start a thread for a session"),
         }
     }
 
@@ -111,7 +111,7 @@ impl Server {
         self.engine.join();
     }
 
-    /// How the engine is.
+    /// Returns the engine's status for `/healthz`.
     pub fn health(&self) -> Health {
         Health { sessions: self.sessions.count(), trouble: self.engine.instances.trouble() }
     }
@@ -137,8 +137,8 @@ impl Sessions {
         }
         let began = Instant::now();
         while open.iter().any(|(_, thread)| !thread.is_finished()) {
-            if began.elapsed() > STOP_PATIENCE {
-                tracing::warn!("some sessions did not clean up in time; the next start will");
+            if began.elapsed() > STOP_TIMEOUT {
+                tracing::warn!("some sessions did not clean up in time; cleanup will resume at the next start");
                 return;
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -146,23 +146,23 @@ impl Sessions {
     }
 }
 
-/// The life of one session; ends when its worker has cleaned up.
+/// Runs a session, and returns when its workers have cleaned up.
 fn serve(session: &Arc<Session>) {
     gauge!(names::SESSIONS).increment(1);
     worker::spawn(session.clone(), 0, false);
     match reader::run(session) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            tracing::warn!(session = session.number, %error, "a session broke the protocol");
+            tracing::warn!(session = session.number, %error, "protocol violation");
             reader::refuse(session, &error);
             session.hang_up();
         }
-        // A client that goes away with answers unread, or in the middle of a frame, is nothing unusual.
-        Err(error) => tracing::debug!(session = session.number, %error, "a client went away"),
+        // It is normal for a client to disconnect with unread responses, or in the middle of a frame.
+        Err(error) => tracing::debug!(session = session.number, %error, "client disconnected"),
         Ok(()) => {}
     }
     session.stop();
     session.wait_for_workers();
-    // The socket may live on in the list of sessions.
+    // Shut the socket down explicitly, because the session list may still hold a reference to it.
     session.disconnect();
     gauge!(names::SESSIONS).decrement(1);
 }

@@ -1,6 +1,7 @@
-//! Sessions: the socket, the threads behind it, and what each request does.
+//! The server for PostgreSQL backends: the socket, the session threads and the request handlers.
 //!
-//! It speaks `coldfront_core::frame` and uses DuckDB through `crate::instance`. It knows nothing of HTTP.
+//! It implements the protocol of `coldfront_core::frame` and uses DuckDB through `crate::instance`. It contains no
+//! HTTP.
 
 mod cancel;
 mod handlers;

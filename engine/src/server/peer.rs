@@ -1,11 +1,11 @@
-//! What the kernel knows about the other end of a socket.
+//! Queries the kernel about the peer of a socket.
 
 use std::io;
 use std::os::unix::net::UnixStream;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// True once the other end is closed, even if unread frames are still in between.
+/// Returns true if the peer has disconnected, even if unread frames remain.
 pub fn is_gone(socket: &UnixStream) -> bool {
     let mut fds = [PollFd::new(socket, PollFlags::RDHUP)];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -13,7 +13,7 @@ pub fn is_gone(socket: &UnixStream) -> bool {
     poll(&mut fds, Some(&now)).is_ok() && fds[0].revents().intersects(gone)
 }
 
-/// The user that the other end runs as.
+/// Returns the peer's user ID.
 pub fn uid(socket: &UnixStream) -> io::Result<u32> {
     Ok(rustix::net::sockopt::socket_peercred(socket)?.uid.as_raw())
 }

@@ -1,4 +1,4 @@
-//! Reads a session's frames: cancels at once, fills inputs, and queues everything else for the worker.
+//! Reads a session's frames. It handles cancellations and inputs itself, and queues everything else for the worker.
 
 use std::collections::HashMap;
 use std::io::{self, BufReader};
@@ -16,10 +16,10 @@ use crate::error;
 /// Bytes of an input frame's number.
 const INPUT_NUMBER_BYTES: usize = 8;
 
-/// Reads until the client goes away. Errors are violations of the protocol or of the socket.
+/// Reads until the client disconnects. Returns an error for a protocol violation or a socket failure.
 pub fn run(session: &Arc<Session>) -> io::Result<()> {
     let mut source = BufReader::with_capacity(64 * 1024, session.socket());
-    // Inputs whose InputEnd has not come; their frames are discarded once nobody wants them.
+    // The inputs that have not received `InputEnd` yet, including those that were discarded.
     let mut arriving = HashMap::new();
     while let Some(frame) = frame::read(&mut source)? {
         match frame.kind {
@@ -36,7 +36,7 @@ pub fn run(session: &Arc<Session>) -> io::Result<()> {
 
 fn queue(session: &Arc<Session>, frame: Frame) {
     let request = session.requests.add(match frame.kind {
-        // Half a commit helps nobody, and what it became must be found out.
+        // These cannot be cancelled, because the client must learn the outcome of the transaction.
         Kind::Commit | Kind::Rollback | Kind::Undo => Request::protected(frame.seq),
         _ => Request::new(frame.seq),
     });
@@ -44,7 +44,7 @@ fn queue(session: &Arc<Session>, frame: Frame) {
         && let Ok(Exec { input: Some(number), .. }) = frame.json()
     {
         let spill = session.engine.spill.clone();
-        let input = session.inputs.get_or_add(number, || Input::passed_on(number, spill, request.clone()));
+        let input = session.inputs.get_or_add(number, || Input::streamed(number, spill, request.clone()));
         input.attach(request.clone());
     }
     session.inbox.push(Job { request: Some(request), frame });
@@ -54,7 +54,7 @@ fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, f
     let (number, _) = frame.input()?;
     if frame.kind == Kind::InputOpen {
         let spill = session.engine.spill.clone();
-        arriving.insert(number, session.inputs.get_or_add(number, || Input::kept(number, spill)));
+        arriving.insert(number, session.inputs.get_or_add(number, || Input::spooled(number, spill)));
     }
     let Some(input) = arriving.get(&number) else {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("input {number} is not open")));
@@ -68,14 +68,14 @@ fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, f
         arriving.remove(&number);
         session.inputs.forget_discarded(number);
     }
-    // A failed input is told by the statement that reads it, and its remaining frames are discarded.
+    // The statement that reads a failed input reports the error. The remaining frames are discarded.
     if let Err(InputError(text)) = outcome {
         tracing::debug!(session = session.number, input = number, text, "an input failed");
     }
     Ok(())
 }
 
-/// Answers what a client sent when its frames cannot be understood any more.
+/// Reports a protocol violation to a client whose frames can no longer be decoded.
 pub fn refuse(session: &Session, error: &io::Error) {
     let request = session.requests.add(Request::new(0));
     session.fail(&request, &error::protocol(format!("protocol violation: {error}")));

@@ -1,7 +1,7 @@
-//! The requests of a session that are not answered yet, and how they are cancelled.
+//! Tracks a session's outstanding requests and their cancellation.
 //!
-//! A request is answered exactly once, by whoever claims it first. An interrupt reaches DuckDB only between the
-//! start and the end of a call made for that very request, so it can never hit the next one.
+//! Each request gets exactly one response, from the first thread that claims it. An interrupt reaches DuckDB only
+//! during a call for that request, so it can never affect the next one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use crate::duckdb::{Error, Interrupter, Kind};
 pub struct Request {
     pub seq: u32,
     pub began: Instant,
-    /// Must run to its end: nobody may cancel it.
+    /// Whether the request ignores cancellation.
     protected: bool,
     cancelled: AtomicBool,
     answered: AtomicBool,
@@ -50,13 +50,13 @@ impl Request {
         outcome
     }
 
-    /// Asks the request to stop. DuckDB forgets an interrupt that arrives while a statement starts, so this is
-    /// repeated for as long as the request runs.
+    /// Cancels the request. DuckDB loses an interrupt that arrives while a statement is starting, so callers repeat
+    /// this until the request ends.
     pub fn cancel(&self) {
         if self.protected {
             return;
         }
-        // Before the interrupt: a call that begins in between sees the flag.
+        // Set the flag before interrupting, so that a call that starts in between sees it.
         self.cancelled.store(true, Ordering::Release);
         self.interrupt();
     }
@@ -66,7 +66,7 @@ impl Request {
         self.target().is_some()
     }
 
-    /// Interrupts the DuckDB call that is being made for this request, if there is one; true if so.
+    /// Interrupts this request's DuckDB call. Returns false if none is running.
     pub fn interrupt(&self) -> bool {
         let target = self.target();
         if let Some(target) = target.as_ref() {
@@ -87,7 +87,7 @@ impl Request {
         self.answered.load(Ordering::Acquire)
     }
 
-    /// True for the one caller that may answer.
+    /// Returns true for the first caller only, which must send the response.
     pub fn claim_answer(&self) -> bool {
         !self.answered.swap(true, Ordering::AcqRel)
     }
@@ -115,7 +115,7 @@ impl Requests {
         self.map().get(&seq).cloned()
     }
 
-    /// Runs `action` if request `seq` is not answered; it cannot be answered meanwhile.
+    /// Runs `action` if request `seq` is outstanding, and holds back its response meanwhile.
     pub fn while_open(&self, seq: u32, action: impl FnOnce()) {
         let map = self.map();
         if map.contains_key(&seq) {

@@ -20,29 +20,29 @@ use crate::pick::Pinned;
 use crate::staging::WriteStaging;
 
 /// How long a running statement may take to stop when its transaction is rolled back.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is told to.
-const STOP_REPEAT: Duration = Duration::from_millis(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the statement is interrupted during that time.
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A connection with a transaction in it.
+/// A connection with an open transaction.
 pub struct Transaction {
     pub connection: SessionConnection,
     /// The stream that occupies the connection.
     pub live: Option<u32>,
-    /// A statement failed; DuckDB takes nothing but ROLLBACK.
+    /// Whether a statement aborted the transaction, after which DuckDB accepts only ROLLBACK.
     pub failed: bool,
-    /// What a write transaction put into the object store.
+    /// The files that a write transaction has staged in the object store.
     pub staging: Option<WriteStaging>,
-    /// States of the tables of which it reads chosen files.
+    /// The pinned states of tables that are read through pruned file lists.
     pub pinned: Pinned,
-    /// DuckDB reads tables itself in it.
+    /// Whether DuckDB has resolved tables itself in this transaction.
     pub reads_tables: bool,
-    /// Its view of the embedded lake. Goes last.
+    /// The transaction's view of the embedded lake. It must be dropped last.
     pub lease: Option<Lease>,
 }
 
 impl Transaction {
-    /// Runs a call that may end in an error and remembers whether the transaction survived it.
+    /// Runs a DuckDB call, and records whether an error aborted the transaction.
     pub fn call<T>(
         &mut self,
         request: &Request,
@@ -52,7 +52,7 @@ impl Transaction {
         let outcome = request.call(interrupter, || call(&mut self.connection));
         outcome.map_err(|error| {
             self.probe();
-            // Whatever broke first: the client asked for it.
+            // After a cancellation, report that instead of the error that it caused.
             match request.is_cancelled() {
                 true => failure(sqlstate::QUERY_CANCELED, "the statement was cancelled"),
                 false => self.connection.instance.explain(&error, request.began),
@@ -60,13 +60,13 @@ impl Transaction {
         })
     }
 
-    /// Finds out after an error whether the transaction can go on. Asking DuckDB is cheap and exact: parser, binder and
-    /// catalog errors leave it usable, others do not.
+    /// Checks whether an error aborted the transaction. A test query is cheap and reliable: parser, binder and catalog
+    /// errors leave the transaction usable, and others do not.
     pub fn probe(&mut self) {
         self.failed = self.connection.execute("SELECT 1").is_err();
     }
 
-    /// Tells where tables of the embedded lake are, and names them in a statement as this transaction does.
+    /// Passes metadata locations to the embedded catalog, and rewrites `sql` to use this transaction's table names.
     pub fn locate(&self, places: Vec<Place>, sql: String) -> String {
         match &self.lease {
             Some(lease) => {
@@ -77,8 +77,7 @@ impl Transaction {
         }
     }
 
-    /// Gets ready for a statement: notes which tables it writes, and refuses what would harm them. Returns it as DuckDB is to
-    /// run it.
+    /// Records which tables a statement writes, rejects unsafe writes, and returns the SQL for DuckDB to run.
     pub fn prepare<'a>(&mut self, sql: &'a str) -> Result<Cow<'a, str>, Failure> {
         self.staging.as_mut().map_or(Ok(Cow::Borrowed(sql)), |staging| staging.prepare(sql))
     }
@@ -88,7 +87,7 @@ impl Transaction {
         self.staging.as_mut().map(WriteStaging::new_files).unwrap_or_default()
     }
 
-    /// Rolls back, and removes what was staged. True if the connection can be used for another transaction.
+    /// Rolls back and removes the staged files. Returns true if the connection can be reused.
     pub fn undo(&mut self) -> bool {
         let usable = self.connection.execute("ROLLBACK").is_ok();
         if let Some(mut staging) = self.staging.take() {
@@ -110,12 +109,13 @@ pub enum Write {
     #[default]
     Idle,
     Open(Transaction),
-    /// An `Exec` runs in its own thread and brings the transaction back.
+    /// An `Exec` is running in a separate thread, which returns the transaction when it exits.
     Busy {
         request: Arc<Request>,
         thread: JoinHandle<Transaction>,
     },
-    /// A statement failed, or could not be stopped; everything was or will be undone, and only a rollback helps.
+    /// A statement failed or could not be stopped. All writes have been or will be undone, and the client must roll
+    /// back.
     Lost,
 }
 
@@ -129,7 +129,7 @@ pub struct Scopes {
 }
 
 impl Scopes {
-    /// The transaction of `scope`, begun if need be.
+    /// Returns the transaction of `scope`, starting it if necessary.
     pub fn get(
         &mut self,
         scope: Scope,
@@ -149,8 +149,8 @@ impl Scopes {
                 match self.write {
                     Write::Idle => {
                         let mut transaction = self.begin(instance, inputs, "BEGIN TRANSACTION")?;
-                        let doubted = transaction.connection.doubt_files(true);
-                        doubted.map_err(|e| instance.explain(&e, Instant::now()))?;
+                        let validated = transaction.connection.validate_cache(true);
+                        validated.map_err(|e| instance.explain(&e, Instant::now()))?;
                         transaction.staging = Some(WriteStaging::new(instance.clone()));
                         self.write = Write::Open(transaction);
                     }
@@ -198,7 +198,7 @@ impl Scopes {
         })
     }
 
-    /// Takes the write transaction out, for a thread of its own.
+    /// Takes ownership of the write transaction, if it is open.
     pub fn take_write(&mut self) -> Option<Transaction> {
         match std::mem::take(&mut self.write) {
             Write::Open(transaction) => Some(transaction),
@@ -209,29 +209,29 @@ impl Scopes {
         }
     }
 
-    /// Takes the write transaction back from a thread whose request was answered; it ends at once.
+    /// Takes the write transaction back from a thread that has sent its response and is about to exit.
     pub fn join_answered(&mut self) {
         if matches!(&self.write, Write::Busy { request, .. } if request.is_answered()) {
             self.join();
         }
     }
 
-    /// Stops the thread that has the write transaction, and takes it back. A thread that does not stop is left to itself.
+    /// Stops the thread that owns the write transaction, and takes it back. A thread that does not stop is abandoned.
     pub fn stop_busy(&mut self) {
         let began = Instant::now();
         while let Write::Busy { request, thread } = &self.write {
             if thread.is_finished() {
                 self.join();
-            } else if began.elapsed() < STOP_PATIENCE {
+            } else if began.elapsed() < STOP_TIMEOUT {
                 request.cancel();
-                std::thread::sleep(STOP_REPEAT);
+                std::thread::sleep(INTERRUPT_INTERVAL);
             } else {
                 self.write = Write::Lost;
             }
         }
     }
 
-    /// Leaves a thread that does not stop to itself.
+    /// Cancels the thread that owns the write transaction, without waiting for it.
     pub fn abandon_busy(&mut self) {
         if let Write::Busy { request, .. } = &self.write {
             request.cancel();
@@ -243,7 +243,7 @@ impl Scopes {
         if let Write::Busy { thread, .. } = std::mem::take(&mut self.write) {
             self.write = match thread.join() {
                 Ok(transaction) if !transaction.failed => Write::Open(transaction),
-                // The thread undid it.
+                // The thread has already rolled back.
                 Ok(transaction) => {
                     self.keep(transaction.connection);
                     Write::Lost
@@ -268,14 +268,15 @@ impl Scopes {
         }
     }
 
-    /// Undoes a transaction and keeps its connection if it is the only spare one.
+    /// Rolls a transaction back, and keeps its connection unless there already is a spare one.
     pub fn retire(&mut self, mut transaction: Transaction) {
         if transaction.undo() {
             self.keep(transaction.connection);
         }
     }
 
-    /// Undoes the write transaction at once if a statement made it unusable: nothing staged waits for the client.
+    /// Rolls the write transaction back if a statement aborted it, so that staged files are removed without waiting for
+    /// the client.
     pub fn undo_failed_write(&mut self) {
         if matches!(&self.write, Write::Open(transaction) if transaction.failed)
             && let Some(transaction) = self.take_write()
@@ -289,7 +290,7 @@ impl Scopes {
         self.spare = None;
     }
 
-    /// Keeps a connection without a transaction.
+    /// Keeps an idle connection for reuse.
     pub fn keep(&mut self, connection: SessionConnection) {
         if !connection.instance.is_broken() {
             self.spare.get_or_insert(connection);
@@ -305,10 +306,13 @@ fn usable(transaction: Option<&mut Transaction>) -> Result<&mut Transaction, Fai
 }
 
 fn busy() -> Failure {
-    failure(sqlstate::FEATURE_NOT_SUPPORTED, "a statement that still reads its rows holds the cold write transaction")
+    failure(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        "the cold write transaction is in use by a statement that is still reading its input",
+    )
 }
 
-/// An earlier statement failed, and DuckDB has no savepoints to go back to.
+/// The error for an aborted transaction. DuckDB has no savepoints to return to.
 pub fn aborted() -> Failure {
     failure(
         sqlstate::IN_FAILED_SQL_TRANSACTION,

@@ -1,4 +1,4 @@
-//! One client: its socket, its requests, its inputs, and the threads that serve it.
+//! The state of one client connection: its socket, requests, inputs and threads.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -16,22 +16,22 @@ use super::input::Input;
 use super::request::{Request, Requests};
 use crate::engine::Engine;
 
-/// How long a client that broke the protocol may take to read its last answer.
-const HANG_UP_PATIENCE: Duration = Duration::from_millis(200);
-/// How much of what it still sends is read, in bytes.
+/// How long a client may take to read the final response after a protocol violation.
+const HANG_UP_TIMEOUT: Duration = Duration::from_millis(200);
+/// How much further data from that client is read and discarded.
 const HANG_UP_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What the threads of one session share.
+/// The state that the threads of a session share.
 pub struct Session {
     pub number: u64,
     pub engine: Arc<Engine>,
     pub requests: Requests,
     pub inbox: Inbox,
     pub inputs: Arc<SessionInputs>,
-    /// Stands for work that no request waits for, so that the end of the session can stop it.
+    /// A placeholder request for read-ahead, so that ending the session can cancel it.
     pub background: Arc<Request>,
     hello: OnceLock<Hello>,
-    /// What may appear in no answer.
+    /// The credentials to mask in error responses.
     secrets: Mutex<Vec<String>>,
     socket: UnixStream,
     writing: Mutex<()>,
@@ -63,13 +63,13 @@ impl Session {
         &self.socket
     }
 
-    /// Remembers who the client is. False if it said so before.
+    /// Stores the client's hello message. Returns false if it has already sent one.
     pub fn set_hello(&self, hello: Hello) -> bool {
         self.add_secrets(hello.lake.secrets());
         self.hello.set(hello).is_ok()
     }
 
-    /// Hides these values in every answer from now on.
+    /// Masks these values in all later error responses.
     pub fn add_secrets(&self, secrets: impl IntoIterator<Item = String>) {
         self.secrets.lock().unwrap_or_else(PoisonError::into_inner).extend(secrets);
     }
@@ -78,19 +78,19 @@ impl Session {
         self.hello.get()
     }
 
-    /// Answers a request, unless it was answered before. A client that does not take the answer is disconnected.
+    /// Sends the response to a request, unless one was already sent. Disconnects the client if sending fails.
     pub fn answer(&self, request: &Request, kind: Kind, payload: &[u8]) {
         if !request.claim_answer() {
             return;
         }
         self.requests.close(request.seq);
         if let Err(error) = self.write(&frame::encode(kind, request.seq, &[payload])) {
-            tracing::debug!(session = self.number, %error, "cannot answer");
+            tracing::debug!(session = self.number, %error, "could not send a response");
             self.disconnect();
         }
     }
 
-    /// Answers with an error; credentials are masked here, so no failure can carry one out.
+    /// Sends an error response. Credentials are masked here, so that no error can leak them.
     pub fn fail(&self, request: &Request, failure: &Failure) {
         let masked = self.mask(failure);
         let payload = serde_json::to_vec(&masked).unwrap_or_default();
@@ -110,7 +110,7 @@ impl Session {
     }
 
     fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let _turn = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         frame::write(&mut (&self.socket), bytes)
     }
 
@@ -119,11 +119,11 @@ impl Session {
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
-    /// Closes the socket so that the client can still read the last answer: one that is closed with frames unread would
-    /// take the answer with it.
+    /// Closes the socket gracefully. Closing it with unread frames would reset the connection, and the client would
+    /// lose the final response.
     pub fn hang_up(&self) {
         let _ = self.socket.shutdown(Shutdown::Write);
-        let _ = self.socket.set_read_timeout(Some(HANG_UP_PATIENCE));
+        let _ = self.socket.set_read_timeout(Some(HANG_UP_TIMEOUT));
         let mut rest = (&self.socket).take(HANG_UP_BYTES);
         let _ = io::copy(&mut rest, &mut io::sink());
         self.disconnect();
@@ -134,7 +134,7 @@ impl Session {
         if self.over.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.inputs.abort_all("the connection ended before the input did");
+        self.inputs.abort_all("the connection was closed before the end of the input");
         self.inbox.close();
         self.background.cancel();
         for request in self.requests.all() {
@@ -180,12 +180,13 @@ impl SessionInputs {
         self.map().get(&number).cloned()
     }
 
-    /// Adds an input, or returns the one that has the number already.
+    /// Returns the input with this number, creating it if necessary.
     pub fn get_or_add(&self, number: u64, make: impl FnOnce() -> Arc<Input>) -> Arc<Input> {
         self.map().entry(number).or_insert_with(make).clone()
     }
 
-    /// Drops an input. One that still arrives stays, failed, so that its remaining frames are recognised and discarded.
+    /// Drops an input. An incomplete one stays in the failed state, so that its remaining frames are recognised and
+    /// discarded.
     pub fn remove(&self, number: u64) {
         let mut map = self.map();
         if map.get(&number).is_some_and(|input| input.discard()) {
@@ -193,18 +194,18 @@ impl SessionInputs {
         }
     }
 
-    /// Drops all inputs, likewise.
+    /// Drops all inputs, as [`Self::remove`] does.
     pub fn clear(&self) {
         self.clear_from(0);
     }
 
-    /// Drops the inputs from a number on, likewise.
+    /// Drops the inputs numbered `first` or higher, as [`Self::remove`] does.
     pub fn clear_from(&self, first: u64) {
         self.map().retain(|number, input| *number < first || !input.discard());
     }
 
-    /// Drops an input whose last frame came, if nobody will read it. One that failed stays: the statement that names it
-    /// tells why.
+    /// Removes a discarded input after its last frame. An input that merely failed stays, so that the statement that
+    /// reads it can report the error.
     pub fn forget_discarded(&self, number: u64) {
         let mut map = self.map();
         if map.get(&number).is_some_and(|input| input.is_discarded()) {

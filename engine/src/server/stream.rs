@@ -1,5 +1,5 @@
-//! An open result stream: collects DuckDB's small chunks into batches for the client, and can be parked so that
-//! another statement may use its connection.
+//! A result stream, which combines DuckDB's small chunks into batches for the client. It can be parked (read to its end
+//! and buffered) so that another statement can use its connection.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::ipc::Encoder;
 use crate::metrics as names;
 use crate::spill::{Block, Spill, SpillError, SpillFile};
 
-/// A batch is closed this long after its first row even if it is small, so that a slow query delivers as it goes.
+/// A batch is closed this long after its first row even if it is small, so that a slow query returns rows steadily.
 const BATCH_AGE: Duration = Duration::from_millis(20);
-/// What a parked stream holds in memory before it goes to disk, in bytes.
+/// How much of a parked stream stays in memory before the rest is spilled.
 const PARKED_BYTES: usize = 4 * 1024 * 1024;
 /// How many bytes a buffering stream computes before it delivers its first batch.
 const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
-/// A stream whose last chunk took longer than this is not read ahead: the pull could hold up another request.
+/// Read-ahead stops if the last chunk took longer than this, because it could delay another request.
 const READ_AHEAD_CHUNK: Duration = Duration::from_millis(5);
 
 /// Why a stream ended early.
@@ -33,14 +33,14 @@ pub enum StreamError {
     Spill(#[from] SpillError),
     #[error("a row of the result takes {bytes} bytes, more than the {FRAME_MAX_BYTES} that can be sent to PostgreSQL")]
     RowTooLarge { bytes: usize },
-    #[error("a batch cannot be encoded")]
+    #[error("could not encode a record batch")]
     Encode(#[from] arrow_schema::ArrowError),
 }
 
 /// One stream.
 pub struct Stream {
     pub scope: Scope,
-    /// Produces rows; gone at the end, after an error, and once parked.
+    /// The running result. It is `None` at the end, after an error and after parking.
     live: Option<ResultStream>,
     encoder: Encoder,
     /// Chunks of the batch that is being collected.
@@ -54,9 +54,9 @@ pub struct Stream {
     ready: VecDeque<Ready>,
     ready_bytes: usize,
     file: Option<SpillFile>,
-    /// What made the stream end early; told at the fetch after the last good batch.
+    /// The error that ended the stream. It is reported by the fetch after the last complete batch.
     failure: Option<StreamError>,
-    /// What is told at the end.
+    /// The statistics to send at the end of the stream.
     pub end: End,
     /// The next fetch fills a buffer first, and reports an error in it instead of the rows that precede the error.
     pub is_buffering: bool,
@@ -91,7 +91,7 @@ impl Stream {
         Ok((stream, schema))
     }
 
-    /// True while the stream needs its connection for itself.
+    /// Returns true while the stream occupies its connection.
     pub fn is_live(&self) -> bool {
         self.live.is_some()
     }
@@ -102,7 +102,7 @@ impl Stream {
         is_running && self.ready.is_empty() && self.last_chunk < READ_AHEAD_CHUNK
     }
 
-    /// Pulls one chunk. Errors are kept for the fetch they belong to.
+    /// Pulls one chunk from DuckDB. An error is deferred until the preceding batches have been fetched.
     pub fn pull(&mut self) {
         let Some(live) = &mut self.live else { return };
         let began = Instant::now();
@@ -143,7 +143,7 @@ impl Stream {
         if self.batch_is_full() { self.close_batch() } else { Ok(()) }
     }
 
-    /// The first batch goes out with the first chunk; later ones when they are large or old enough.
+    /// The first batch is sent after one chunk. Later batches are sent when they are large or old enough.
     fn batch_is_full(&self) -> bool {
         self.first
             || self.chunk_bytes >= BATCH_TARGET_BYTES
@@ -180,7 +180,7 @@ impl Stream {
         Ok(())
     }
 
-    /// The next batch message, or how the stream ended.
+    /// Returns the next batch message, or the final statistics at the end.
     pub fn fetch(&mut self) -> Result<Result<Vec<u8>, End>, StreamError> {
         if std::mem::take(&mut self.is_buffering) {
             while self.ready_bytes < BUFFERED_BYTES && self.is_live() {
@@ -214,7 +214,8 @@ impl Stream {
         Ok(Ok(message))
     }
 
-    /// Reads the rest into memory and a spill file, which frees the connection. Errors are told at a later fetch.
+    /// Buffers the remaining rows in memory and in a spill file, which frees the connection. A later fetch reports any
+    /// error.
     pub fn park(&mut self, spill: &Arc<Spill>) {
         if !self.is_live() {
             return;
@@ -232,7 +233,7 @@ impl Stream {
         }
     }
 
-    /// True if DuckDB's transaction cannot be used after this stream.
+    /// Returns true if the stream ended with an error, which may have aborted DuckDB's transaction.
     pub fn failed(&self) -> bool {
         self.failure.is_some()
     }

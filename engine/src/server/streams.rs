@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub struct Streams {
     open: HashMap<u32, Stream>,
-    /// The stream that was fetched last: the one worth reading ahead in.
+    /// The most recently fetched stream, which is the candidate for read-ahead.
     recent: Option<u32>,
 }
 
@@ -33,7 +33,7 @@ impl Streams {
         self.recent = Some(number);
     }
 
-    /// The next batch of a stream, or how it ended; `None` if there is no such stream.
+    /// Returns the next batch of a stream or its final statistics, or `None` if the stream does not exist.
     pub fn fetch(
         &mut self,
         number: u32,
@@ -69,7 +69,7 @@ impl Streams {
         pulled
     }
 
-    /// Makes the transaction of `scope` free for another statement.
+    /// Parks the live stream of `scope`, so that its transaction can run another statement.
     pub fn park(&mut self, scope: Scope, scopes: &mut Scopes, request: &Request, spill: &Arc<Spill>) {
         let Some(transaction) = scopes.existing(scope) else { return };
         let Some(number) = transaction.live.take() else { return };
@@ -102,7 +102,7 @@ impl Streams {
         }
     }
 
-    /// Closes the streams from a number on; numbers may wrap.
+    /// Closes the streams numbered `first` or later, allowing for wraparound.
     pub fn close_from(&mut self, first: u32, scopes: &mut Scopes) {
         let is_later = |number: &u32| number.wrapping_sub(first) < u32::MAX / 2;
         let numbers: Vec<u32> = self.open.keys().copied().filter(is_later).collect();

@@ -1,7 +1,7 @@
-//! Executes a session's requests one after the other.
+//! Executes a session's requests in order.
 //!
-//! Between requests it reads ahead in the stream that was fetched last. Only an `Exec` that is fed while it runs gets
-//! a thread of its own, so that reads can go on beside it.
+//! Between requests, the worker reads ahead in the most recently fetched stream. Only an `Exec` with a streamed input
+//! runs in a separate thread, so that reads can continue concurrently.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use crate::gateway::embedded::Prepared;
 use crate::instance::Instance;
 use crate::metrics as names;
 
-/// What one worker owns.
+/// The state of a worker thread.
 pub struct Worker {
     pub session: Arc<Session>,
     pub scopes: Scopes,
     pub streams: Streams,
     pub instance: Option<Arc<Instance>>,
-    /// Where tables of the embedded lake are, for the next request.
+    /// The metadata locations of embedded tables, for the next request.
     pub places: Vec<Place>,
-    /// By table, a state that the session's last read of it saw at least.
+    /// For each table, a lower bound of the sequence number that the session's last read saw.
     pub served: HashMap<TableRef, i64>,
     /// The newest snapshot of each table as seen by the last query that tracked it.
     pub tracked: HashMap<TableRef, Option<i64>>,
@@ -39,14 +39,14 @@ pub struct Worker {
     generation: u64,
 }
 
-/// What a verb leaves to say.
-pub enum Answer {
+/// The result of a handler.
+pub enum Response {
     Frame(Kind, Vec<u8>),
-    /// A thread answers later.
+    /// Another thread will send the response.
     Later,
 }
 
-/// Starts the worker of `generation`. `lost` tells that a write transaction was left behind with the previous one.
+/// Starts the worker of `generation`. `lost` means that a write transaction was abandoned with the previous worker.
 pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
     let mut scopes = Scopes::default();
     if lost {
@@ -70,7 +70,7 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         drop(count);
     });
     if let Err(error) = spawned {
-        tracing::error!(session = session.number, %error, "cannot start a session's worker");
+        tracing::error!(session = session.number, %error, "could not start a worker thread for a session");
         session.disconnect();
     }
 }
@@ -83,7 +83,7 @@ impl Worker {
         self.finish();
     }
 
-    /// The next job; reads ahead while there is none.
+    /// Returns the next job, and reads ahead while the queue is empty.
     fn next(&mut self) -> Option<Job> {
         loop {
             match self.session.inbox.poll(self.generation) {
@@ -111,11 +111,11 @@ impl Worker {
         let outcome = self.dispatch(&request, &job.frame);
         let kind = kind_label(job.frame.kind);
         match outcome {
-            Ok(Answer::Frame(answer, payload)) => {
+            Ok(Response::Frame(answer, payload)) => {
                 record(kind, "ok", began);
                 self.session.answer(&request, answer, &payload);
             }
-            Ok(Answer::Later) => {}
+            Ok(Response::Later) => {}
             Err(failure) => {
                 record(kind, &failure.sqlstate, began);
                 self.session.fail(&request, &failure);
@@ -123,7 +123,7 @@ impl Worker {
         }
     }
 
-    fn dispatch(&mut self, request: &Arc<Request>, frame: &Frame) -> Result<Answer, Failure> {
+    fn dispatch(&mut self, request: &Arc<Request>, frame: &Frame) -> Result<Response, Failure> {
         if frame.kind == Kind::Hello {
             return handlers::hello(self, frame);
         }
@@ -144,7 +144,7 @@ impl Worker {
         }
     }
 
-    /// Undoes what is left when the session or this worker ends.
+    /// Rolls back all open transactions when the session or this worker ends.
     fn finish(mut self) {
         self.streams.clear();
         self.scopes.abandon_busy();
@@ -155,7 +155,7 @@ impl Worker {
     }
 }
 
-/// Counts an ended statement.
+/// Records the metrics of a completed statement.
 pub fn record(kind: &'static str, outcome: &str, began: Instant) {
     counter!(names::STATEMENTS_TOTAL, "kind" => kind, "outcome" => outcome.to_owned()).increment(1);
     histogram!(names::STATEMENT_SECONDS, "kind" => kind).record(began.elapsed().as_secs_f64());

@@ -55,7 +55,7 @@ pub struct WriteStaging {
     /// Those of them whose rows change.
     changed: Vec<TableRef>,
     /// Those of them whose metadata has several partition specs.
-    partitioned_anew: Vec<TableRef>,
+    multiple_partition_specs: Vec<TableRef>,
     /// Tables that are dropped with their files.
     purged: Vec<TableRef>,
     /// A statement ended early, so that uploads may still be under way.
@@ -72,7 +72,7 @@ impl WriteStaging {
             tables: Vec::new(),
             told: BTreeSet::new(),
             changed: Vec::new(),
-            partitioned_anew: Vec::new(),
+            multiple_partition_specs: Vec::new(),
             purged: Vec::new(),
             interrupted: false,
             resolved: false,
@@ -99,8 +99,8 @@ impl WriteStaging {
                 self.claim(&table);
                 self.tables.push(table.clone());
             }
-            if effect == Effect::ChangesRows && self.partitioned_anew.contains(&table) {
-                return Err(error::partitioned_anew(&table));
+            if effect == Effect::ChangesRows && self.multiple_partition_specs.contains(&table) {
+                return Err(error::multiple_partition_specs(&table));
             }
         }
         Ok(Cow::Borrowed(sql))
@@ -127,7 +127,7 @@ impl WriteStaging {
         };
         match client::commits_together(registration) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(error::one_by_one(first, table)),
+            Ok(false) => Err(error::no_multi_table_commit(first, table)),
             Err(error) => Err(error::from_catalog(&error)),
         }
     }
@@ -146,7 +146,7 @@ impl WriteStaging {
                 });
                 self.instance.attribution.claim(&metadata.location, &self.journal);
                 if metadata.partition_specs.len() > 1 {
-                    self.partitioned_anew.push(table.clone());
+                    self.multiple_partition_specs.push(table.clone());
                 }
             }
             Err(error) => tracing::debug!(%table, %error, "a table to be written is not in the catalog"),

@@ -81,7 +81,7 @@ fn an_error_in_the_middle_of_a_stream_ends_it() {
         let (stream, schema) = client.query(scope, sql).unwrap();
         let failure = client.drain(stream, schema.clone()).err().unwrap();
         assert_eq!(client.fetch(stream, &schema).unwrap_err().sqlstate, "08P01");
-        if !failure.message.contains("whose error got lost") {
+        if !failure.message.contains("the original error was lost") {
             assert_eq!((failure.sqlstate.as_str(), failure.message.as_str()), ("22012", "division by zero"));
             break scope;
         }

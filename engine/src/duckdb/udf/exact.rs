@@ -1,5 +1,6 @@
-//! Scalar functions that compute with numbers that DuckDB's decimals are too short for, given and answered as texts, digit for
-//! digit as PostgreSQL: `coldfront_sum`, `coldfront_difference`, `coldfront_product`, `coldfront_deviation`.
+//! Exact arithmetic beyond the precision of DuckDB's decimals: `coldfront_sum`, `coldfront_difference`,
+//! `coldfront_product` and `coldfront_deviation`. Arguments and results are strings, and match PostgreSQL in every
+//! digit.
 
 use arrow_buffer::i256;
 
@@ -26,8 +27,8 @@ pub(super) fn product([left, right]: [&str; 2]) -> Result<String, String> {
     Ok(Number { unscaled, scale: left.scale + right.scale }.to_string())
 }
 
-/// The aggregate of that name over `count` numbers with this sum and this sum of squares, as PostgreSQL makes it of them
-/// (`numeric_stddev_internal`).
+/// Computes the named variance or standard deviation from the count, the sum and the sum of squares, as PostgreSQL's
+/// `numeric_stddev_internal` does.
 pub(super) fn deviation([aggregate, count, sum, squares]: [&str; 4]) -> Result<String, String> {
     let (count, sum, squares) = (Number::parse(count)?, Number::parse(sum)?, Number::parse(squares)?);
     let times = |left: i256, right: i256| left.checked_mul(right).ok_or_else(too_long);
@@ -43,13 +44,13 @@ pub(super) fn deviation([aggregate, count, sum, squares]: [&str; 4]) -> Result<S
     if aggregate.starts_with("var") {
         return Ok(variance.to_string());
     }
-    // One more decimal, to round by.
+    // Compute one extra digit for rounding.
     let root = root(variance.unscaled_to(2 * (variance.scale + 1))?);
     let rounded = root.wrapping_add(i256::from_i128(5)).wrapping_div(i256::from_i128(10));
     Ok(Number { unscaled: rounded, scale: variance.scale }.to_string())
 }
 
-/// The largest integer whose square is not larger than a positive number.
+/// Returns the integer square root of a positive number.
 fn root(number: i256) -> i256 {
     let half = number.to_string().len().div_ceil(2);
     let mut root = (0..half).fold(i256::ONE, |power, _| power.wrapping_mul(i256::from_i128(10)));
@@ -66,13 +67,13 @@ fn root(number: i256) -> i256 {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL 18 answers.
+    /// The expected values come from PostgreSQL 18.
     #[test]
     fn results_are_those_of_postgresql() {
         assert_eq!(sum(["1.50", "-2"]).unwrap(), "-0.50");
         assert_eq!(difference(["1.50", "1.500"]).unwrap(), "0.000");
         assert_eq!(product(["2.50", "1.000"]).unwrap(), "2.50000");
-        // Of 1, 2, 4; of 1.5, 1.5; of 10.25, -3.75, 0.
+        // The inputs are (1, 2, 4), (1.5, 1.5) and (10.25, -3.75, 0).
         for (aggregate, count, sum, squares, expected) in [
             ("stddev_samp", "3", "7", "21", "1.5275252316519467"),
             ("stddev_pop", "3", "7", "21", "1.2472191289246471"),

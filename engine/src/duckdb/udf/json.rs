@@ -1,4 +1,4 @@
-//! `->` and `->>` of jsonb, which the lake keeps as text.
+//! The jsonb operators `->` and `->>`. The lake stores jsonb as text.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -6,10 +6,10 @@ use std::fmt::{self, Write};
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Levels that are written anew; each takes some stack.
-const LEVELS_MAX: u32 = 1_000;
+/// The maximum nesting depth for output, which bounds stack usage.
+const DEPTH_MAX: u32 = 1_000;
 
-/// `json -> key`: none where there is no such key, or no object.
+/// `json -> key`. Returns `None` if the key is missing or the value is not an object.
 pub(super) fn field([json, key]: [&str; 2]) -> Result<Option<String>, String> {
     Ok(member(json, key)?.map(|value| value.get().to_owned()))
 }
@@ -19,7 +19,7 @@ pub(super) fn field_text([json, key]: [&str; 2]) -> Result<Option<String>, Strin
     member(json, key)?.map_or(Ok(None), as_text)
 }
 
-/// `json -> position`, from the end where it is negative.
+/// `json -> position`. A negative position counts from the end.
 pub(super) fn element([json, position]: [&str; 2]) -> Result<Option<String>, String> {
     Ok(item(json, position)?.map(|value| value.get().to_owned()))
 }
@@ -30,7 +30,7 @@ pub(super) fn element_text([json, position]: [&str; 2]) -> Result<Option<String>
 }
 
 fn invalid(error: serde_json::Error) -> String {
-    format!("a text that is not JSON: {error}")
+    format!("invalid JSON: {error}")
 }
 
 fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a RawValue>, String> {
@@ -39,7 +39,7 @@ fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a RawValue>, String> 
     }
     let mut found = None;
     let mut reader = serde_json::Deserializer::from_str(json);
-    // Of a key that stands twice, the last one counts.
+    // If a key is duplicated, the last value wins.
     let each = |name: Cow<'a, str>, value| {
         if name == key {
             found = Some(value);
@@ -50,11 +50,11 @@ fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a RawValue>, String> 
 }
 
 fn item<'a>(json: &'a str, position: &str) -> Result<Option<&'a RawValue>, String> {
-    let position: i64 = position.parse().map_err(|_| "a position that is no number")?;
+    let position: i64 = position.parse().map_err(|_| "JSON array index is not an integer")?;
     let items: Vec<&RawValue> = match json.trim_start().as_bytes().first() {
         Some(b'{') => return Ok(None),
         Some(b'[') => serde_json::from_str(json).map_err(invalid)?,
-        // PostgreSQL takes a value by itself for an array of one.
+        // PostgreSQL treats a scalar as an array of one element.
         _ => vec![serde_json::from_str(json).map_err(invalid)?],
     };
     let at = if position < 0 { position + items.len() as i64 } else { position };
@@ -64,7 +64,7 @@ fn item<'a>(json: &'a str, position: &str) -> Result<Option<&'a RawValue>, Strin
 /// Calls a function for each member of an object.
 struct Members<F>(F);
 
-/// A key as it stands there, or without its escapes.
+/// Deserializes a key, borrowing it unless it contains escapes.
 struct Key;
 
 impl<'a, F: FnMut(Cow<'a, str>, &'a RawValue)> Visitor<'a> for Members<F> {
@@ -106,7 +106,7 @@ impl<'a> Visitor<'a> for Key {
     }
 }
 
-/// A value as `->>` gives it: a string without quotes, null as NULL, others as jsonb is written.
+/// Converts a value as `->>` does: a string loses its quotes, null becomes NULL, and the rest is printed as jsonb.
 fn as_text(value: &RawValue) -> Result<Option<String>, String> {
     Ok(match value.get().as_bytes().first() {
         Some(b'n') => None,
@@ -119,17 +119,17 @@ fn as_text(value: &RawValue) -> Result<Option<String>, String> {
     })
 }
 
-/// Writes a value as PostgreSQL writes jsonb, whoever has written it into the lake.
+/// Prints a value in PostgreSQL's jsonb format, however it was formatted in the lake.
 fn write(json: &str, out: &mut String, level: u32) -> Result<(), String> {
-    if level > LEVELS_MAX {
-        return Err("JSON with too many levels for the engine".into());
+    if level > DEPTH_MAX {
+        return Err("JSON value is nested too deeply for the engine".into());
     }
     match json.as_bytes().first() {
         Some(b'{') => {
             let mut members: Vec<(Cow<str>, &RawValue)> = Vec::new();
             let mut reader = serde_json::Deserializer::from_str(json);
             reader.deserialize_map(Members(|key, value| members.push((key, value)))).map_err(invalid)?;
-            // The last of equal keys stays, and shorter ones stand first.
+            // Keep the last of duplicate keys, and sort shorter keys first.
             members.reverse();
             members.sort_by(|(one, _), (other, _)| (one.len(), one.as_bytes()).cmp(&(other.len(), other.as_bytes())));
             members.dedup_by(|(one, _), (kept, _)| one == kept);
@@ -178,13 +178,13 @@ fn write_string(text: &str, out: &mut String) {
     out.push('"');
 }
 
-/// A number as a numeric is written: without an exponent.
+/// Prints a number like a `numeric`, without an exponent.
 fn write_number(json: &str, out: &mut String) -> Result<(), String> {
     let (sign, digits) = json.strip_prefix('-').map_or(("", json), |digits| ("-", digits));
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
-    let exponent: i32 = exponent.parse().map_err(|_| format!("the number {json}"))?;
+    let exponent: i32 = exponent.parse().map_err(|_| format!("unsupported JSON number {json}"))?;
     if exponent.unsigned_abs() > 20_000 {
-        return Err(format!("the number {json}"));
+        return Err(format!("unsupported JSON number {json}"));
     }
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let all = format!("{whole}{fraction}");

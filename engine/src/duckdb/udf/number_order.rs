@@ -1,8 +1,8 @@
-//! The scalar function `coldfront_order(text)`: a text for each decimal number, so that the texts are ordered like the numbers,
-//! however many digits they have. DuckDB's decimals end at 38, and quotients may have more.
+//! The scalar function `coldfront_order(text)`, which maps a decimal number of any precision to a string sort key.
+//! DuckDB's decimals have at most 38 digits, and quotients may have more.
 
-/// Added to the place of the first digit, so that it is never negative.
-const PLACES: i64 = 5_000;
+/// Added to the decimal exponent so that it is never negative.
+const EXPONENT_BIAS: i64 = 5_000;
 
 pub(super) fn order([number]: [&str; 1]) -> Result<String, String> {
     let (is_negative, unsigned) = number.strip_prefix('-').map_or((false, number), |rest| (true, rest));
@@ -15,16 +15,16 @@ pub(super) fn order([number]: [&str; 1]) -> Result<String, String> {
     let whole = whole.trim_start_matches('0');
     let digits = format!("{whole}{fraction}");
     let significant = digits.trim_start_matches('0');
-    let place = whole.len() as i64 - (digits.len() - significant.len()) as i64;
+    let exponent = whole.len() as i64 - (digits.len() - significant.len()) as i64;
     let significant = significant.trim_end_matches('0');
     if significant.is_empty() {
         return Ok("1".into());
     }
-    let size = format!("{:04}{significant}", place + PLACES);
+    let size = format!("{:04}{significant}", exponent + EXPONENT_BIAS);
     if !is_negative {
         return Ok(format!("2{size}"));
     }
-    // The larger, the earlier; and what has more digits comes before what they continue.
+    // Negative numbers sort in reverse: complement the digits, and add `~` so that a prefix sorts after its extensions.
     let mirrored: String = size.bytes().map(|digit| char::from(b'0' + b'9' - digit)).collect();
     Ok(format!("0{mirrored}~"))
 }

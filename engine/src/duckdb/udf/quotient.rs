@@ -3,9 +3,9 @@
 
 use arrow_buffer::i256;
 
-/// Decimal digits that PostgreSQL keeps together in one of its own.
+/// The decimal digits in one of PostgreSQL's base-10000 digits.
 const GROUP: i32 = 4;
-/// Digits that PostgreSQL shows of a quotient, at least (`NUMERIC_MIN_SIG_DIGITS`).
+/// The minimum number of significant digits in a quotient (`NUMERIC_MIN_SIG_DIGITS`).
 const SIGNIFICANT: i32 = 16;
 
 /// A number of at most 76 digits.
@@ -22,14 +22,14 @@ impl Number {
         Ok(Self { unscaled, scale: fraction.len() as i32 })
     }
 
-    /// The same with more decimals.
+    /// Returns the unscaled value at a larger scale.
     pub fn unscaled_to(&self, scale: i32) -> Result<i256, String> {
         (self.scale..scale)
             .try_fold(self.unscaled, |number, _| number.checked_mul(i256::from_i128(10)))
             .ok_or_else(too_long)
     }
 
-    /// Place and value of the first group of digits that is not zero, counted from the decimal point.
+    /// Returns the weight and the value of the first nonzero base-10000 digit.
     fn first_group(&self) -> (i32, i128) {
         if self.unscaled == i256::ZERO {
             return (0, 0);
@@ -44,7 +44,7 @@ impl Number {
 }
 
 impl std::fmt::Display for Number {
-    /// With all of its decimals.
+    /// Prints all decimal places, including trailing zeros.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let scale = self.scale as usize;
         let sign = if self.unscaled.is_negative() { "-" } else { "" };
@@ -58,7 +58,7 @@ pub(super) fn too_long() -> String {
     "a number has more than 76 digits".into()
 }
 
-/// `dividend / divisor` with as many decimals as PostgreSQL gives it (`select_div_scale` in its `numeric.c`).
+/// Returns `dividend / divisor` at the scale that PostgreSQL chooses (`select_div_scale` in `numeric.c`).
 pub(super) fn quotient(dividend: &Number, divisor: &Number) -> Result<Number, String> {
     if divisor.unscaled == i256::ZERO {
         return Err("division by zero".into());
@@ -78,7 +78,7 @@ pub(super) fn quotient(dividend: &Number, divisor: &Number) -> Result<Number, St
     Ok(Number { unscaled: if is_negative { out.wrapping_neg() } else { out }, scale })
 }
 
-/// What a function of texts answers; an error ends the statement.
+/// The body of the SQL function. An error aborts the statement.
 pub(super) fn divide([dividend, divisor]: [&str; 2]) -> Result<String, String> {
     Ok(quotient(&Number::parse(dividend)?, &Number::parse(divisor)?)?.to_string())
 }
@@ -87,7 +87,7 @@ pub(super) fn divide([dividend, divisor]: [&str; 2]) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL 18 answers.
+    /// The expected values come from PostgreSQL 18.
     #[test]
     fn quotients_are_those_of_postgresql() {
         for (dividend, divisor, expected) in [

@@ -1,4 +1,4 @@
-//! Scalar functions of ours that take texts and give one, or NULL.
+//! Registers and calls the scalar functions that take strings and return a string or NULL.
 
 use std::ffi::{CStr, CString};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +12,7 @@ use crate::duckdb::error::{Error, Kind};
 
 pub(super) type Callback = unsafe extern "C" fn(ffi::duckdb_function_info, ffi::duckdb_data_chunk, ffi::duckdb_vector);
 
-/// Makes the callback of a function of texts.
+/// Wraps a string function in a DuckDB callback.
 macro_rules! callback {
     ($function:path) => {{
         unsafe extern "C" fn call(
@@ -20,14 +20,14 @@ macro_rules! callback {
             input: ffi::duckdb_data_chunk,
             output: ffi::duckdb_vector,
         ) {
-            // SAFETY: the arguments are those of DuckDB's call.
+            // SAFETY: DuckDB passes handles that are valid during the callback and match the registered signature.
             unsafe { guarded(info, || rows(input, output, $function)) }
         }
         call
     }};
 }
 
-/// Registers all of them on the connection's database.
+/// Registers the string functions in the connection's database.
 pub(super) fn register(connection: &Connection) -> Result<(), Error> {
     add_texts(connection, c"coldfront_quotient", 2, callback!(quotient::divide))?;
     add_texts(connection, c"coldfront_sum", 2, callback!(exact::sum))?;
@@ -56,7 +56,7 @@ fn lower([text, unchanged, changed]: [&str; 3]) -> Result<String, String> {
     Ok(Case::Lower.convert(text, Exceptions { unchanged, changed }))
 }
 
-/// Registers a function with these parameters and this result.
+/// Registers a function with the given parameter and result types.
 pub(super) fn add(
     connection: &Connection,
     name: &CStr,
@@ -84,30 +84,30 @@ pub(super) fn add(
     };
     match state == ffi::DuckDBSuccess {
         true => Ok(()),
-        false => Err(Error::new(Kind::Catalog, format!("cannot register {}", name.to_string_lossy()))),
+        false => Err(Error::new(Kind::Catalog, format!("could not register {}", name.to_string_lossy()))),
     }
 }
 
-/// Tells DuckDB of an error. A panic must not cross into C++.
+/// Runs `rows` and reports an error or a panic to DuckDB. A panic must not unwind into C++.
 ///
 /// # Safety
-/// `info` is that of a running callback.
+/// `info` must belong to a running callback.
 pub(super) unsafe fn guarded(info: ffi::duckdb_function_info, rows: impl FnOnce() -> Result<(), String>) {
-    let outcome = catch_unwind(AssertUnwindSafe(rows))
-        .unwrap_or_else(|_| Err("a function of ColdFront failed unexpectedly".into()));
+    let outcome =
+        catch_unwind(AssertUnwindSafe(rows)).unwrap_or_else(|_| Err("a ColdFront function failed unexpectedly".into()));
     if let Err(text) = outcome {
         let text = CString::new(text).unwrap_or_default();
-        // SAFETY: the caller's promise; the text is copied.
+        // SAFETY: `info` belongs to the running callback, and DuckDB copies the message.
         unsafe { ffi::duckdb_scalar_function_set_error(info, text.as_ptr()) };
     }
 }
 
-/// A text of a vector, unless it is no UTF-8.
+/// Borrows a string from a vector. Returns `None` if it is not valid UTF-8.
 ///
 /// # Safety
-/// `at` points at one, which lives as long as the result.
+/// `at` must point to a string that stays valid for `'a`.
 pub(super) unsafe fn text<'a>(at: *mut ffi::duckdb_string_t) -> Option<&'a str> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `at` points to a DuckDB string whose bytes stay valid for `'a`.
     let bytes = unsafe {
         std::slice::from_raw_parts(
             ffi::duckdb_string_t_data(at).cast::<u8>(),
@@ -124,8 +124,8 @@ unsafe fn rows<const N: usize, R: Into<Option<String>>>(
     output: ffi::duckdb_vector,
     function: fn([&str; N]) -> Result<R, String>,
 ) -> Result<(), String> {
-    // SAFETY: all columns are flat vectors of texts with as many rows as the chunk has; rows with NULL never arrive,
-    // but for those that DuckDB sorts out itself afterwards.
+    // SAFETY: every column is a flat VARCHAR vector with as many rows as the chunk. A string is read only if the
+    // validity mask says that it is not NULL.
     unsafe {
         let columns: [_; N] = std::array::from_fn(|at| {
             let vector = ffi::duckdb_data_chunk_get_vector(input, at as ffi::idx_t);

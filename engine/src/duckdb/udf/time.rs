@@ -1,4 +1,4 @@
-//! Scalar functions of ours between moments and the local time of a zone, which comes with the statement.
+//! Scalar functions that convert between UTC and local time. The statement supplies the time zone's rules.
 
 use std::cell::RefCell;
 use std::ffi::CStr;
@@ -10,20 +10,20 @@ use super::text;
 use crate::duckdb::connection::Connection;
 use crate::duckdb::error::Error;
 
-const MOMENT: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ;
-const LOCAL: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP;
+const TIMESTAMPTZ: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ;
+const TIMESTAMP: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP;
 const TEXT: ffi::DUCKDB_TYPE = ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR;
 
 thread_local! {
-    /// The zone that was used last, with its text.
+    /// The most recently used time zone, in serialized and in parsed form.
     static LAST: RefCell<(String, Zone)> = RefCell::default();
 }
 
-/// Registers them on the connection's database.
+/// Registers the functions in the connection's database.
 pub(super) fn register(connection: &Connection) -> Result<(), Error> {
     let add = |name: &CStr, from, to, callback| text::add(connection, name, &[from, TEXT], to, callback);
-    add(c"coldfront_local", MOMENT, LOCAL, to_local)?;
-    add(c"coldfront_moment", LOCAL, MOMENT, to_moment)
+    add(c"coldfront_local", TIMESTAMPTZ, TIMESTAMP, to_local)?;
+    add(c"coldfront_moment", TIMESTAMP, TIMESTAMPTZ, to_moment)
 }
 
 unsafe extern "C" fn to_local(
@@ -31,7 +31,7 @@ unsafe extern "C" fn to_local(
     input: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
 ) {
-    // SAFETY: the arguments are those of DuckDB's call.
+    // SAFETY: DuckDB passes handles that are valid during the callback and match the registered signature.
     unsafe { text::guarded(info, || convert(input, output, Zone::to_local)) }
 }
 
@@ -40,19 +40,19 @@ unsafe extern "C" fn to_moment(
     input: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
 ) {
-    // SAFETY: the arguments are those of DuckDB's call.
+    // SAFETY: DuckDB passes handles that are valid during the callback and match the registered signature.
     unsafe { text::guarded(info, || convert(input, output, Zone::to_moment)) }
 }
 
 /// # Safety
-/// The arguments of the callback of a function that takes a time and the text of a zone, which is the same in all rows.
+/// The arguments must come from the callback of a function that takes a timestamp and a constant, serialized time zone.
 unsafe fn convert(
     input: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
     function: fn(&Zone, i64) -> i64,
 ) -> Result<(), String> {
-    // SAFETY: flat vectors of 64-bit integers and of texts, with as many rows as the chunk has. What stands in rows with NULL is
-    // any number.
+    // SAFETY: the columns are flat vectors of 64-bit integers and of strings, with as many rows as the chunk. NULL rows
+    // hold arbitrary integers, whose results are ignored.
     unsafe {
         let rows = ffi::duckdb_data_chunk_get_size(input) as usize;
         if rows == 0 {
@@ -71,7 +71,7 @@ unsafe fn convert(
         }
         LAST.with_borrow_mut(|(known, zone)| {
             if known != text {
-                *zone = Zone::parse(text).ok_or("a time zone that cannot be read")?;
+                *zone = Zone::parse(text).ok_or("invalid time zone data")?;
                 text.clone_into(known);
             }
             for (time, result) in times.iter().zip(out) {

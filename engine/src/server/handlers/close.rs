@@ -1,4 +1,4 @@
-//! `CloseStream`: the client has seen enough. Never answered.
+//! `CloseStream` closes a result stream before its end. It has no response.
 
 use coldfront_core::frame::{Frame, StreamId};
 
@@ -8,7 +8,7 @@ pub fn close_stream(worker: &mut Worker, frame: &Frame) {
     match frame.json::<StreamId>() {
         Ok(StreamId { stream }) => worker.streams.close(stream, &mut worker.scopes),
         Err(error) => {
-            tracing::warn!(session = worker.session.number, %error, "an unreadable request to close a stream")
+            tracing::warn!(session = worker.session.number, %error, "could not decode a request to close a stream")
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `Commit`: publishes the write transaction and ends every read snapshot.
+//! `Commit` publishes the write transaction and releases all read snapshots.
 
 use coldfront_core::frame::{Committed, Failure, Kind};
 
@@ -6,19 +6,19 @@ use super::json;
 use crate::error;
 use crate::server::request::Request;
 use crate::server::scopes::{Transaction, Write, aborted};
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
-pub fn commit(worker: &mut Worker, request: &Request) -> Result<Answer, Failure> {
+pub fn commit(worker: &mut Worker, request: &Request) -> Result<Response, Failure> {
     worker.scopes.join_answered();
     if matches!(worker.scopes.write, Write::Busy { .. }) {
-        return Err(error::protocol("commit while a statement still reads its rows"));
+        return Err(error::protocol("cannot commit while a statement is still reading its input"));
     }
     worker.streams.clear();
     worker.scopes.release_all();
     let outcome = match std::mem::take(&mut worker.scopes.write) {
         Write::Idle => Ok(Committed::default()),
         Write::Open(transaction) if !transaction.failed => publish(worker, request, transaction),
-        // DuckDB would answer COMMIT with success here and publish nothing.
+        // DuckDB would report success for this COMMIT without publishing anything.
         Write::Open(transaction) => {
             worker.scopes.retire(transaction);
             Err(aborted())
@@ -38,7 +38,7 @@ fn publish(worker: &mut Worker, request: &Request, mut transaction: Transaction)
     let mut commit = || transaction.connection.execute("COMMIT");
     let outcome = match staging {
         Some(staging) => {
-            staging.commit(commit).map_err(|e| error::from_commit(&e, &instance.surroundings(request.began)))
+            staging.commit(commit).map_err(|e| error::from_commit(&e, &instance.error_context(request.began)))
         }
         None => commit().map(drop).map_err(|e| instance.explain(&e, request.began)),
     };

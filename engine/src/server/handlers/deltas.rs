@@ -1,4 +1,4 @@
-//! `Deltas`: how the relations on the write path `wal` are, which only PostgreSQL knows. Shown as metrics.
+//! `Deltas` reports PostgreSQL's statistics for relations on the write path `wal`, which the engine exports as metrics.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -8,12 +8,12 @@ use metrics::gauge;
 
 use super::{done, parse};
 use crate::metrics as names;
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
-/// Databases and relations that have metrics. One that is gone stands at zero, since a series cannot be taken back.
+/// The databases and relations that have metrics. A series cannot be removed, so a dropped relation reports zero.
 static SHOWN: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
-pub fn deltas(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
+pub fn deltas(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let Deltas { deltas } = parse(frame)?;
     let database = worker.session.hello().map(|hello| hello.database.clone()).unwrap_or_default();
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);

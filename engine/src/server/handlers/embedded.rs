@@ -1,16 +1,16 @@
-//! `Places` and `Settle`: what the client alone knows of tables and commits. Never answered.
+//! `Places` and `Settle` carry table metadata and commit outcomes that only the backend knows. They have no response.
 
 use coldfront_core::frame::{Frame, Places, Settle};
 
 use super::instance;
 use crate::server::worker::Worker;
 
-/// Where tables are and which they are, for the request that follows.
+/// Records the metadata locations and UUIDs of the tables that the next request uses.
 pub fn places(worker: &mut Worker, frame: &Frame) {
     match frame.json::<Places>() {
         Ok(Places { places, bound, refresh_heads }) => {
             worker.places = places;
-            // Without an instance the request fails.
+            // If no instance can be opened, the next request reports the error.
             if let Ok(instance) = instance(worker)
                 && let Some(lake) = instance.registration()
             {
@@ -20,16 +20,18 @@ pub fn places(worker: &mut Worker, frame: &Frame) {
                 }
             }
         }
-        // The request will miss its tables.
-        Err(error) => tracing::warn!(session = worker.session.number, %error, "unreadable places of tables"),
+        // The next request will fail to find its tables.
+        Err(error) => tracing::warn!(session = worker.session.number, %error, "could not decode the table context"),
     }
 }
 
-/// What became of the last commit.
+/// Applies the outcome of PostgreSQL's transaction to the prepared commit.
 pub fn settle(worker: &mut Worker, frame: &Frame) {
     match (worker.prepared.take(), frame.json::<Settle>()) {
         (Some(prepared), Ok(Settle { committed })) => prepared.settle(committed),
         (None, _) => {}
-        (_, Err(error)) => tracing::warn!(session = worker.session.number, %error, "unreadable outcome of a commit"),
+        (_, Err(error)) => {
+            tracing::warn!(session = worker.session.number, %error, "could not decode the outcome of a commit")
+        }
     }
 }

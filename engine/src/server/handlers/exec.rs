@@ -1,4 +1,4 @@
-//! `Exec` runs a statement to its end, possibly fed by an input that arrives meanwhile.
+//! `Exec` runs a statement to completion. Its input may still be arriving while it runs.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,9 +10,9 @@ use crate::error;
 use crate::server::request::Request;
 use crate::server::scopes::{Transaction, Write};
 use crate::server::session::Session;
-use crate::server::worker::{self, Answer, Worker};
+use crate::server::worker::{self, Response, Worker};
 
-pub fn exec(worker: &mut Worker, request: &Arc<Request>, frame: &Frame) -> Result<Answer, Failure> {
+pub fn exec(worker: &mut Worker, request: &Arc<Request>, frame: &Frame) -> Result<Response, Failure> {
     let exec: Exec = parse(frame)?;
     let input = exec.input;
     let outcome = start(worker, request, exec);
@@ -22,13 +22,13 @@ pub fn exec(worker: &mut Worker, request: &Arc<Request>, frame: &Frame) -> Resul
     outcome
 }
 
-fn start(worker: &mut Worker, request: &Arc<Request>, exec: Exec) -> Result<Answer, Failure> {
+fn start(worker: &mut Worker, request: &Arc<Request>, exec: Exec) -> Result<Response, Failure> {
     let instance = make_ready(worker, request, exec.scope, &[&exec.sql])?;
     let (inputs, places) = (worker.session.inputs.clone(), std::mem::take(&mut worker.places));
     let transaction = worker.scopes.get(exec.scope, &instance, &inputs)?;
     let sql = transaction.locate(places, exec.sql);
     if let (Some(number), Scope::Write) = (exec.input, exec.scope) {
-        return beside(worker, request, sql, number);
+        return spawn(worker, request, sql, number);
     }
     let outcome = run(&worker.session, transaction, request, &sql);
     worker.scopes.undo_failed_write();
@@ -45,8 +45,8 @@ fn run(session: &Session, transaction: &mut Transaction, request: &Request, sql:
     Ok(Done { rows: outcome?, files: transaction.new_files() })
 }
 
-/// Runs the statement in a thread of its own, which answers and then waits to be joined.
-fn beside(worker: &mut Worker, request: &Arc<Request>, sql: String, number: u64) -> Result<Answer, Failure> {
+/// Runs the statement in a separate thread, which sends the response and returns the transaction when joined.
+fn spawn(worker: &mut Worker, request: &Arc<Request>, sql: String, number: u64) -> Result<Response, Failure> {
     let Some(mut transaction) = worker.scopes.take_write() else {
         return Err(error::protocol("the write transaction is in use"));
     };
@@ -74,7 +74,8 @@ fn beside(worker: &mut Worker, request: &Arc<Request>, sql: String, number: u64)
         }
         transaction
     });
-    let thread = thread.map_err(|e| error::failure("53000", format!("cannot start a thread for a statement: {e}")))?;
+    let thread =
+        thread.map_err(|e| error::failure("53000", format!("could not start a thread for a statement: {e}")))?;
     worker.scopes.write = Write::Busy { request: request.clone(), thread };
-    Ok(Answer::Later)
+    Ok(Response::Later)
 }

@@ -1,4 +1,4 @@
-//! What each request does, one file per verb.
+//! The request handlers, one file for each kind of request.
 
 mod close;
 mod commit;
@@ -32,7 +32,7 @@ use coldfront_core::frame::{Done, Failure, Frame, Kind, Scope};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::request::Request;
-use super::worker::{Answer, Worker};
+use super::worker::{Response, Worker};
 use crate::error;
 use crate::instance::Instance;
 
@@ -40,30 +40,30 @@ fn parse<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
     frame.json().map_err(|error| error::protocol(format!("{:?}: {error}", frame.kind)))
 }
 
-fn json<T: Serialize>(kind: Kind, value: &T) -> Result<Answer, Failure> {
+fn json<T: Serialize>(kind: Kind, value: &T) -> Result<Response, Failure> {
     let payload = serde_json::to_vec(value).map_err(|error| error::protocol(error.to_string()))?;
-    Ok(Answer::Frame(kind, payload))
+    Ok(Response::Frame(kind, payload))
 }
 
-fn done(rows: u64) -> Result<Answer, Failure> {
+fn done(rows: u64) -> Result<Response, Failure> {
     json(Kind::Done, &Done { rows, files: Vec::new() })
 }
 
-/// The session's instance, opened if need be.
+/// Returns the session's instance, opening it if necessary.
 fn instance(worker: &mut Worker) -> Result<Arc<Instance>, Failure> {
     if let Some(instance) = worker.instance.as_ref().filter(|instance| !instance.is_broken()) {
         return Ok(instance.clone());
     }
-    let Some(hello) = worker.session.hello() else { return Err(error::protocol("no hello yet")) };
+    let Some(hello) = worker.session.hello() else { return Err(error::protocol("no hello message was received")) };
     let instance = worker.session.engine.instances.acquire(&hello.database, &hello.lake)?;
     worker.session.add_secrets(instance.registration().map(|registration| registration.token.clone()));
-    // A spare connection belongs to the instance before.
+    // Any spare connection belongs to the previous instance.
     worker.scopes.drop_spare();
     worker.instance = Some(instance.clone());
     Ok(instance)
 }
 
-/// Gets ready for a statement on `scope`: attaches what its texts need and frees the connection of a stream.
+/// Prepares `scope` for a statement: attaches what the SQL needs, and parks any stream that occupies the connection.
 fn make_ready(worker: &mut Worker, request: &Request, scope: Scope, texts: &[&str]) -> Result<Arc<Instance>, Failure> {
     let instance = instance(worker)?;
     for sql in texts {

@@ -1,4 +1,4 @@
-//! `Query` opens a result stream, `Fetch` takes its next batch.
+//! `Query` opens a result stream, and `Fetch` returns its next batch.
 
 use coldfront_core::frame::{Delivery, End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
 use coldfront_core::ident::TableRef;
@@ -9,20 +9,20 @@ use crate::duckdb::ResultStream;
 use crate::error;
 use crate::server::request::Request;
 use crate::server::stream::{Stream, StreamError};
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
-pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Answer, Failure> {
+pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let mut query: Query = parse(frame)?;
     for number in &query.release {
         worker.streams.close_scope(Scope::Read(*number), &mut worker.scopes);
         worker.scopes.release(*number);
     }
     if worker.streams.contains(query.stream) {
-        return Err(error::protocol(format!("stream {} is open already", query.stream)));
+        return Err(error::protocol(format!("stream {} is already open", query.stream)));
     }
     let instance = make_ready(worker, request, query.scope, &texts(&query))?;
     if let Some(registration) = instance.registration().filter(|lake| lake.embedded().is_none()) {
-        // What the engine knows of a table before it reads it, it will see in it.
+        // The read will see at least the sequence number that is known before it starts.
         for table in lake_names::tables(&query.sql) {
             let sequence = registration.sequence_number(&table.namespace, &table.name);
             worker.served.insert(table, sequence);
@@ -43,7 +43,7 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<An
             worker.tracked.insert(pick.table, pinned.current_snapshot_id());
         }
         if let Some((live, files)) = opened {
-            return answer(worker, request, &query, live, |end| end.files = Some(files));
+            return respond(worker, request, &query, live, |end| end.files = Some(files));
         }
         query.sql = same_state.unwrap_or(query.sql);
     }
@@ -69,37 +69,37 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<An
     });
     worker.scopes.undo_failed_write();
     let (live, is_shortcut) = opened?;
-    answer(worker, request, &query, live, |end| end.shortcut = is_shortcut)
+    respond(worker, request, &query, live, |end| end.shortcut = is_shortcut)
 }
 
-/// Keeps the stream and sends its schema; `note` adds what is told at its end.
-fn answer(
+/// Registers the stream and returns its schema. `note` fills in the statistics that are sent at its end.
+fn respond(
     worker: &mut Worker,
     request: &Request,
     query: &Query,
     live: ResultStream,
     note: impl FnOnce(&mut End),
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     let (mut stream, schema) = Stream::new(query.scope, live).map_err(|e| stream_failure(worker, request, &e))?;
     note(&mut stream.end);
     stream.is_buffering = query.delivery == Delivery::Buffered;
     worker.streams.add(query.stream, stream, &mut worker.scopes);
-    Ok(Answer::Frame(Kind::Schema, schema))
+    Ok(Response::Frame(Kind::Schema, schema))
 }
 
-pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Answer, Failure> {
+pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let StreamId { stream } = parse(frame)?;
     let fetched = worker.streams.fetch(stream, &mut worker.scopes, request);
     worker.scopes.undo_failed_write();
     match fetched {
         None => Err(error::protocol(format!("stream {stream} is not open"))),
-        Some(Ok(Ok(batch))) => Ok(Answer::Frame(Kind::Batch, batch)),
+        Some(Ok(Ok(batch))) => Ok(Response::Frame(Kind::Batch, batch)),
         Some(Ok(Err(end))) => json(Kind::End, &end),
         Some(Err(error)) => Err(stream_failure(worker, request, &error)),
     }
 }
 
-/// Everything that may run for a query.
+/// Returns every SQL statement that the query may run.
 fn texts(query: &Query) -> Vec<&str> {
     let shortcut = query.shortcut.iter().flat_map(|shortcut| [&*shortcut.unless, &*shortcut.sql]);
     std::iter::once(&*query.sql).chain(shortcut).collect()

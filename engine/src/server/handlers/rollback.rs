@@ -1,12 +1,12 @@
-//! `Rollback`: ends everything that is open and undoes the write transaction.
+//! `Rollback` closes all streams and read snapshots, and rolls back the write transaction.
 
 use coldfront_core::frame::Failure;
 
 use super::done;
 use crate::server::scopes::Write;
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
-pub fn rollback(worker: &mut Worker) -> Result<Answer, Failure> {
+pub fn rollback(worker: &mut Worker) -> Result<Response, Failure> {
     worker.streams.clear();
     worker.scopes.release_all();
     worker.scopes.stop_busy();

@@ -1,12 +1,12 @@
-//! `Stats`: how large a table is, from its current snapshot's summary.
+//! `Stats` returns a table's size from the summary of its current snapshot.
 
 use coldfront_core::frame::{Failure, Frame, Kind, Stats, TableStats};
 use coldfront_core::ident::TableRef;
 
 use super::{instance, json, parse};
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
-pub fn stats(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
+pub fn stats(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let stats: Stats = parse(frame)?;
     if stats.served {
         let table = TableRef::new(stats.namespace, stats.table);

@@ -1,4 +1,4 @@
-//! `Upkeep`: work on the lake that is not part of an engine transaction.
+//! `Upkeep` performs lake maintenance outside any engine transaction.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,12 +12,12 @@ use super::{instance, parse};
 use crate::error;
 use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError};
-use crate::server::worker::{Answer, Worker};
+use crate::server::worker::{Response, Worker};
 
 /// The number of drops that are remembered. Repeating a forgotten drop costs one request to the catalog.
 const DROPS_MAX: usize = 10_000;
 
-pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Answer, Failure> {
+pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let request: Upkeep = parse(frame)?;
     let instance = instance(worker)?;
     let lake = instance.registration().ok_or_else(|| error::protocol("no catalog is configured"))?;
