@@ -204,7 +204,7 @@ BROKEN: dict[str, tuple[Break, str]] = {
     "the store is elsewhere": (
         lambda s: s.run(f"{SECRET}('{s.stack.weed.access_key}', '{s.stack.weed.secret_key}', 'http://127.0.0.1:{free_port()}')"), "does not answer"),
     "the store's endpoint is the catalog": (
-        lambda s: s.run(f"{SECRET}('{s.stack.weed.access_key}', '{s.stack.weed.secret_key}', '{s.stack.weed.catalog_uri}')"), "is something else"),
+        lambda s: s.run(f"{SECRET}('{s.stack.weed.access_key}', '{s.stack.weed.secret_key}', '{s.stack.weed.catalog_uri}')"), "is not an object store"),
     # tables
     "a table that the lake has lost": (sql("""SELECT duckdb.raw_query('DROP TABLE ice.c.lost')"""), "the lake has lost"),
     "a view that reads nothing": (of_nothing("c.all_cold"), "the view c.all_cold does not read its table in the lake"),
@@ -244,7 +244,7 @@ def test_a_lake_that_hangs_is_told_in_time(setup: Setup) -> None:
         setup.run(f"{DATABASE}.lakekeeper_endpoint = 'http://127.0.0.1:{gate.port}'")
         gate.hang()
         problems = [problem for _, part, problem, _ in setup.findings("1 s") if part == "lake"]
-        assert problems == ["the lake did not answer within 00:00:01"]
+        assert problems == ["the lake did not respond within 00:00:01"]
         with setup.stack.connect() as db, setup.stack.connect() as other:
             check = Running(db, "SELECT * FROM coldfront.check('1 hour')")
             waits_for(other, check.pid)

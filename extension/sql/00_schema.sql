@@ -16,7 +16,7 @@ CREATE SCHEMA IF NOT EXISTS coldfront_cold;
 COMMENT ON SCHEMA coldfront_cold IS 'ColdFront: foreign tables behind cold relations';
 DO $$
 BEGIN
-    -- It is pg_duckdb's where that is installed.
+    -- If pg_duckdb is installed, it owns this schema.
     IF pg_catalog.to_regnamespace('duckdb') IS NULL THEN
         CREATE SCHEMA duckdb;
         COMMENT ON SCHEMA duckdb IS 'ColdFront: engine SQL for administrators';

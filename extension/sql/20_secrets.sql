@@ -1,5 +1,5 @@
--- Credentials of the object store and of the catalog: options of a user mapping, which only superusers can read, no dump holds
--- and no publication reaches, as it would any table. The engine keeps them in memory only.
+-- Credentials for the object store and the catalog. They are stored as options of a user mapping: only superusers can
+-- read them and, unlike rows of a table, they appear in no dump or publication. The engine keeps them in memory only.
 
 CREATE OR REPLACE VIEW coldfront.storage_secret AS
     -- 'storage' or 'catalog'
@@ -7,7 +7,7 @@ CREATE OR REPLACE VIEW coldfront.storage_secret AS
       FROM pg_catalog.pg_foreign_server AS s JOIN pg_catalog.pg_user_mapping AS m ON m.umserver = s.oid AND m.umuser = 0
      CROSS JOIN LATERAL pg_catalog.pg_options_to_table(m.umoptions) AS o
      WHERE s.srvname = 'coldfront';
-COMMENT ON VIEW coldfront.storage_secret IS 'Credentials; superusers only';
+COMMENT ON VIEW coldfront.storage_secret IS 'Object store and catalog credentials; readable by superusers only';
 REVOKE ALL ON coldfront.storage_secret FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront._announce_secret_change() RETURNS void
@@ -17,16 +17,17 @@ CREATE OR REPLACE FUNCTION coldfront._exclude_secrets_from_statistics() RETURNS 
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exclude_secrets_from_statistics_wrapper';
 SELECT coldfront._exclude_secrets_from_statistics();
 
--- Refuses a URL that is none, or that holds a password, which would be shown with it.
+-- Rejects a URL that is malformed or contains a password, because URLs appear in messages.
 CREATE OR REPLACE FUNCTION coldfront._check_url(what text, url text, may_be_host boolean, hint text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_check_url_wrapper';
 
--- Writes one credential; NULL removes it. ALTER USER MAPPING would show it to whoever reads the texts of statements.
+-- Stores one credential, or removes it if the payload is NULL. This updates the system catalog directly, because ALTER
+-- USER MAPPING would expose the credential in the statement text.
 CREATE OR REPLACE FUNCTION coldfront._keep_secret(p_purpose text, p_payload jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_purpose NOT IN ('storage', 'catalog') THEN
-        RAISE EXCEPTION 'coldfront: a credential is for storage or catalog, not for %', quote_literal(p_purpose) USING ERRCODE = '23514';
+        RAISE EXCEPTION 'coldfront: credential purpose must be "storage" or "catalog", not %', quote_literal(p_purpose) USING ERRCODE = '23514';
     END IF;
     UPDATE pg_user_mapping
        SET umoptions = nullif(ARRAY(SELECT o FROM unnest(umoptions) AS o WHERE NOT starts_with(o, p_purpose || '=')
@@ -36,7 +37,8 @@ BEGIN
 END
 $$;
 
--- The same, and the other servers of a mesh hear of it. SECURITY DEFINER so that coldfront_admin may set what it cannot read.
+-- Stores a credential and sends it to the other servers of the mesh. It is SECURITY DEFINER so that coldfront_admin can
+-- set credentials without being able to read them.
 CREATE OR REPLACE FUNCTION coldfront._store_secret(p_purpose text, p_payload jsonb) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -47,13 +49,13 @@ BEGIN
 END
 $$;
 
--- Lets the view be written as a table.
+-- Makes the view updatable.
 CREATE OR REPLACE FUNCTION coldfront._on_secret_change() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF TG_OP <> 'DELETE' AND EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = NEW.purpose)
        AND (TG_OP = 'INSERT' OR NEW.purpose <> OLD.purpose) THEN
-        RAISE EXCEPTION 'coldfront: there is a credential for % already', NEW.purpose USING ERRCODE = '23505';
+        RAISE EXCEPTION 'coldfront: a % credential already exists', NEW.purpose USING ERRCODE = '23505';
     END IF;
     IF TG_OP <> 'INSERT' THEN
         PERFORM coldfront._store_secret(OLD.purpose, NULL);
@@ -77,9 +79,9 @@ BEGIN
         RAISE EXCEPTION 'coldfront: key and secret must not be NULL' USING ERRCODE = '22004';
     END IF;
     IF url_style NOT IN ('path', 'vhost') THEN
-        RAISE EXCEPTION 'coldfront: url_style must be path or vhost' USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: url_style must be "path" or "vhost"' USING ERRCODE = '22023';
     END IF;
-    PERFORM coldfront._check_url('endpoint', endpoint, true, 'Credentials are the arguments key and secret.');
+    PERFORM coldfront._check_url('endpoint', endpoint, true, 'Pass the credentials in the arguments "key" and "secret".');
     PERFORM coldfront._store_secret('storage', jsonb_build_object('S3', jsonb_build_object(
         'key', key, 'secret', secret, 'endpoint', endpoint, 'region', region, 'url_style', url_style,
         'use_ssl', coalesce(use_ssl, endpoint IS NULL OR endpoint NOT LIKE 'http://%'))));
@@ -98,12 +100,12 @@ CREATE OR REPLACE FUNCTION coldfront.set_storage_secret_vended(kind text DEFAULT
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF kind NOT IN ('s3', 'azure', 'gcs') THEN
-        RAISE EXCEPTION 'coldfront: kind must be s3, azure or gcs' USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: kind must be "s3", "azure" or "gcs"' USING ERRCODE = '22023';
     END IF;
     PERFORM coldfront._store_secret('storage', jsonb_build_object('Vended', jsonb_build_object('kind', kind)));
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_storage_secret_vended IS 'Uses the credentials that the catalog hands out with each table';
+COMMENT ON FUNCTION coldfront.set_storage_secret_vended IS 'Uses the storage credentials that the catalog vends for each table';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_secret(
     client_id text, client_secret text, token_url text DEFAULT NULL, scope text DEFAULT NULL) RETURNS void
@@ -112,7 +114,7 @@ BEGIN
     IF client_id IS NULL OR client_secret IS NULL THEN
         RAISE EXCEPTION 'coldfront: client_id and client_secret must not be NULL' USING ERRCODE = '22004';
     END IF;
-    PERFORM coldfront._check_url('token_url', token_url, false, 'Credentials are the arguments client_id and client_secret.');
+    PERFORM coldfront._check_url('token_url', token_url, false, 'Pass the credentials in the arguments "client_id" and "client_secret".');
     PERFORM coldfront._store_secret('catalog', jsonb_build_object('OAuth2', jsonb_build_object(
         'client_id', client_id, 'client_secret', client_secret, 'token_url', token_url, 'scope', scope)));
 END

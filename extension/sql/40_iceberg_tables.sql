@@ -1,8 +1,8 @@
--- Creating and dropping tables whose rows live in Iceberg.
+-- Functions that create and drop decoupled tables, which store all their rows in Iceberg.
 
 CREATE OR REPLACE FUNCTION coldfront._iceberg_storage_type(p_type text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_iceberg_storage_type_wrapper';
-COMMENT ON FUNCTION coldfront._iceberg_storage_type IS 'The engine''s type for a PostgreSQL type; raises for unsupported ones';
+COMMENT ON FUNCTION coldfront._iceberg_storage_type IS 'Returns the engine type that stores a PostgreSQL type, or raises an error if there is none';
 
 CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[])
     RETURNS TABLE ("position" integer, declared text, storage text, dimensions integer)
@@ -20,9 +20,9 @@ CREATE OR REPLACE FUNCTION coldfront._table_ref(p_namespace text, p_table text) 
 CREATE OR REPLACE FUNCTION coldfront._engine_ident(p_name text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_engine_ident_wrapper';
 
--- Catalogs differ in the names they take. A name of lower-case letters, digits and underscores that starts with a
--- letter is taken by all of them and stays as it is; any other gets its odd characters replaced and a hash of the
--- original appended. So does main, which the engine takes for a schema of its own.
+-- Maps a name to one that every Iceberg catalog accepts. A name that starts with a letter and contains only lower-case
+-- letters, digits and underscores is unchanged. In any other name, special characters are replaced and a hash of the
+-- original is appended. The name "main" is mapped too, because the engine has its own schema of that name.
 CREATE OR REPLACE FUNCTION coldfront._lake_name(p_name text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_name ~ '^[a-z][a-z0-9_]*$' AND p_name <> 'main' THEN p_name
@@ -32,8 +32,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drops_lake_table(p_ref text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drops_lake_table_wrapper';
 
--- The name in the lake for a new table. A number from p_number on is appended if the plain name belongs to a relation that was
--- renamed or moved, or to a table that this transaction drops.
+-- Chooses the Iceberg name for a new table. A number, starting at p_number, is appended if the plain name is still used
+-- by a relation that was renamed or moved, or by a table that is being dropped.
 CREATE OR REPLACE FUNCTION coldfront._new_lake_name(p_schema text, p_table text, p_number bigint) RETURNS text
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -51,7 +51,8 @@ BEGIN
 END
 $$;
 
--- p_name if no relation of the schema has it, and otherwise p_name with the first free number appended, cut to fit 63 bytes.
+-- Returns p_name if it is unused in the schema. Otherwise appends the first free number, truncating the name to fit 63
+-- bytes.
 CREATE OR REPLACE FUNCTION coldfront._unused_name(p_schema text, p_name text) RETURNS name
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -67,8 +68,8 @@ BEGIN
 END
 $$;
 
--- The name for a new foreign table: schema.table, with a hash if that exceeds 63 bytes or a dot inside a name makes it ambiguous.
--- A renamed relation keeps its foreign table, so the name may need a number.
+-- Chooses the name for a new foreign table: schema.table, with a hash if that exceeds 63 bytes or a dot in either part
+-- makes it ambiguous. A renamed relation keeps its foreign table, so the name may also need a number.
 CREATE OR REPLACE FUNCTION coldfront._foreign_table_name(p_schema text, p_table text) RETURNS name
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._unused_name('coldfront_cold',
@@ -78,13 +79,13 @@ CREATE OR REPLACE FUNCTION coldfront._foreign_table_name(p_schema text, p_table 
                      || '_' || left(md5(quote_ident(p_schema) || '.' || quote_ident(p_table)), 16) END);
 $$;
 
--- Names by which the engine or PostgreSQL itself identifies rows.
+-- Returns true for the column names that the engine or PostgreSQL uses to identify rows.
 CREATE OR REPLACE FUNCTION coldfront._is_reserved_column(p_name text) RETURNS boolean
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT lower(p_name) IN ('filename', 'file_row_number', 'file_index', 'rowid', 'ctid', 'tableoid', 'xmin', 'xmax', 'cmin', 'cmax');
 $$;
 
--- Foreign tables have the name of their relation for messages; after a rename it is told to those of a schema.
+-- Each foreign table stores the name of its relation for use in messages. This refreshes those names after a rename.
 CREATE OR REPLACE FUNCTION coldfront._name_cold_tables(p_schema name) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -100,16 +101,16 @@ BEGIN
 END
 $$;
 
--- Refuses names that no relation with rows in Iceberg can have.
+-- Checks that a relation with rows in Iceberg can be created under this name in this database.
 CREATE OR REPLACE FUNCTION coldfront._check_new_relation(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF getdatabaseencoding() <> 'UTF8' THEN
-        RAISE EXCEPTION 'coldfront: cold tables need a database with encoding UTF8, this one has %', getdatabaseencoding()
+        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding()
             USING ERRCODE = '0A000';
     END IF;
     IF octet_length(p_table) > 63 OR octet_length(p_schema) > 63 THEN
-        RAISE EXCEPTION 'coldfront: the name %.% is longer than 63 bytes', p_schema, p_table USING ERRCODE = '42622';
+        RAISE EXCEPTION 'coldfront: name %.% is longer than 63 bytes', p_schema, p_table USING ERRCODE = '42622';
     END IF;
     PERFORM coldfront._refuse_place(p_schema);
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = p_schema) THEN
@@ -129,18 +130,18 @@ DECLARE
 BEGIN
     SELECT n INTO v_bad FROM unnest(p_names) AS n WHERE octet_length(n) NOT BETWEEN 1 AND 63 LIMIT 1;
     IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: the column name "%" must have 1 to 63 bytes', v_bad USING ERRCODE = '42622';
+        RAISE EXCEPTION 'coldfront: column name "%" must be between 1 and 63 bytes long', v_bad USING ERRCODE = '42622';
     END IF;
     SELECT min(n) INTO v_bad FROM unnest(p_names) AS n GROUP BY lower(n) HAVING count(*) > 1 LIMIT 1;
     IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: column "%" stands twice', v_bad
-            USING ERRCODE = '42701', HINT = 'The lake does not tell names apart that differ only in case.';
+        RAISE EXCEPTION 'coldfront: column "%" specified more than once', v_bad
+            USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
     END IF;
     SELECT n INTO v_bad FROM unnest(p_names) AS n
      WHERE coldfront._is_reserved_column(n) LIMIT 1;
     IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a column cannot be called "%", which identifies rows inside the engine', v_bad
-            USING ERRCODE = '42939', HINT = 'Choose another name.';
+        RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', v_bad
+            USING ERRCODE = '42939', HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
     END IF;
 END
 $$;
@@ -153,11 +154,11 @@ BEGIN
     FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'type' AS type, e.value ->> 'collation' AS "collation"
                       FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'collation' IS NOT NULL LOOP
         IF to_regcollation(v_column."collation") IS NULL THEN
-            RAISE EXCEPTION 'coldfront: the collation % of column "%" does not exist', v_column."collation", v_column.name
-                USING ERRCODE = '42704', HINT = 'Name it with its schema, and in double quotes where PostgreSQL wants them.';
+            RAISE EXCEPTION 'coldfront: collation % of column "%" does not exist', v_column."collation", v_column.name
+                USING ERRCODE = '42704', HINT = 'Qualify the collation with its schema, and double-quote it as you would in SQL.';
         END IF;
         IF (SELECT typcollation = 0 FROM pg_type WHERE oid = to_regtype(v_column.type)) THEN
-            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation, because it is of type %', v_column.name, v_column.type USING ERRCODE = '42804';
+            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation because type % is not collatable', v_column.name, v_column.type USING ERRCODE = '42804';
         END IF;
     END LOOP;
 END
@@ -188,7 +189,7 @@ BEGIN
     v_lake_name := coldfront._new_lake_name(p_schema, p_table, pg_current_xact_id()::text::bigint);
     v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_lake_name);
     IF jsonb_typeof(p_columns) <> 'array' OR jsonb_array_length(p_columns) = 0 THEN
-        RAISE EXCEPTION 'coldfront: p_columns must be a JSON array of at least one {"name": …, "type": …}'
+        RAISE EXCEPTION 'coldfront: p_columns must be a non-empty JSON array of {"name": …, "type": …} objects'
             USING ERRCODE = '22023';
     END IF;
 
@@ -196,13 +197,13 @@ BEGIN
       INTO v_names, v_types
       FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS e;
     IF array_position(v_names, NULL) IS NOT NULL OR array_position(v_types, NULL) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: every column needs a name and a type' USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: every column must have a name and a type' USING ERRCODE = '22023';
     END IF;
     SELECT k INTO v_bad FROM jsonb_array_elements(p_columns) AS e, jsonb_object_keys(e) AS k
      WHERE k NOT IN ('name', 'type', 'collation', 'not_null', 'default', 'generated') LIMIT 1;
     IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a column has the unknown key "%"', v_bad
-            USING ERRCODE = '22023', HINT = 'Keys are name, type, collation, not_null, default and generated.';
+        RAISE EXCEPTION 'coldfront: unrecognized key "%" in column definition', v_bad
+            USING ERRCODE = '22023', HINT = 'Valid keys are name, type, collation, not_null, default and generated.';
     END IF;
     PERFORM coldfront._check_column_names(v_names);
     PERFORM coldfront._check_collations(p_columns);
@@ -231,14 +232,14 @@ BEGIN
 
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)
     VALUES (p_schema, p_table, v_ref, v_foreign, true);
-    -- Default expressions are parsed under this function's search_path, so they name what they use with its schema.
+    -- Default expressions are parsed under this function's search_path, so names in them must be schema-qualified.
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L)',
         v_foreign, v_definition, coldfront._lake_name(p_schema), v_lake_name, p_schema || '.' || p_table);
     FOREACH v_check IN ARRAY coldfront._partition_checks(coalesce(p_partition_cols, '{}'), v_names, v_types) LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
     END LOOP;
     EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table, v_select, v_foreign);
-    -- INSERT finds a default behind the view by itself, UPDATE … SET c = DEFAULT does not.
+    -- INSERT uses the defaults of the underlying table, but UPDATE … SET c = DEFAULT needs them on the view.
     FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'default' AS expression
                       FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'default' IS NOT NULL LOOP
         EXECUTE format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s', p_schema, p_table, v_column.name, v_column.expression);
@@ -246,9 +247,9 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table IS
-    'Creates a table whose rows live in Iceberg, behind an ordinary view of that name';
+    'Creates an Iceberg table, and a view of the same name through which it is read and written';
 
--- With p_cascade, what depends on the relation goes too.
+-- With p_cascade, objects that depend on the relation are dropped too.
 CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -259,28 +260,28 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_purge IS NULL THEN
-        RAISE EXCEPTION 'coldfront: p_purge must be true (stored objects go too) or false (they stay)' USING ERRCODE = '22004';
+        RAISE EXCEPTION 'coldfront: p_purge must be true (delete the files) or false (keep them)' USING ERRCODE = '22004';
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation %.% is not registered', p_schema, p_table
-            USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views; plain tables are dropped with DROP TABLE.';
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views. Use DROP TABLE for an ordinary table.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     IF NOT v_entry.is_iceberg_only THEN
         PERFORM coldfront._untier(v_entry, p_purge);
         RETURN;
     END IF;
-    -- A drain that is under way ends soon.
+    -- Wait without a timeout here, because a running drain finishes soon.
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
-    -- A request that waits for an exclusive lock while it holds the claim would stall every writer. Longer than a drain waits
-    -- for what this holds, and below deadlock_timeout.
+    -- Waiting for an exclusive lock while holding the write lock would stall every writer, so limit the wait. The limit
+    -- is longer than a drain waits for our locks, and shorter than deadlock_timeout.
     IF v_lock_timeout = '0' THEN
         PERFORM set_config('lock_timeout', '800ms', true);
     END IF;
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_spared := coldfront._drop_spares(v_entry.iceberg_table, p_purge);
-    -- Without its row the guard lets the view go.
+    -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
     EXECUTE format('DROP VIEW %I.%I %s', p_schema, p_table, v_behavior);
@@ -288,13 +289,13 @@ BEGIN
     PERFORM coldfront._drop_delta(v_entry.foreign_table, p_purge), coldfront._forget_drains(v_entry.iceberg_table);
     PERFORM set_config('lock_timeout', v_lock_timeout, true);
     IF v_spared THEN
-        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % is another database''s and stays', p_schema, p_table, v_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept', p_schema, p_table, v_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(v_entry.iceberg_table, p_purge) THEN
         RAISE NOTICE 'coldfront: dropped %.% and its Iceberg table; %', p_schema, p_table,
             CASE WHEN p_purge THEN 'the catalog removes the stored objects'
-                 ELSE 'stored objects are left to the catalog''s own policy' END;
+                 ELSE 'the catalog''s policy determines whether the stored objects are kept' END;
     ELSE
-        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was gone from the catalog already', p_schema, p_table, v_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was already missing from the catalog', p_schema, p_table, v_entry.iceberg_table;
     END IF;
 END
 $$;
@@ -303,4 +304,4 @@ CREATE OR REPLACE FUNCTION coldfront.drop_iceberg_table(p_schema text, p_table t
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._drop_relation(p_schema, p_table, p_purge, false);
 $$;
-COMMENT ON FUNCTION coldfront.drop_iceberg_table IS 'Drops a registered relation with its Iceberg table';
+COMMENT ON FUNCTION coldfront.drop_iceberg_table IS 'Drops a registered relation and its Iceberg table';

@@ -1,7 +1,7 @@
--- Iceberg tables that other programs made, as relations; and the way back, which leaves the table as it is.
+-- Adopting an existing Iceberg table as a relation, and releasing a relation without changing its Iceberg table.
 
--- The type that a column of the lake reads as, by the engine's name for its type; NULL where PostgreSQL has none for it. Iceberg
--- has one type for what are several in PostgreSQL, so p_types of adopt_iceberg_table may say more.
+-- Returns the default PostgreSQL type for an engine type, or NULL if there is none. Several PostgreSQL types can share
+-- one Iceberg type, so the p_types argument of adopt_iceberg_table can override the default.
 CREATE OR REPLACE FUNCTION coldfront._type_of_storage(p_storage text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE p_storage
@@ -12,7 +12,8 @@ CREATE OR REPLACE FUNCTION coldfront._type_of_storage(p_storage text) RETURNS te
                ELSE 'numeric' || substring(p_storage FROM '^DECIMAL(\(\d+,\d+\))$') END;
 $$;
 
--- Columns of a table of the lake, in its order, with the types that they read as. Lists, structs and maps are nested, and read as jsonb.
+-- Returns the columns of an Iceberg table in order, with their PostgreSQL types. Nested columns (lists, structs and
+-- maps) are read as jsonb.
 CREATE OR REPLACE FUNCTION coldfront._lake_columns(p_ref text, p_types jsonb) RETURNS TABLE (name text, type text, not_null boolean, is_nested boolean)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -28,28 +29,30 @@ BEGIN
         IF is_nested THEN
             v_own := 'jsonb';
         ELSIF v_own IS NULL THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % has the type %, for which PostgreSQL has none', v_column.name, p_ref, v_column.storage
-                USING ERRCODE = '0A000', HINT = 'Rows of such a table can be read with coldfront.query().';
+            RAISE EXCEPTION 'coldfront: column "%" of % has type %, which has no PostgreSQL equivalent', v_column.name, p_ref, v_column.storage
+                USING ERRCODE = '0A000', HINT = 'Use coldfront.query() to read this table.';
         END IF;
         name := v_column.name;
         type := coalesce(v_wanted, v_own);
         not_null := v_column.required;
         IF type <> v_own AND coldfront._type_of_storage(coldfront._iceberg_storage_type(v_wanted)) IS DISTINCT FROM v_own THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % has the type % and cannot read as %', v_column.name, p_ref, v_column.storage, v_wanted
-                USING ERRCODE = '42846', HINT = format('Without an entry in p_types it reads as %s.', v_own);
+            RAISE EXCEPTION 'coldfront: column "%" of % has type % and cannot be read as %', v_column.name, p_ref, v_column.storage, v_wanted
+                USING ERRCODE = '42846', HINT = format('Omit the column from p_types to read it as %s.', v_own);
         END IF;
         RETURN NEXT;
     END LOOP;
 END
 $$;
 
--- Refuses to change what can only be read here.
+-- Raises an error if the relation is read-only on this server: it was adopted that way, or another server tiers it.
 CREATE OR REPLACE FUNCTION coldfront._refuse_adopted(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT p_entry.is_writable THEN
-        RAISE EXCEPTION 'coldfront: %.% can only be read here', quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
-            USING ERRCODE = '25006', HINT = 'If it was adopted so: release it with coldfront.release_iceberg_table(), and adopt it with p_writable => true.';
+        RAISE EXCEPTION 'coldfront: "%.%" is adopted read-only', p_entry.schema_name, p_entry.table_name
+            USING ERRCODE = '25006',
+                  HINT = 'Release it with coldfront.release_iceberg_table() and adopt again with p_writable => true. '
+                         'If another server of the mesh tiers this table, write to it on that server.';
     END IF;
 END
 $$;
@@ -94,8 +97,8 @@ BEGIN
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = v_ref;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: the Iceberg table % is %.% already', v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-            USING ERRCODE = '42710', HINT = 'coldfront.release_iceberg_table() lets it go.';
+        RAISE EXCEPTION 'coldfront: Iceberg table % is already registered as %.%', v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
+            USING ERRCODE = '42710', HINT = 'Release it first with coldfront.release_iceberg_table().';
     END IF;
     PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref), coldfront._await_relocation();
     SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null), coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
@@ -103,19 +106,19 @@ BEGIN
       FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}')) AS c;
     SELECT k INTO v_unknown FROM jsonb_object_keys(p_types) AS k WHERE k <> ALL (v_names) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % has no column "%" for p_types', v_ref, v_unknown USING ERRCODE = '42703';
+        RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown USING ERRCODE = '42703';
     END IF;
     PERFORM coldfront._check_column_names(v_names);
     IF p_writable THEN
         v_obstacle := coalesce(coldfront._lake_obstacle(v_ref), 'has lists, structs or maps: ' || nullif(array_to_string(v_nested, ', '), ''));
         IF v_obstacle IS NOT NULL THEN
-            RAISE EXCEPTION 'coldfront: % cannot be written here, because it %', v_ref, v_obstacle
-                USING ERRCODE = '0A000', HINT = 'Without p_writable it can be adopted, to read.';
+            RAISE EXCEPTION 'coldfront: cannot adopt % as writable because it %', v_ref, v_obstacle
+                USING ERRCODE = '0A000', HINT = 'Adopt it without p_writable for read-only access.';
         END IF;
         IF coldfront._is_foreign(v_ref, coldfront._lake_token(v_ref)) THEN
-            RAISE EXCEPTION 'coldfront: % cannot be written here, because another database archives to it', v_ref
-                USING ERRCODE = '55000', HINT = 'Release it there with coldfront.release_iceberg_table(), or adopt it here without p_writable, to read. '
-                    'If that database is gone: remove the table''s property coldfront.owner with any Iceberg client.';
+            RAISE EXCEPTION 'coldfront: cannot adopt % as writable because another database archives to it', v_ref
+                USING ERRCODE = '55000', HINT = 'Release it in that database with coldfront.release_iceberg_table(), or adopt it without p_writable for read-only access. '
+                    'If that database no longer exists, remove the table property coldfront.owner with any Iceberg client.';
         END IF;
     END IF;
     SELECT string_agg(quote_ident(v_names[t."position"]), ', ' ORDER BY t."position"),
@@ -140,7 +143,7 @@ BEGIN
     END IF;
 END
 $$;
-COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS 'Makes an Iceberg table that exists already a relation, to read or also to write';
+COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS 'Registers an existing Iceberg table as a read-only or writable relation';
 
 CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -151,11 +154,11 @@ BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views.';
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     IF NOT v_entry.is_iceberg_only THEN
-        RAISE EXCEPTION 'coldfront: relation %.% is tiered, and its Iceberg table has some of its rows only', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '0A000', HINT = 'coldfront-archiver restore brings its cold rows back.';
+        RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
     IF coldfront._is_lost(v_entry.iceberg_table) THEN
         -- This is refused if undrained rows would be lost.
@@ -164,11 +167,11 @@ BEGIN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     PERFORM coldfront._disown(v_entry.iceberg_table);
-    -- Without its row the guard lets the view go.
+    -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
     EXECUTE format('DROP VIEW %I.%I', p_schema, p_table);
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
 END
 $$;
-COMMENT ON FUNCTION coldfront.release_iceberg_table IS 'Removes a relation from PostgreSQL; its Iceberg table stays as it is, with all rows';
+COMMENT ON FUNCTION coldfront.release_iceberg_table IS 'Removes a relation from PostgreSQL and keeps its Iceberg table with all rows';

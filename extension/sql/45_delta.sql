@@ -1,5 +1,5 @@
--- The write path wal: rows that were written lately stand in a heap table, the relation's delta, and a drain moves them to
--- the lake. See extension/src/delta.
+-- The "wal" write path. Recently written rows are stored in a heap table, the relation's delta, until a drain moves
+-- them to the lake. See extension/src/delta.
 
 CREATE SCHEMA IF NOT EXISTS coldfront_delta;
 COMMENT ON SCHEMA coldfront_delta IS 'ColdFront: rows of cold relations that are not in the lake yet';
@@ -11,23 +11,23 @@ CREATE OR REPLACE FUNCTION coldfront._drain(p_foreign_table oid) RETURNS bigint
 CREATE OR REPLACE FUNCTION coldfront._has_rows(p_delta oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_rows_wrapper';
 
--- What waits in a delta, since when, and how many drains took how long since the server started.
+-- Returns the size and age of a delta's undrained rows, and the number and total duration of drains since server start.
 CREATE OR REPLACE FUNCTION coldfront._delta_status(p_delta oid, OUT rows bigint, OUT bytes bigint, OUT since timestamptz, OUT drains bigint,
                                                    OUT seconds double precision) RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_delta_status_wrapper';
 
--- Drains that failed since the last one that worked; no row if there is none.
+-- Reports the drains that have failed since the last successful one. Returns no row if none has failed.
 CREATE OR REPLACE FUNCTION coldfront._failing_drains(p_delta oid, OUT drains bigint, OUT since timestamptz, OUT cause text) RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_failing_drains_wrapper';
 
--- The same in words. Rows that are gone keep nobody busy.
+-- Describes those failures in a message. Returns NULL if the delta is empty, because they no longer matter then.
 CREATE OR REPLACE FUNCTION coldfront._drain_trouble(p_delta regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('no drain has worked since %s (%s failed): %s', date_trunc('second', since), drains, cause)
+    SELECT format('drains have been failing since %s (%s failed): %s', date_trunc('second', since), drains, cause)
       FROM coldfront._failing_drains(p_delta) WHERE coldfront._has_rows(p_delta);
 $$;
 
--- Open transactions that have changed or locked rows, which keeps a drain waiting.
+-- Returns the process IDs of open transactions that block a drain because they have changed or locked rows.
 CREATE OR REPLACE FUNCTION coldfront._drain_held_up_by(p_ref text) RETURNS integer[]
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT array_agg(pid ORDER BY pid) FROM pg_locks
@@ -35,28 +35,29 @@ CREATE OR REPLACE FUNCTION coldfront._drain_held_up_by(p_ref text) RETURNS integ
        AND hashtextextended('coldfront_rows:' || p_ref, 0) = (classid::bigint << 32 | objid::bigint);
 $$;
 
--- What a drain leaves if PostgreSQL fails after the lake has committed. A table of the same name may come later.
+-- Removes the state that a drain leaves if PostgreSQL fails after the lake has committed, so that it cannot affect a
+-- later table of the same name.
 CREATE OR REPLACE FUNCTION coldfront._forget_drains(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_drains_wrapper';
 
--- Whether the lake was drained by another server than this one, or than the one that it is a copy of was then; and taking that
--- for a drain of this one.
+-- _is_behind returns true if the lake contains a drain that is not part of this server's history, as happens in a stale
+-- copy of the database. _catch_up accepts that drain as this server's own.
 CREATE OR REPLACE FUNCTION coldfront._is_behind(p_ref text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_is_behind_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._catch_up(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_catch_up_wrapper';
 
--- Plans of a relation depend on whether it has a delta.
+-- Invalidates the cached plans of a relation, which depend on whether it has a delta.
 CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';
 
--- The delta of a foreign table; NULL if its relation is on the path lake.
+-- Returns the delta of a foreign table, or NULL if its relation uses the "lake" write path.
 CREATE OR REPLACE FUNCTION coldfront._delta(p_foreign_table name) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_regclass(format('coldfront_delta.%I', p_foreign_table));
 $$;
 
--- What a column's definition needs for its collation.
+-- Returns the COLLATE clause for a column definition, or an empty string for the type's default collation.
 CREATE OR REPLACE FUNCTION coldfront._collate(p_type oid, p_collation oid) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN typcollation <> p_collation THEN format(' COLLATE %s', p_collation::regcollation) ELSE '' END FROM pg_type WHERE oid = p_type;
@@ -71,8 +72,9 @@ BEGIN
 END
 $$;
 
--- Columns of a relation behind its first ones, with their types as a delta has them. Domains are replaced by their base types:
--- a tombstone is NULL in every column, which a domain's constraints would refuse in ALTER DOMAIN and when a dump is restored.
+-- Returns the columns of a relation after the first p_behind, with the types that they have in a delta. Domains are
+-- replaced by their base types: a tombstone is NULL in every column, which would violate a domain's constraints in
+-- ALTER DOMAIN and when a dump is restored.
 CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behind integer, OUT name name, OUT type text, OUT "position" smallint) RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH RECURSIVE resolved AS (
@@ -86,7 +88,7 @@ CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behin
       FROM resolved AS r JOIN pg_type AS t ON t.oid = r.type AND t.typtype <> 'd';
 $$;
 
--- Deltas that release 0.2.0 created have the domains themselves.
+-- Convert deltas created by release 0.2.0, which used the domains themselves.
 DO $$
 DECLARE
     v_statement text;
@@ -112,24 +114,24 @@ DECLARE
 BEGIN
     IF (SELECT count(*) FROM coldfront._delta_columns(format('coldfront_cold.%I', p_foreign_table)::regclass, 0)) > 1597 THEN
         RAISE EXCEPTION 'coldfront: table % can have at most 1597 columns on the write path wal', p_foreign_table
-            USING ERRCODE = '54011', DETAIL = 'Rows wait for the lake in a heap table that has three columns of its own.',
+            USING ERRCODE = '54011', DETAIL = 'Undrained rows are stored in a heap table that needs three additional columns.',
                 HINT = 'The write path lake, which coldfront.create_iceberg_table() selects, allows 1600 columns.';
     END IF;
-    -- Most rows stay for seconds, and each scan of the relation reads the whole delta.
+    -- Vacuum early: most rows live for only seconds, and every scan of the relation reads the whole delta.
     EXECUTE format('CREATE TABLE coldfront_delta.%I (rowid bigint GENERATED BY DEFAULT AS IDENTITY, filename text, file_row_number bigint, %s) USING heap
                     WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000)', p_foreign_table, v_columns);
-    -- A row of the files is replaced or deleted once.
+    -- A row in a data file can be replaced or deleted only once.
     EXECUTE format('CREATE UNIQUE INDEX ON coldfront_delta.%I (file_row_number, filename) WHERE filename IS NOT NULL', p_foreign_table);
-    -- A publication of all tables has it, and has to remove its rows elsewhere too.
+    -- A FOR ALL TABLES publication includes the delta and must be able to replicate its deletes.
     EXECUTE format('ALTER TABLE coldfront_delta.%I REPLICA IDENTITY FULL', p_foreign_table);
-    -- A superuser, or a statement of the owner's that runs with the rights of one, makes it for the owner.
+    -- The caller may be a superuser, or the owner's statement running with superuser privileges.
     IF pg_has_role(v_owner, 'MEMBER') THEN
         EXECUTE format('ALTER TABLE coldfront_delta.%I OWNER TO %s', p_foreign_table, v_owner);
     END IF;
 END
 $$;
 
--- Drops a delta, if there is one. The guard keeps one that has rows, unless they are to go too.
+-- Drops the delta if it exists. Unless p_purge is set, the DDL guard rejects this while the delta contains rows.
 CREATE OR REPLACE FUNCTION coldfront._drop_delta(p_foreign_table name, p_purge boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -143,18 +145,18 @@ BEGIN
 END
 $$;
 
--- Refuses what would leave rows of a delta behind.
+-- Raises an error if the delta contains rows, for operations that would lose them.
 CREATE OR REPLACE FUNCTION coldfront._refuse_undrained(p_foreign_table name, p_relation text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._has_rows(coldfront._delta(p_foreign_table)) THEN
-        RAISE EXCEPTION 'coldfront: % has cold rows that are not in the lake yet', p_relation
-            USING ERRCODE = '55000', HINT = format('SELECT coldfront.drain(%L) brings them there.', p_relation);
+        RAISE EXCEPTION 'coldfront: % has cold rows that have not been drained to the lake', p_relation
+            USING ERRCODE = '55000', HINT = format('Run SELECT coldfront.drain(%L) first.', p_relation);
     END IF;
 END
 $$;
 
--- The columns of a tiered relation have changed, and those of its delta follow. The relation is locked.
+-- Re-creates the delta after the columns of a tiered table have changed. The caller has locked the table.
 CREATE OR REPLACE FUNCTION coldfront._renew_delta(p_foreign_table name, p_ref text, p_relation text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -167,12 +169,12 @@ BEGIN
 END
 $$;
 
--- The way back to the path lake. Nobody else uses the relation.
+-- Switches a relation back to the "lake" write path. The caller holds an exclusive lock on it.
 CREATE OR REPLACE FUNCTION coldfront._leave_wal(p_foreign_table name, p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._drain(format('coldfront_cold.%I', p_foreign_table)::regclass);
-    -- A snapshot from before would miss the rows in both places.
+    -- An older snapshot would find the rows neither in the delta nor in the lake.
     PERFORM coldfront._note_cutover(p_ref, pg_current_xact_id()::xid::text::bigint);
     PERFORM coldfront._drop_delta(p_foreign_table, false);
 END
@@ -186,12 +188,12 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_path IS NULL OR p_path NOT IN ('lake', 'wal') THEN
-        RAISE EXCEPTION 'coldfront: "%" is not a write path', p_path USING ERRCODE = '22023', HINT = 'There are lake and wal.';
+        RAISE EXCEPTION 'coldfront: invalid write path "%"', p_path USING ERRCODE = '22023', HINT = 'Valid write paths are "lake" and "wal".';
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views.';
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     v_foreign := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
@@ -205,12 +207,12 @@ BEGIN
         PERFORM coldfront._leave_wal(v_entry.foreign_table, v_entry.iceberg_table);
     END IF;
     PERFORM coldfront._forget_plans(v_foreign);
-    -- Other servers follow: see publish_relation.
+    -- This update fires publish_relation, which replicates the change to the other servers.
     UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_write_path IS
-    'Says where rows of a relation are written: to the lake with each COMMIT (lake), or to PostgreSQL first and to the lake in larger steps (wal)';
+    'Sets the write path of a relation: "lake" writes to Iceberg at each COMMIT; "wal" writes to PostgreSQL and drains to Iceberg in batches';
 
 CREATE OR REPLACE FUNCTION coldfront.drain(p_relation regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -222,8 +224,8 @@ BEGIN
       JOIN pg_class AS c ON c.relname = v.table_name JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
      WHERE c.oid = p_relation;
     IF coldfront._delta(v_entry.foreign_table) IS NULL THEN
-        RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so there is nothing to drain', p_relation
-            USING ERRCODE = '55000', HINT = 'See coldfront.set_write_path().';
+        RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation
+            USING ERRCODE = '55000', HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
     END IF;
     IF NOT coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN
         RETURN 0;
@@ -233,10 +235,10 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.drain IS
-    'Moves the rows of a relation on the write path wal that are not in the lake yet there; returns how many there were';
+    'Moves the undrained rows of a relation to the lake and returns their number';
 
--- Keeps writers from changing rows of a table until the transaction ends, and tells whether a delta has changes of rows of the
--- files, which it knows by where they stand.
+-- Blocks updates and deletes on a table until the transaction ends. Returns true if the delta contains changes that
+-- refer to rows in data files by position.
 CREATE OR REPLACE FUNCTION coldfront._lock_changes(p_ref text, p_foreign_table oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_changes_wrapper';
 
@@ -246,7 +248,7 @@ CREATE OR REPLACE FUNCTION coldfront._wal_table(p_ref text) RETURNS regclass
      WHERE iceberg_table = p_ref AND coldfront._delta(foreign_table) IS NOT NULL;
 $$;
 
--- For who is going to replace files of a table: brings such changes to the lake, and then keeps them from coming.
+-- Drains such changes and blocks new ones. Call this before replacing data files.
 CREATE OR REPLACE FUNCTION coldfront._drain_changes(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -260,24 +262,26 @@ CREATE OR REPLACE FUNCTION coldfront._keep_places(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._lock_changes(p_ref, coldfront._wal_table(p_ref)) THEN
-        RAISE EXCEPTION 'coldfront: rows of the Iceberg table % were changed that are not in the lake yet', p_ref
-            USING ERRCODE = '55006', HINT = 'Try again; coldfront.drain() brings them there.';
+        RAISE EXCEPTION 'coldfront: Iceberg table % has updates or deletes that have not been drained to the lake', p_ref
+            USING ERRCODE = '55006', HINT = 'Try again later, or run coldfront.drain() first.';
     END IF;
 END
 $$;
 
--- Relations whose delta may have rows, by name; for the background worker, which keeps no lock of them.
+-- Lists the relations whose delta may contain rows. It returns names, because the background worker keeps no locks on
+-- them.
 CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- The worker comes by anyway.
+    -- The worker calls this function regularly, so it also applies pending replicated definitions.
     PERFORM coldfront._merge_relations();
     RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views WHERE pg_relation_size(coldfront._delta(foreign_table)) > 0;
 END
 $$;
 
--- In a copy of the database that takes the place of the original: rows that waited when it was made are in the lake since, maybe
--- changed or deleted. So they go to an ordinary table, where somebody can look at them.
+-- Used when a copy of the database takes over from the original. The original has since drained the rows that were in
+-- the delta when the copy was taken, and may have updated or deleted them. They are therefore moved to an ordinary
+-- table for review.
 CREATE OR REPLACE FUNCTION coldfront._put_aside(p_schema text, p_table text, p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -294,14 +298,14 @@ BEGIN
         v_aside := format('%I.%I', p_schema, left(p_table, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
         EXECUTE format('CREATE TABLE %s USING heap AS SELECT * FROM %s', v_aside, v_delta);
         EXECUTE format('TRUNCATE %s', v_delta);
-        RAISE NOTICE 'coldfront: rows of %.% that waited for the lake are in % now', quote_ident(p_schema), quote_ident(p_table), v_aside
-            USING HINT = 'The lake has those that waited when this copy was made. Look for later ones, and drop the table.';
+        RAISE NOTICE 'coldfront: moved the undrained rows of %.% to %', quote_ident(p_schema), quote_ident(p_table), v_aside
+            USING HINT = 'The lake already contains the rows written before this copy was taken. Check the table for later rows, then drop it.';
     END IF;
     PERFORM coldfront._catch_up(p_ref);
 END
 $$;
 
--- All deltas, for the metrics: see Delta in common/core/src/frame.rs.
+-- Reports all deltas for the metrics. See Delta in common/core/src/frame.rs.
 CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint, OUT bytes bigint, OUT since double precision,
                                                    OUT holders bigint, OUT drains bigint, OUT seconds double precision) RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

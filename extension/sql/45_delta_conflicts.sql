@@ -16,7 +16,8 @@ GRANT SELECT ON coldfront.delta_base TO coldfront_admin;
 CREATE OR REPLACE FUNCTION coldfront._conflicts(p_foreign_table oid) RETURNS bigint[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_conflicts_wrapper';
 
--- The rows at these positions of a file, from the bases that have not expired. A row may be returned more than once.
+-- Returns the rows at these positions of a file, from the base snapshots that have not expired. A row may be returned
+-- more than once.
 CREATE OR REPLACE FUNCTION coldfront._base_rows(p_ref text, p_file text, p_positions bigint[]) RETURNS TABLE (file_row_number bigint, content jsonb)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,7 +1,8 @@
--- CREATE TABLE … USING iceberg: PostgreSQL makes an ordinary table first, so that LIKE, serial, defaults and AS SELECT mean what
--- they always do, and that becomes a relation whose rows live in Iceberg, on the write path wal.
+-- CREATE TABLE … USING iceberg. PostgreSQL first creates an ordinary table, so that LIKE, serial, defaults and AS
+-- SELECT behave as usual. That table is then converted to a decoupled table on the "wal" write path.
 
--- So that default_table_access_method can name it. No table ever has it: its handler refuses.
+-- The access method exists so that default_table_access_method can name it. No table uses it; its handler raises an
+-- error.
 CREATE OR REPLACE FUNCTION coldfront._iceberg_method(internal) RETURNS table_am_handler
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_iceberg_method';
 DO $$
@@ -12,7 +13,7 @@ BEGIN
 END
 $$;
 
--- Sequences that belong to columns of a relation, as those of serial ones do.
+-- Returns the sequences that are owned by columns of a relation, such as serial columns.
 CREATE OR REPLACE FUNCTION coldfront._sequences_of(p_relation regclass) RETURNS TABLE (sequence regclass, "column" name)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT s.oid::regclass, a.attname FROM pg_depend AS d JOIN pg_class AS s ON s.oid = d.objid AND s.relkind = 'S'
@@ -20,19 +21,19 @@ CREATE OR REPLACE FUNCTION coldfront._sequences_of(p_relation regclass) RETURNS 
      WHERE d.refobjid = p_relation AND d.classid = 'pg_class'::regclass AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'a';
 $$;
 
--- The error for a part that such a relation cannot have.
+-- Raises the error for a feature that decoupled tables do not support.
 CREATE OR REPLACE FUNCTION coldfront._refuse_part(p_relation text, p_part text) RETURNS void
     LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RAISE EXCEPTION 'coldfront: table % cannot have %, because its rows live in Iceberg', p_relation, p_part
+    RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg', p_relation, p_part
         USING ERRCODE = '0A000', HINT = CASE WHEN p_part IN ('a primary key', 'a unique constraint')
-            THEN 'Leave it out; a column of type bigserial numbers rows. For a program that always declares keys, SET coldfront.unchecked_keys = on.'
-            ELSE 'Leave it out; a column of type bigserial numbers rows.' END;
+            THEN 'Omit it, and use a bigserial column to number rows. If your application always declares keys, SET coldfront.unchecked_keys = on.'
+            ELSE 'Omit it. To number rows, use a bigserial column.' END;
 END
 $$;
 
--- Refuses what such a relation cannot have, of a table that is made into one or has its shape. p_name is for the message. Keys are
--- let pass where somebody asked for it: nothing checks them.
+-- Rejects unsupported features in a table that is being converted, or in the shape of a decoupled table. p_name is used
+-- in the message. With coldfront.unchecked_keys, keys are accepted but not enforced.
 CREATE OR REPLACE FUNCTION coldfront._refuse_for_iceberg(p_relation regclass, p_name text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -85,8 +86,8 @@ BEGIN
 END
 $$;
 
--- The definition of a CHECK constraint for another table. A whole-row reference is printed as name.*, and gets that table's name.
--- Literals and identifiers are matched as whole tokens, so that nothing inside them is replaced.
+-- Returns the definition of a CHECK constraint for use on another table. A whole-row reference, printed as name.*, gets
+-- that table's name. Literals and identifiers are matched as whole tokens, so that nothing inside them is replaced.
 CREATE OR REPLACE FUNCTION coldfront._check_definition(p_constraint oid, p_for regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT string_agg(CASE WHEN t.token[1] LIKE '%.*' THEN quote_ident(c.relname) || '.*' ELSE t.token[1] END, '' ORDER BY t.n)
@@ -129,7 +130,7 @@ CREATE OR REPLACE FUNCTION coldfront._filler_column() RETURNS name
     SELECT 'coldfront_no_columns'::name;
 $$;
 
--- PostgreSQL does not insert through a view without columns by itself.
+-- A view without columns is not automatically updatable, so INSERT needs a rule.
 CREATE OR REPLACE FUNCTION coldfront._allow_empty_rows(p_view regclass, p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -139,8 +140,8 @@ BEGIN
 END
 $$;
 
--- Makes the relation in place of the table. Returns what its owner has to run then: rows are moved with no other rights, since
--- that runs what users wrote.
+-- Replaces the heap table with a decoupled table. Returns the statements that must then run as the owner: moving the
+-- rows executes user-defined code, so it must not run with higher privileges.
 CREATE OR REPLACE FUNCTION coldfront._become_iceberg(p_relation regclass, p_partition_by text[]) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -169,7 +170,7 @@ BEGIN
       FROM coldfront._columns(p_relation) AS c JOIN pg_attribute AS a ON a.attrelid = p_relation AND a.attname = c.name
       LEFT JOIN pg_attrdef AS d ON d.adrelid = a.attrelid AND d.adnum = a.attnum;
     EXECUTE format('ALTER TABLE %s RENAME TO %I', p_relation, v_heap);
-    -- Sequences of serial columns stay.
+    -- Keep the sequences of serial columns.
     FOR v_item IN SELECT * FROM coldfront._sequences_of(p_relation) LOOP
         EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_item.sequence);
         v_left := v_left || format('ALTER SEQUENCE %s OWNED BY %I.%I.%I', v_item.sequence, v_schema, v_table, v_item."column");
@@ -187,7 +188,7 @@ BEGIN
     PERFORM coldfront._copy_not_null_names(p_relation, format('coldfront_cold.%I', v_foreign)::regclass);
     IF v_is_given THEN
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OWNER TO %I', v_foreign, v_owner);
-        -- Default privileges are those of the owner, which the heap table has, and not of whoever runs this.
+        -- Apply the owner's default privileges, which the heap table has, instead of the current user's.
         FOR v_item IN SELECT DISTINCT coldfront._grantee(a.grantee) AS name FROM pg_class AS c, aclexplode(c.relacl) AS a
                        WHERE c.oid = format('coldfront_cold.%I', v_foreign)::regclass AND a.grantee <> c.relowner LOOP
             EXECUTE format('REVOKE ALL ON coldfront_cold.%I FROM %s', v_foreign, v_item.name);
@@ -197,7 +198,7 @@ BEGIN
     IF v_is_given OR EXISTS (SELECT FROM pg_description WHERE (classoid, objoid) = ('pg_class'::regclass, p_relation)) THEN
         PERFORM coldfront._copy_properties(p_relation, format('%I.%I', v_schema, v_table)::regclass);
     END IF;
-    -- The lake has the table from COMMIT on; rows can be written to PostgreSQL before.
+    -- The Iceberg table exists only after COMMIT, but the delta can accept rows before that.
     PERFORM coldfront.set_write_path(v_schema, v_table, 'wal');
     EXECUTE format('SELECT EXISTS (SELECT FROM %I.%I)', v_schema, v_heap) INTO v_has_rows;
     v_left := format('DROP TABLE %I.%I', v_schema, v_heap) || v_left;
@@ -206,7 +207,8 @@ BEGIN
 END
 $$;
 
--- Before a relation is dropped: sequences of its serial columns go with the view, and the foreign table uses them.
+-- Drops the foreign table's defaults that use sequences. The view owns those sequences, so the defaults would prevent
+-- it from being dropped.
 CREATE OR REPLACE FUNCTION coldfront._let_sequences_go(p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,4 +1,4 @@
--- Engine SQL for administrators: it is run as it stands.
+-- Functions that let administrators run SQL directly in the engine.
 
 CREATE OR REPLACE FUNCTION coldfront.raw_query(query text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'raw_query_wrapper';
@@ -6,13 +6,13 @@ COMMENT ON FUNCTION coldfront.raw_query IS 'Runs engine SQL in this transaction 
 
 CREATE OR REPLACE FUNCTION coldfront.query(query text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
-COMMENT ON FUNCTION coldfront.query IS 'Rows of an engine query; r[''col''] is a column';
+COMMENT ON FUNCTION coldfront.query IS 'Returns the rows of an engine query as jsonb; use r[''col''] to access a column';
 
 CREATE OR REPLACE FUNCTION coldfront.iceberg_scan(table_name text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
-COMMENT ON FUNCTION coldfront.iceberg_scan IS 'Rows of an Iceberg table named like ice.namespace.table; r[''col''] is a column';
+COMMENT ON FUNCTION coldfront.iceberg_scan IS 'Returns the rows of the Iceberg table ice.namespace.table as jsonb; use r[''col''] to access a column';
 
--- The same by the names that pg_duckdb gives them, unless it is there itself.
+-- Provide the same functions under pg_duckdb's names, unless pg_duckdb is installed.
 DO $$
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_catalog.pg_depend AS d JOIN pg_catalog.pg_extension AS e ON e.oid = d.refobjid AND e.extname = 'coldfront'

@@ -1,19 +1,19 @@
--- Credentials are published to nobody. A server that joins gets those that it lacks from the one it joins, and each is told of
--- a change by its peer, over the connection string of the subscription to it.
+-- Credentials are not part of any publication. A joining server copies the ones it lacks from the server that it joins.
+-- Later changes are sent directly to each peer, using the connection string of the subscription to that peer.
 
 CREATE OR REPLACE FUNCTION coldfront._all_secrets() RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_object_agg(purpose, payload), '{}') FROM coldfront.storage_secret;
 $$;
 
--- The name keeps its arguments out of the log.
+-- The name of this function matches the pattern that keeps statements with credentials out of the log.
 CREATE OR REPLACE FUNCTION coldfront._set_storage_secrets(p_all jsonb, p_replace boolean DEFAULT false) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._keep_secret(key, value) FROM jsonb_each(p_all)
      WHERE p_replace OR key NOT IN (SELECT purpose FROM coldfront.storage_secret);
 $$;
 
--- Tells the other servers of a credential that was set here.
+-- Sends a credential that was set on this server to the other servers.
 CREATE OR REPLACE FUNCTION coldfront._share_secret(p_purpose text, p_payload jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -24,8 +24,8 @@ BEGIN
         BEGIN
             PERFORM coldfront._remote(v_peer.subconninfo, format('SELECT coldfront._set_storage_secrets(%L, true)', jsonb_build_object(p_purpose, p_payload)));
         EXCEPTION WHEN OTHERS THEN
-            RAISE WARNING 'coldfront: server % was not told of the new credentials: %', quote_ident(v_peer.name), SQLERRM
-                USING HINT = 'Set them there too.';
+            RAISE WARNING 'coldfront: could not send the new credentials to server %: %', quote_ident(v_peer.name), SQLERRM
+                USING HINT = 'Set the credentials on that server too.';
         END;
     END LOOP;
 END

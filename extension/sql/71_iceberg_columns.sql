@@ -1,8 +1,9 @@
--- Changes of a relation whose rows all live in Iceberg. ALTER TABLE needs a table: it gets the relation's shape, an empty
--- temporary table with its columns and constraints. What has become of that is done to the lake, to the foreign table and to
--- the view, in the same transaction and under the claim.
+-- ALTER TABLE for decoupled tables. The statement needs a real table, so it runs on the relation's "shape": an empty
+-- temporary table with the same columns and constraints. The resulting changes are then applied to the Iceberg table,
+-- the foreign table and the view, in the same transaction and under the write lock.
 
--- The renames, in order, that give the columns of a table the names that they have in the view. Two may have swapped names.
+-- Returns the renames, in order, that give a table's columns the names they have in the view. Temporary names are used
+-- because two columns may have swapped names.
 CREATE OR REPLACE FUNCTION coldfront._column_renames(p_view regclass, p_table regclass) RETURNS TABLE (old_name name, new_name name, step integer)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     WITH other AS (SELECT c.name AS old, v.name AS new, ('coldfront_' || c."position")::name AS interim, count(*) OVER () > 1 AS may_swap
@@ -11,7 +12,7 @@ CREATE OR REPLACE FUNCTION coldfront._column_renames(p_view regclass, p_table re
     UNION ALL SELECT CASE WHEN may_swap THEN interim ELSE old END, new, 2 FROM other ORDER BY step;
 $$;
 
--- Gives columns of the lake and of the foreign table the names that they have in the view.
+-- Renames the columns of the Iceberg table and the foreign table to match the view.
 CREATE OR REPLACE FUNCTION coldfront._agree_on_names(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -24,7 +25,7 @@ BEGIN
 END
 $$;
 
--- Copies the settings that ANALYZE reads between the columns of the same name of two tables.
+-- Copies the per-column ANALYZE settings from one table to another, matching columns by name.
 CREATE OR REPLACE FUNCTION coldfront._copy_statistics_settings(p_from regclass, p_to regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -87,7 +88,8 @@ CREATE OR REPLACE FUNCTION coldfront._finish_like_source(p_view regclass, p_sour
     SELECT coldfront._checks_to_keys(p_source), coldfront._copy_properties(p_view, p_source);
 $$;
 
--- Sequences of serial columns that the shape got are to outlive it. Returns the statements that tie them to the view.
+-- Creates permanent sequences for serial columns that were added to the shape. Returns the statements that make the
+-- view own them.
 CREATE OR REPLACE FUNCTION coldfront._keep_sequences(p_schema text, p_table text, p_shape regclass) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -111,7 +113,8 @@ BEGIN
 END
 $$;
 
--- After ALTER TABLE on the shape. Returns the SQL that gives rows the values of new columns, or NULL: it is for the caller.
+-- Applies the changes that ALTER TABLE made to the shape. Returns the SQL that the caller must run to fill new columns,
+-- or NULL.
 CREATE OR REPLACE FUNCTION coldfront._mirror_shape(p_schema text, p_table text, p_shape regclass) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -132,7 +135,7 @@ DECLARE
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     v_cold := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
-    -- Functions of the user may read a table of this name.
+    -- Rename the shape so that it does not hide the real table from user-defined functions.
     IF (SELECT relname FROM pg_class WHERE oid = p_shape) <> coldfront._aside_name(p_schema, p_table) THEN
         EXECUTE format('ALTER TABLE %s RENAME TO %I', p_shape, coldfront._aside_name(p_schema, p_table));
     END IF;
@@ -150,7 +153,7 @@ BEGIN
      WHERE s.type IS DISTINCT FROM c.type OR s."collation" IS DISTINCT FROM c."collation";
     v_is_wal := coldfront._delta(v_entry.foreign_table) IS NOT NULL;
     IF v_changed AND v_is_wal THEN
-        -- The lake has all rows while its columns change; see _end_shape.
+        -- All rows must be in the lake while its columns change. _end_shape restores the write path.
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     IF v_dropped THEN
@@ -181,7 +184,7 @@ BEGIN
 END
 $$;
 
--- The end of it: the shape goes, and rows are written where they were written before.
+-- Finishes ALTER TABLE by dropping the shape and restoring the write path.
 CREATE OR REPLACE FUNCTION coldfront._end_shape(p_schema text, p_table text, p_shape regclass, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 BEGIN
@@ -190,7 +193,7 @@ BEGIN
 END
 $$;
 
--- TRUNCATE. Rows go by an Iceberg commit as others do, so readers with an older snapshot still have them.
+-- Implements TRUNCATE as an ordinary Iceberg commit, so readers with an older snapshot still see the rows.
 CREATE OR REPLACE FUNCTION coldfront._truncate(p_schema text, p_table text, p_restart boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

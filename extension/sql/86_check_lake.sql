@@ -1,6 +1,7 @@
--- The parts of coldfront.check() that ask the lake: is there an engine, a catalog, a store, and is every table there?
+-- The parts of coldfront.check() that test access to the engine, the catalog and the object store.
 
--- Cancels what runs after so many milliseconds, unless _unlimit_wait() is called before; the user's own limit stays.
+-- Cancels the running statement after p_ms milliseconds unless _unlimit_wait() is called first. The user's
+-- statement_timeout still applies.
 CREATE OR REPLACE FUNCTION coldfront._limit_wait(p_ms integer) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_limit_wait_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._unlimit_wait() RETURNS void
@@ -9,7 +10,7 @@ CREATE OR REPLACE FUNCTION coldfront._unlimit_wait() RETURNS void
 CREATE OR REPLACE FUNCTION coldfront._may_write(p_directory text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_write_wrapper';
 
--- Runs a statement that asks the lake, for at most p_wait, and returns its error; state is NULL if there is none.
+-- Runs a statement that accesses the lake, for at most p_wait, and returns its error. On success, state is NULL.
 CREATE OR REPLACE FUNCTION coldfront._error_of(p_sql text, p_wait interval, OUT state text, OUT message text, OUT detail text, OUT hint text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -23,7 +24,7 @@ BEGIN
             RAISE;
         END IF;
         state := '57014';
-        message := format('the lake did not answer within %s', p_wait);
+        message := format('the lake did not respond within %s', p_wait);
     WHEN OTHERS THEN
         GET STACKED DIAGNOSTICS state = RETURNED_SQLSTATE, message = MESSAGE_TEXT, detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
     END;
@@ -31,14 +32,14 @@ BEGIN
 END
 $$;
 
--- Without an endpoint, it is for the reader to fill in.
+-- If the endpoint is unknown, the remedy contains a placeholder for it.
 CREATE OR REPLACE FUNCTION coldfront._storage_secret_remedy(p_endpoint text, p_region text) RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
 RETURN format('SELECT coldfront.set_storage_secret(''<access key>'', ''<secret key>'', %L, %L);',
               coalesce(p_endpoint, '<endpoint of the object store>'), coalesce(p_region, 'us-east-1'));
 
--- p_warehouse is NULL with a REST catalog. Only the catalog knows the container then, so the one that is tried may be missing, and a
--- shared access signature need not cover it.
+-- p_warehouse is NULL with a REST catalog. In that case only the catalog knows the container, so the one probed here
+-- may not exist or may not be covered by a shared access signature.
 CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
@@ -79,10 +80,10 @@ BEGIN
                 THEN format(E'ALTER SYSTEM SET coldfront.supervise = %L;\nSELECT pg_reload_conf();',
                             concat_ws(', ', 'engine', nullif(btrim(current_setting('coldfront.supervise')), '')))
             WHEN problem LIKE '%its token endpoint%' AND v_token_url IS NOT NULL THEN v_set_token_url
-            -- Without a URL of its own it is thought to be at the catalog's endpoint: either may be wrong.
-            WHEN problem ~ 'its token endpoint .* answered' THEN v_set_endpoint || E'\n' || v_set_token_url
+            -- Without an explicit token URL, it is derived from the catalog endpoint, so either may be wrong.
+            WHEN problem ~ 'its token endpoint .* (answered|responded|returned)' THEN v_set_endpoint || E'\n' || v_set_token_url
             WHEN v_error.state = '28000' THEN 'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'');'
-            -- 501 is what an object store says to a catalog's request.
+            -- An object store responds to a catalog request with status 501.
             WHEN v_error.state IN ('08001', '57014') OR problem LIKE '%failed with 501%' THEN v_set_endpoint
             WHEN v_error.state = '42704' AND v_warehouse IS NOT NULL THEN coldfront._storage_secret_remedy(NULL, NULL)
             WHEN v_error.state = '42704' THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';', current_database())
@@ -90,9 +91,9 @@ BEGIN
         RETURN NEXT;
         RETURN;
     ELSIF starts_with(v_warehouse, '/') THEN
-        -- A directory takes no credentials.
+        -- A local directory needs no credentials.
         IF NOT coldfront._may_write(v_warehouse) THEN
-            problem := format('the server''s user may not write %s, which is coldfront.warehouse', v_warehouse);
+            problem := format('the server''s operating system user cannot write to %s (coldfront.warehouse)', v_warehouse);
             remedy := format('install -d -o <user of the server> -m 700 %L', v_warehouse);
             RETURN NEXT;
         END IF;
@@ -106,12 +107,13 @@ BEGIN
     ELSIF EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = 'storage' AND payload ? 'Azure') THEN
         RETURN QUERY SELECT * FROM coldfront._check_azure(v_warehouse, p_wait);
     ELSIF v_store IS NOT NULL THEN
-        -- Whether a catalog's warehouse is the name of a bucket, it knows: what counts is whether the store answers and knows the key.
+        -- Only the catalog knows whether its warehouse name is also a bucket name. This tests only that the store
+        -- responds and accepts the key.
         v_error := coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
             coalesce(v_warehouse, 's3://' || regexp_replace(lower(current_setting('coldfront.warehouse')), '[^a-z0-9.-]', '-', 'g'))
                 || '/coldfront-check/*')), p_wait);
         IF v_error.detail ~ 'RequestTimeTooSkewed' THEN
-            problem := 'the clock of this server and that of the object store differ by more than the store allows';
+            problem := 'the clock skew between this server and the object store exceeds the store''s limit';
             remedy := 'timedatectl set-ntp true';
             RETURN NEXT;
         ELSIF v_error.state IN ('08001', '28000', '57014') OR v_error.detail ~ 'InvalidAccessKeyId|SignatureDoesNotMatch' THEN
@@ -127,8 +129,8 @@ BEGIN
             remedy := format('ALTER DATABASE %I SET coldfront.warehouse = ''s3://<bucket>/<path>'';', current_database());
             RETURN NEXT;
         ELSIF v_error.detail LIKE '%(HTTP 404%' AND v_error.detail NOT LIKE '%NoSuch%' THEN
-            -- An object store names what it does not have.
-            problem := 'what answers at the endpoint of the object store is something else: ' || v_error.detail;
+            -- A real object store reports NoSuchBucket or NoSuchKey.
+            problem := 'the service at the storage endpoint is not an object store: ' || v_error.detail;
             remedy := coldfront._storage_secret_remedy(NULL, v_store ->> 'region');
             RETURN NEXT;
         END IF;
