@@ -1,7 +1,7 @@
-//! What the catalog told lately of tables, for reads that may be a little older than the catalog (`coldfront.head_refresh_ms`).
+//! Caches table metadata for reads that may be slightly stale (`coldfront.head_refresh_ms`).
 //!
-//! A commit of this node counts at once all the same: whoever takes an answer from here looks whether it is behind what is known
-//! by then. And a transaction that writes begins with what the catalog tells it anew.
+//! This node's own commits are still visible immediately, because callers compare a cached response with the last
+//! acknowledged state. A write transaction clears the cache first.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,13 +18,13 @@ pub struct Heads {
 
 #[derive(Default)]
 struct Cache {
-    answers: HashMap<TableKey, (Instant, Bytes)>,
+    responses: HashMap<TableKey, (Instant, Bytes)>,
     /// When the cache was last emptied. The response to a request that was in flight then may be just as outdated.
     emptied: Option<Instant>,
 }
 
 impl Heads {
-    /// Zero keeps nothing.
+    /// A `max_age` of zero disables the cache.
     pub fn new(max_age: Duration) -> Self {
         Self { max_age, cache: Mutex::default() }
     }
@@ -34,27 +34,27 @@ impl Heads {
             return None;
         }
         let cache = self.lock();
-        let (asked, answer) = cache.answers.get(table)?;
-        (asked.elapsed() <= self.max_age).then(|| answer.clone())
+        let (sent_at, response) = cache.responses.get(table)?;
+        (sent_at.elapsed() <= self.max_age).then(|| response.clone())
     }
 
-    /// Keeps an answer to a question that was asked at `asked`.
-    pub fn keep(&self, table: TableKey, asked: Instant, answer: &Bytes) {
+    /// Caches the response to a request that was sent at `sent_at`.
+    pub fn keep(&self, table: TableKey, sent_at: Instant, response: &Bytes) {
         if self.max_age.is_zero() {
             return;
         }
         let mut cache = self.lock();
-        if cache.emptied.is_some_and(|emptied| asked <= emptied) {
+        if cache.emptied.is_some_and(|emptied| sent_at <= emptied) {
             return;
         }
-        cache.answers.retain(|_, (asked, _)| asked.elapsed() <= self.max_age);
-        cache.answers.insert(table, (asked, answer.clone()));
+        cache.responses.retain(|_, (sent_at, _)| sent_at.elapsed() <= self.max_age);
+        cache.responses.insert(table, (sent_at, response.clone()));
     }
 
     pub fn forget(&self) {
         if !self.max_age.is_zero() {
             let mut cache = self.lock();
-            *cache = Cache { answers: HashMap::new(), emptied: Some(Instant::now()) };
+            *cache = Cache { responses: HashMap::new(), emptied: Some(Instant::now()) };
         }
     }
 

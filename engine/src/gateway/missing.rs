@@ -1,5 +1,5 @@
-//! Namespaces that the catalog did not have when DuckDB asked. DuckDB (1.5.5) may remember that and never ask again, whoever makes
-//! the namespace, so a later statement that names it needs the catalog attached anew.
+//! Tracks namespaces that did not exist when DuckDB looked them up. DuckDB 1.5.5 may cache such a miss forever, so the
+//! catalog is attached again before a later statement uses that namespace.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,12 +7,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::ident::NO_NAMESPACE;
 
-/// Stands behind the name of a warehouse that is attached again. DuckDB keeps an attachment that has the same name.
-const AGAIN: &str = ".coldfront-again-";
+/// A suffix for the warehouse name of a repeated ATTACH. DuckDB would keep the old attachment if the name were the
+/// same.
+const REATTACH_SUFFIX: &str = ".coldfront-again-";
 
 #[derive(Default)]
 pub struct MissingNamespaces {
-    /// In lower case, as DuckDB does not tell cases apart.
+    /// The names in lower case, because DuckDB ignores case.
     names: Mutex<HashSet<String>>,
     attachments: AtomicU64,
 }
@@ -25,7 +26,7 @@ impl MissingNamespaces {
         }
     }
 
-    /// True if `sql` seems to name one. It errs on the side of yes.
+    /// Returns true if `sql` may name a missing namespace. False positives are possible.
     pub fn are_in(&self, sql: &str) -> bool {
         let missing = self.lock();
         !missing.is_empty() && {
@@ -34,16 +35,16 @@ impl MissingNamespaces {
         }
     }
 
-    /// Forgets them for a new attachment; returns what its warehouse's name has to end with.
+    /// Clears the set for a new attachment, and returns the suffix for its warehouse name.
     pub fn forget(&self) -> String {
         self.lock().clear();
         match self.attachments.load(Ordering::Relaxed) {
             0 => String::new(),
-            number => format!("{AGAIN}{number}"),
+            number => format!("{REATTACH_SUFFIX}{number}"),
         }
     }
 
-    /// That attachment is there.
+    /// Records that the new attachment succeeded.
     pub fn attached(&self) {
         self.attachments.fetch_add(1, Ordering::Relaxed);
     }
@@ -53,9 +54,9 @@ impl MissingNamespaces {
     }
 }
 
-/// The request for a warehouse as the catalog knows it.
+/// Removes the suffix from the warehouse name in a request.
 pub fn of_warehouse(path_and_query: &str) -> String {
-    match path_and_query.split_once(AGAIN) {
+    match path_and_query.split_once(REATTACH_SUFFIX) {
         Some((before, after)) => format!("{before}{}", after.trim_start_matches(|c: char| c.is_ascii_digit())),
         None => path_and_query.to_owned(),
     }

@@ -1,11 +1,11 @@
 //! The Iceberg REST gateway: one loopback address through which every Iceberg client of this node reaches the catalog.
 //!
-//! Each DuckDB instance registers its lake and gets a URL prefix and a bearer token of its own; what arrives there is
-//! forwarded to the lake's catalog with the lake's credentials. The gateway runs in its own threads; everything public
-//! here is for plain blocking threads and may not be called from inside an async runtime.
+//! Each DuckDB instance registers its lake and gets its own URL prefix and bearer token. Requests to that prefix are
+//! forwarded to the lake's catalog with the lake's credentials. The gateway runs on its own threads. Its public
+//! functions block, and must not be called from an async runtime.
 //!
-//! Layers: `api` knows HTTP and routes, `verbs` what a request means, `store` how the catalog is reached.
-//! None of them knows DuckDB or PostgreSQL, and none writes a credential anywhere but into a request upstream.
+//! `api` implements HTTP and routing, `handlers` the operations, and `store` the connection to the catalog. None of
+//! them depends on DuckDB or PostgreSQL, and credentials are written only into upstream requests.
 
 mod acknowledged;
 mod api;
@@ -42,15 +42,15 @@ use registry::{Entry, Registry};
 use store::transport::Transport;
 use store::upstream::{BadCatalogUri, Upstream};
 
-/// Threads that move bytes; there is hardly any computing in here.
+/// The gateway mostly waits for I/O, so few threads suffice.
 const WORKER_THREADS: usize = 2;
 
 /// Why the gateway could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("cannot start the threads of the Iceberg gateway")]
+    #[error("could not start the threads of the Iceberg gateway")]
     Runtime(#[source] std::io::Error),
-    #[error("cannot listen on a loopback port for the Iceberg gateway")]
+    #[error("could not listen on a loopback port for the Iceberg gateway")]
     Listen(#[source] std::io::Error),
 }
 
@@ -61,11 +61,11 @@ pub enum RegisterError {
     NoCatalog,
     #[error(transparent)]
     CatalogUri(#[from] BadCatalogUri),
-    #[error("the system gives no random bytes for a gateway token")]
+    #[error("could not generate a random gateway token")]
     Random,
 }
 
-/// A running gateway; clones are the same one. It stops when the last clone and the last [`Registration`] are gone.
+/// A shared handle to a running gateway, which stops when the last clone and the last [`Registration`] are dropped.
 #[derive(Clone)]
 pub struct Gateway {
     shared: Arc<Shared>,
@@ -80,12 +80,12 @@ struct Shared {
 }
 
 impl Gateway {
-    /// Listens on a loopback port of the system's choice.
+    /// Starts the gateway on an ephemeral loopback port.
     pub fn start() -> Result<Self, StartError> {
         Self::start_with(Duration::ZERO)
     }
 
-    /// The same; reads may see tables as they were up to `head_age` ago.
+    /// Like [`Self::start`], but reads may use table metadata that is up to `head_age` old.
     pub fn start_with(head_age: Duration) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
@@ -96,7 +96,7 @@ impl Gateway {
         let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(StartError::Listen)?;
         let address = listener.local_addr().map_err(StartError::Listen)?;
         let registry = Arc::new(Registry::new(head_age));
-        // The connection pool starts its timers in the runtime it is made in.
+        // The connection pool starts its timers in the runtime that creates it.
         let transport = {
             let _entered = runtime.enter();
             Transport::new()
@@ -106,8 +106,8 @@ impl Gateway {
         Ok(Self { shared: Arc::new(Shared { runtime: Some(runtime), registry, transport, address }) })
     }
 
-    /// Opens a way to `lake`'s catalog, for DuckDB: tables are shown with a history that makes it find their head, so no
-    /// other client may be sent here. Contacts nobody: a wrong address or credential shows at the first request.
+    /// Registers a lake for use by DuckDB. Table histories are rewritten for DuckDB, so no other client may use the
+    /// endpoint. The catalog is not contacted: the first request reveals a wrong address or credential.
     pub fn register(&self, lake: &Lake) -> Result<Registration, RegisterError> {
         if lake.catalog_uri.trim().is_empty() {
             return Err(RegisterError::NoCatalog);
@@ -125,12 +125,12 @@ impl Gateway {
     }
 }
 
-/// A lake's place in the gateway. Dropping it closes the place: the URL and the token are worthless from then on.
+/// A lake's endpoint in the gateway. Dropping it invalidates the URL and the token.
 pub struct Registration {
     pub id: String,
     /// Base URL for Iceberg REST clients, without `/v1`.
     pub endpoint: String,
-    /// Bearer token that [`Self::endpoint`] asks for.
+    /// The bearer token that [`Self::endpoint`] requires.
     pub token: String,
     entry: Arc<Entry>,
     shared: Arc<Shared>,
@@ -139,9 +139,9 @@ pub struct Registration {
 impl Registration {
     /// Records the commits of this registration from now until the watch is dropped.
     ///
-    /// DuckDB deletes the files of every commit that failed for it, also of one that the catalog applied. So while a
-    /// watch lives, a commit that adds data and whose outcome stays unknown is told to DuckDB as done; only the watch
-    /// knows better. Whoever runs a COMMIT holds a watch and consults it afterwards, whatever DuckDB says.
+    /// DuckDB deletes the files of every commit that it sees fail, even if the catalog applied it. While a watch
+    /// exists, a commit that adds data and has an unknown outcome is therefore reported to DuckDB as successful. The
+    /// caller of COMMIT must hold a watch and take the real outcome from it.
     pub fn watch_commits(&self) -> CommitWatch {
         self.watch_sends(|_| {})
     }
@@ -152,33 +152,33 @@ impl Registration {
         self.entry.commits.watch(Box::new(on_send))
     }
 
-    /// As long as the answer lives, a drop of one of these tables (namespace and name) asks the catalog to remove its files.
+    /// Makes a drop of these tables (namespace and name) also purge their files, until the returned guard is dropped.
     pub fn purge(&self, tables: Vec<(String, String)>) -> Purging {
         self.entry.purges.begin(tables)
     }
 
-    /// Calls `observer` for every commit that passes, before its client gets the answer. It runs on a gateway thread
-    /// and must neither block nor panic.
+    /// Calls `observer` for every commit, before the client gets the response. It runs on a gateway thread and must
+    /// neither block nor panic.
     pub fn on_commit(&self, observer: impl Fn(&CommitEvent) + Send + Sync + 'static) {
         self.entry.commits.on_commit(Box::new(observer));
     }
 
-    /// Namespaces that DuckDB may take for missing since the catalog was attached.
+    /// Returns the namespaces that DuckDB may have cached as missing.
     pub fn missing(&self) -> &MissingNamespaces {
         &self.entry.missing
     }
 
-    /// Lets the catalog tell anew what tables there are, and what is in them.
+    /// Clears the cache of table metadata.
     pub fn forget_heads(&self) {
         self.entry.heads.forget();
     }
 
-    /// Notes which Iceberg table relations have, for the requests that follow.
+    /// Records the expected UUID of each table for subsequent requests.
     pub fn bind(&self, tables: Vec<Bound>) {
         self.entry.bound.tell(tables);
     }
 
-    /// An error if the catalog's table is another one than that of the relation.
+    /// Returns an error if `uuid` is not the expected UUID of the table.
     pub fn refuse_other(&self, table: &TableRef, uuid: &str) -> Result<(), ClientError> {
         let (namespace, name) = ([table.namespace.clone()], table.name.as_str());
         match self.entry.is_other(&namespace, name, Some(uuid)) {
@@ -187,23 +187,23 @@ impl Registration {
         }
     }
 
-    /// Number of the newest state of a table that the catalog has shown or acknowledged; zero for none.
+    /// Returns the highest sequence number that the catalog has shown or acknowledged for a table, or zero.
     pub fn sequence_number(&self, namespace: &str, table: &str) -> i64 {
         self.entry.acknowledged.sequence_number(namespace, table)
     }
 
-    /// What is wrong with the catalog, if the latest trouble came at or after `since`. DuckDB drops the body of many
-    /// failed answers, so an error that names the cause is built from this.
+    /// Returns the latest catalog problem, if it occurred at or after `since`. DuckDB discards the body of many error
+    /// responses, so error messages take the cause from here.
     pub fn problem_since(&self, since: Instant) -> Option<Problem> {
         self.entry.problems.since(since)
     }
 
-    /// The catalog, where it is our own.
+    /// Returns the embedded catalog, if the lake uses it.
     pub fn embedded(&self) -> Option<&Arc<embedded::Catalog>> {
         self.entry.upstream.embedded()
     }
 
-    /// What `future` gives on the gateway's runtime, if it does so in time; it goes on in any case.
+    /// Runs `future` on the gateway's runtime and waits up to `limit` for its result. It keeps running after a timeout.
     pub fn wait_for<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -229,7 +229,7 @@ impl Drop for Registration {
 }
 
 impl fmt::Debug for Registration {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Registration").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
@@ -237,7 +237,7 @@ impl fmt::Debug for Registration {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // Not the runtime's own drop: that one waits for name look-ups in flight.
+        // Dropping the runtime would wait for pending DNS lookups.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

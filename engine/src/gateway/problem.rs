@@ -1,34 +1,34 @@
-//! What is wrong with a lake's catalog right now, for error messages. It may not decide anything about a request.
+//! Records the latest problem with a lake's catalog. It is used for error messages only, and never affects a request.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-/// What kind of trouble it is.
+/// The category of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProblemKind {
-    /// No connection, no answer in time, or the answer was cut off.
+    /// The connection failed, the request timed out, or the response was truncated.
     Unreachable,
-    /// It wants credentials, and this database has none.
+    /// The catalog requires credentials, but this database has none.
     Anonymous,
     /// The credentials were rejected (401).
     Unauthorized,
-    /// The credentials are known but may not do this (403).
+    /// The credentials are valid but lack a privilege (403).
     Forbidden,
     /// The object store of an embedded lake rejected its credentials.
     StoreForbidden,
-    /// What holds the warehouse of an embedded lake cannot be read or written.
+    /// The storage of an embedded lake cannot be read or written.
     StoreFailing,
     /// The catalog does not know the warehouse.
     NoWarehouse,
-    /// It shows an older state than the one that it acknowledged.
+    /// The catalog returns an older state than it has acknowledged.
     Behind,
-    /// It has another table of this name than the relation's.
+    /// The table of this name does not have the expected UUID.
     OtherTable,
-    /// The catalog answered with this status although the request was sound.
+    /// The catalog responded to a valid request with this error status.
     Failing(u16),
 }
 
-/// The latest trouble with a catalog.
+/// A problem with a catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub kind: ProblemKind,
@@ -37,7 +37,7 @@ pub struct Problem {
     pub at: Instant,
 }
 
-/// Remembers the latest problem of one registration, and logs when trouble begins and ends.
+/// Stores the latest problem of one registration, and logs the start and the end of an outage.
 pub struct Problems {
     address: String,
     state: Mutex<State>,
@@ -66,11 +66,11 @@ impl Problems {
         state.latest = Some(Problem { kind, message, at: Instant::now() });
     }
 
-    /// Notes that the catalog answered.
+    /// Records that the catalog responded.
     pub fn answered(&self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::take(&mut state.unreachable) {
-            tracing::info!(catalog = %self.address, "Iceberg catalog answers again");
+            tracing::info!(catalog = %self.address, "Iceberg catalog is reachable again");
         }
     }
 

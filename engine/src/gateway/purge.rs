@@ -1,16 +1,16 @@
-//! Tables whose drop is to take their files along. DuckDB decides that for a whole attachment, so the gateway says it for
-//! each table.
+//! Tracks the tables whose files are purged when they are dropped. DuckDB can set that only for a whole attachment, so
+//! the gateway sets it for each table.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::table::{TableKey, key};
 
-/// What is to be purged by the drops that are under way.
+/// The tables that running drops must purge.
 #[derive(Default)]
 pub struct Purges(Arc<Mutex<Vec<TableKey>>>);
 
 impl Purges {
-    /// Drops of these tables purge them as long as the answer lives.
+    /// Marks the tables for purging until the returned guard is dropped.
     pub fn begin(&self, tables: Vec<TableKey>) -> Purging {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(tables.iter().cloned());
         Purging { all: self.0.clone(), tables }

@@ -1,5 +1,4 @@
-//! Who may use the gateway and where their requests go: registration id to token and upstream.
-//! It may not speak HTTP.
+//! The registered lakes, each with its token and its upstream catalog. This module contains no HTTP.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,22 +36,23 @@ pub struct Entry {
     pub heads: Heads,
     pub bound: BoundTables,
     pub missing: MissingNamespaces,
-    /// What the catalog says of itself, once known; for the typed client.
+    /// The catalog's configuration, which the typed client caches here.
     pub config: OnceCell<Config>,
 }
 
 impl Entry {
-    /// Whether the catalog shows an older state of a table than before. The embedded one shows each transaction its own.
+    /// Whether the catalog returned an older state of a table than before. That is not an error for the embedded
+    /// catalog, which gives each transaction its own state.
     pub fn is_behind(&self, shown: Option<&Shown>, namespace: &[String], table: &str) -> bool {
         self.upstream.embedded().is_none() && self.acknowledged.is_newer_than(shown, namespace, table)
     }
 
-    /// Whether the catalog shows another table than the one that PostgreSQL's relation has.
+    /// Whether the table's UUID differs from the one that PostgreSQL expects.
     pub fn is_other(&self, namespace: &[String], table: &str, uuid: Option<&str>) -> bool {
         self.bound.is_other(namespace, table, uuid)
     }
 
-    /// What is said of such a table.
+    /// Builds the error for a UUID mismatch.
     pub fn other_table(&self, namespace: &[String], table: &str) -> ClientError {
         let levels: Vec<&str> = namespace.iter().map(String::as_str).collect();
         let at = match self.upstream.embedded() {
@@ -62,7 +62,7 @@ impl Entry {
         ClientError::OtherTable { at, what: table_name(&levels, table) }
     }
 
-    /// A namespace as PostgreSQL knows it: the embedded catalog's requests have the number of a transaction behind it.
+    /// Removes the transaction number that requests to the embedded catalog append to a namespace.
     pub fn plain(&self, namespace: &[String]) -> Vec<String> {
         match self.upstream.embedded() {
             Some(_) => vec![embedded::plain_namespace(&namespace.join(".")).to_owned()],
@@ -73,7 +73,7 @@ impl Entry {
 
 /// All registered lakes.
 pub struct Registry {
-    /// How old a table may be that reads see.
+    /// The maximum age of cached table metadata.
     head_age: Duration,
     entries: RwLock<HashMap<String, Arc<Entry>>>,
     last_id: AtomicU64,
@@ -112,7 +112,7 @@ impl Registry {
         ::metrics::gauge!(metrics::GATEWAY_REGISTRATIONS).set(entries.len() as f64);
     }
 
-    /// The entry named `id`, if `token` is its token. The comparison takes the same time whatever is wrong with it.
+    /// Returns the entry `id` if `token` matches. The comparison takes constant time.
     pub fn authenticate(&self, id: &str, token: &[u8]) -> Option<Arc<Entry>> {
         let entry = self.entries.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned()?;
         bool::from(entry.token.as_bytes().ct_eq(token)).then_some(entry)

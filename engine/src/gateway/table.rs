@@ -1,4 +1,4 @@
-//! The part of a table's metadata that the engine reads, as the catalog tells it. It may not be written back.
+//! The subset of table metadata that the engine reads. It is incomplete and must never be written back.
 
 use std::collections::HashMap;
 
@@ -6,15 +6,15 @@ use coldfront_lake::rest::history::{self, Link};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// A table's namespace and name in maps. DuckDB's SQL separates the levels of a namespace by dots, so no two tables that it
-/// can reach share one.
+/// A table's namespace and name, as a map key. DuckDB's SQL also joins namespace levels with dots, so the key is unique
+/// among the tables that it can reach.
 pub type TableKey = (String, String);
 
 pub fn key(namespace: &[String], name: &str) -> TableKey {
     (namespace.join("."), name.to_owned())
 }
 
-/// Answer to loading a table.
+/// The response to a load-table request.
 #[derive(Deserialize)]
 pub struct LoadedTable {
     pub metadata: TableMetadata,
@@ -39,8 +39,8 @@ pub struct TableMetadata {
     pub partition_specs: Vec<serde_json::Value>,
     #[serde(default)]
     pub default_spec_id: i64,
-    /// As the catalog wrote them: there is one for each change of the columns, and hardly a reader wants them.
-    #[serde(default, deserialize_with = "unread")]
+    /// The schemas as unparsed JSON. Every column change adds one, and few callers need them.
+    #[serde(default, deserialize_with = "raw_json")]
     pub schemas: Box<str>,
     #[serde(default)]
     pub current_schema_id: i64,
@@ -80,17 +80,17 @@ pub struct Snapshot {
     pub sequence_number: i64,
     #[serde(default)]
     pub manifest_list: String,
-    /// `operation`, `total-records`, `total-files-size`, … as the writer put them.
+    /// The writer's summary: `operation`, `total-records`, `total-files-size` and so on.
     #[serde(default)]
     pub summary: HashMap<String, String>,
 }
 
-/// Writers of old say -1 for "none".
+/// Deserializes a snapshot ID. Older writers use -1 for "none".
 pub fn snapshot_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
     Ok(Option::<i64>::deserialize(from)?.filter(|id| *id != -1))
 }
 
-fn unread<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Box<str>, D::Error> {
+fn raw_json<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Box<str>, D::Error> {
     Box::<RawValue>::deserialize(from).map(Into::into)
 }
 

@@ -1,5 +1,5 @@
-//! Which Iceberg table each relation has, by the uuid that Iceberg gives a table for life: another catalog, or this one at
-//! another time, may have a different table of the same name, which nothing may be read from or written to.
+//! Identifies each relation's Iceberg table by its permanent UUID. A different catalog, or the same one later, may have
+//! an unrelated table of the same name, which must not be read or written.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use super::table::{TableKey, key};
 pub struct BoundTables(Mutex<HashMap<TableKey, String>>);
 
 impl BoundTables {
-    /// Notes what PostgreSQL says before a request.
+    /// Records the UUIDs that a backend sends before a request.
     pub fn tell(&self, tables: Vec<Bound>) {
         let mut known = self.lock();
         for Bound { table, uuid } in tables {
@@ -25,7 +25,7 @@ impl BoundTables {
         }
     }
 
-    /// Whether a table that the catalog shows is another one than expected. Some of format version 1 have no uuid.
+    /// Whether the catalog's UUID differs from the expected one. Some tables of format version 1 have no UUID.
     pub fn is_other(&self, namespace: &[String], name: &str, shown: Option<&str>) -> bool {
         let known = self.lock();
         let expected = known.get(&key(namespace, name));

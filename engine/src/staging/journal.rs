@@ -1,9 +1,9 @@
-//! The journal files: one per write transaction, a line of JSON per event, never a credential.
+//! The staging journals: one file for each write transaction, with a line of JSON for each event and no credentials.
 //!
-//! A line is in the file before the object it names can exist. It survives the end of this process, not of the
-//! machine: an `fsync` per object would cost more than the orphan it could save, which the compactor finds anyway.
-//! So a journal counts only where and as it was written. One that was copied (a base backup) tells of transactions of
-//! another server, and one from before a power cut may lack its last lines, the one of the COMMIT among them.
+//! A line is written before the object that it names can exist. It survives a crash of the process but not of the
+//! machine: an `fsync` for each object would cost more than an orphan, which the compactor removes anyway. A journal is
+//! therefore trusted only in its original file and until the next reboot. A copy (in a base backup) describes another
+//! server's transactions, and after a power failure the last lines may be missing, including the one for COMMIT.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,30 +22,29 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
-    /// The file itself; the first line.
+    /// The identity of the journal file. This is always the first line.
     Origin(Origin),
-    /// Where the objects are.
+    /// The lake that contains the objects.
     Lake { warehouse: String, catalog_uri: String },
     /// A table that the transaction writes, as it was before.
     Table(Base),
     /// An object that was written to.
     Object(String),
-    /// An object that was opened, perhaps for writing: it may have an unfinished upload, and no more is known.
+    /// An object that was opened, possibly for writing, and so may have an unfinished upload.
     Opened(String),
-    /// Somebody else wrote at this table location meanwhile, so the objects there may be somebody else's.
+    /// Another transaction wrote to this table location concurrently, so the objects there may not be ours.
     Shared(String),
-    /// The commit is sent to the catalog, for the first time or again: from here on only the catalog knows whether the
-    /// objects are in use.
+    /// The commit is being sent or resent. From this point on, only the catalog knows whether the objects are in use.
     Committing,
 }
 
-/// What a copy of a journal does not share with it, and what a machine that started again does not.
+/// Identifies a journal file. The value changes if the file is copied or the machine reboots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     boot: String,
     device: u64,
     inode: u64,
-    /// Inode numbers are used again. Not every file system tells.
+    /// The creation time guards against inode reuse. Not every file system provides it.
     created: Option<SystemTime>,
 }
 
@@ -87,14 +86,14 @@ impl From<&Lake> for LakeName {
     }
 }
 
-/// What a journal says.
+/// The contents of a journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entries {
     pub lake: Option<LakeName>,
     pub tables: Vec<Base>,
-    /// What the transaction wrote.
+    /// The objects that the transaction wrote.
     pub objects: BTreeSet<String>,
-    /// What may have an unfinished upload; all objects are among it.
+    /// The objects that may have an unfinished upload, a superset of `objects`.
     pub opened: BTreeSet<String>,
     /// Table locations where nothing may be removed.
     pub shared: BTreeSet<String>,
@@ -120,7 +119,7 @@ impl Entries {
         }
     }
 
-    /// Reads a file; None if it is not what was written here since the machine started.
+    /// Reads a journal. Returns `None` if it is damaged, was copied, or predates the last reboot.
     fn read(path: &Path) -> io::Result<Option<Self>> {
         let mut file = File::open(path)?;
         let origin = Origin::of(&file)?;
@@ -149,12 +148,12 @@ pub struct JournalDir {
 #[derive(Debug)]
 struct LeftOver {
     path: PathBuf,
-    /// Not to be looked at before.
+    /// The earliest time at which to process the journal.
     due: Instant,
 }
 
 impl JournalDir {
-    /// Opens the directory and notes what an earlier process left in it.
+    /// Opens the directory and queues the journals of earlier processes for recovery.
     pub fn open(path: PathBuf) -> io::Result<Arc<Self>> {
         let mut left_over = Vec::new();
         for entry in fs::read_dir(&path)? {
@@ -185,7 +184,8 @@ impl JournalDir {
         Arc::new(Journal { path, began_ms, state: Mutex::new(state) })
     }
 
-    /// Takes the left-over journals of one lake that are due; the caller deals with them or gives them back.
+    /// Takes a lake's left-over journals that are due. The caller must resolve each one or return it with
+    /// [`Self::leave`].
     pub fn take_left_over(&self, lake: &LakeName) -> Vec<(PathBuf, Entries)> {
         let mut taken = Vec::new();
         let now = Instant::now();
@@ -200,12 +200,12 @@ impl JournalDir {
                 }
                 Ok(Some(_)) => true,
                 Ok(None) => {
-                    tracing::warn!(path = %path.display(), "a staging journal was copied, cut short, or written before the machine started; its objects are left to the compactor");
+                    tracing::warn!(path = %path.display(), "a staging journal was copied, truncated, or written before the machine started; its objects are left to the compactor");
                     forget(path);
                     false
                 }
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "cannot read a staging journal");
+                    tracing::warn!(path = %path.display(), %error, "could not read a staging journal");
                     error.kind() != io::ErrorKind::NotFound
                 }
             }
@@ -213,7 +213,7 @@ impl JournalDir {
         taken
     }
 
-    /// Hands a journal over to whoever tidies up, to be looked at after `delay`.
+    /// Queues a journal for recovery after `delay`.
     pub fn leave(&self, path: PathBuf, delay: Duration) {
         self.lock().push(LeftOver { path, due: Instant::now() + delay });
     }
@@ -243,18 +243,18 @@ enum JournalFile {
 #[derive(Debug)]
 struct State {
     file: JournalFile,
-    /// Lines that wait for the first object.
+    /// Lines that are buffered until the first object is recorded.
     pending: Vec<Line>,
     entries: Entries,
 }
 
 impl Journal {
-    /// Notes a table that the transaction writes.
+    /// Records a table that the transaction writes.
     pub fn table(&self, base: Base) {
         self.append_or_keep(Line::Table(base));
     }
 
-    /// Writes a line that matters only if there is an object, now or in the future.
+    /// Appends a line, or buffers it if no object has been recorded yet.
     fn append_or_keep(&self, line: Line) {
         let mut state = self.lock();
         match state.file {
@@ -263,13 +263,13 @@ impl Journal {
         }
     }
 
-    /// Notes an object that was written to; false if it was known.
+    /// Records a written object. Returns false if it was already recorded.
     pub fn object(&self, path: &str) -> bool {
         let state = self.lock();
         !state.entries.objects.contains(path) && self.note(state, Line::Object(path.to_owned()))
     }
 
-    /// Notes an object that was opened; false if it was known.
+    /// Records an opened object. Returns false if it was already recorded.
     pub fn opened(&self, path: &str) -> bool {
         let state = self.lock();
         !state.entries.opened.contains(path) && self.note(state, Line::Opened(path.to_owned()))
@@ -283,12 +283,13 @@ impl Journal {
         true
     }
 
-    /// Notes that the commit is about to be sent. Each time counts: the last one tells how long it may be on its way.
+    /// Records that the commit is about to be sent. Call this for every attempt, because the last one determines how
+    /// long the commit may be in flight.
     pub fn committing(&self) {
         self.append_or_keep(Line::Committing);
     }
 
-    /// Notes that somebody else committed to the table of this name, unless it is this transaction that is committing.
+    /// Records another transaction's commit to a matching table, unless this transaction is itself committing.
     pub fn shared(&self, is_table: impl Fn(&Base) -> bool) {
         let state = self.lock();
         let pending = state.pending.iter().filter_map(|line| match line {
@@ -307,7 +308,7 @@ impl Journal {
         }
     }
 
-    /// True if there is a file: something was staged, and will be found in it.
+    /// Returns true if objects were staged and the journal file records them.
     pub fn is_kept(&self) -> bool {
         matches!(self.lock().file, JournalFile::Open(_))
     }
@@ -323,18 +324,18 @@ impl Journal {
         self.lock().entries.clone()
     }
 
-    /// Removes the file: nothing is left to be done.
+    /// Removes the file once no cleanup remains.
     pub fn forget(&self) {
         if self.is_kept() {
             forget(&self.path);
         }
     }
 
-    /// A journal that cannot be written is removed, since the next engine must not go by a part of it. The statement goes
-    /// on: its objects may then outlive a crash.
+    /// Appends a line. If that fails, the journal is removed, because recovery must not rely on a partial one. The
+    /// statement continues, but a crash may then orphan its objects.
     fn append(&self, state: &mut State, line: Line) {
         if let Err(error) = self.write(state, &line) {
-            tracing::error!(path = %self.path.display(), %error, "cannot write a staging journal; after a crash, its objects are left to the compactor");
+            tracing::error!(path = %self.path.display(), %error, "could not write a staging journal; after a crash, its objects are left to the compactor");
             state.file = JournalFile::Lost;
             forget(&self.path);
         }
@@ -370,7 +371,7 @@ pub fn forget(path: &Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "cannot remove a staging journal");
+        tracing::warn!(path = %path.display(), %error, "could not remove a staging journal");
     }
 }
 
@@ -382,7 +383,7 @@ mod tests {
         Lake { warehouse: "w".into(), catalog_uri: "http://c".into(), ..Lake::default() }
     }
 
-    /// What the next engine finds, and whether the file is still there.
+    /// Returns what a restarted engine finds, and whether the file still exists.
     fn found(root: &Path) -> (Vec<Entries>, bool) {
         let directory = JournalDir::open(root.to_owned()).unwrap();
         let taken = directory.take_left_over(&(&lake()).into());

@@ -1,4 +1,4 @@
-//! What a write transaction puts into the object store before it commits, and how that goes away if it does not.
+//! Tracks the objects that a write transaction stages in the object store, and removes them if it does not commit.
 //!
 //! DuckDB logs every object it writes to before the object can exist. Each name is appended at once to a journal file
 //! of the transaction that holds the table. After a failed, cancelled, rolled back or killed transaction exactly the

@@ -1,4 +1,4 @@
-//! Deals with journals that outlived their transaction: of an engine that was killed, or whose store was down.
+//! Processes journals that outlived their transaction because the engine was killed or the object store was down.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -12,7 +12,7 @@ use crate::instance::Instance;
 /// How long the removal of one transaction's objects may take.
 const REMOVE_LIMIT: Duration = Duration::from_secs(120);
 
-/// Looks after every left-over journal of the instance's lake. What cannot be settled now waits for the next call.
+/// Processes the left-over journals of the instance's lake. Those that cannot be resolved yet are retried later.
 pub fn recover(instance: &Instance) {
     for (path, entries) in instance.journals.take_left_over(&(&instance.lake).into()) {
         if settle(instance, &path, &entries) {
@@ -30,36 +30,36 @@ fn settle(instance: &Instance, path: &Path, entries: &Entries) -> bool {
         let Some(registration) = instance.registration() else { return false };
         match verdict::ask(registration, entries) {
             Verdict::Committed => {
-                tracing::info!(path = %path.display(), "an interrupted commit had been applied; its objects stay");
+                tracing::info!(path = %path.display(), "an interrupted commit had been applied; keeping its objects");
                 return true;
             }
             Verdict::NotCommitted if age(path) >= ARRIVAL_LIMIT => {}
             Verdict::NotCommitted => return false,
             Verdict::Untraceable(why) => {
-                tracing::warn!(path = %path.display(), why, objects = entries.objects.len(), "cannot tell whether an interrupted commit was applied; its objects are left to the compactor");
+                tracing::warn!(path = %path.display(), why, objects = entries.objects.len(), "could not determine whether an interrupted commit was applied; its objects are left to the compactor");
                 return true;
             }
             Verdict::Unreachable(why) => {
-                tracing::warn!(path = %path.display(), why, "cannot ask the catalog about an interrupted commit yet");
+                tracing::warn!(path = %path.display(), why, "could not check an interrupted commit in the catalog; will retry");
                 return false;
             }
         }
     }
     match remove_staged(instance, entries, REMOVE_LIMIT) {
         Ok(()) => {
-            tracing::info!(path = %path.display(), objects = entries.objects.len(), "the staged objects of an interrupted transaction are gone");
+            tracing::info!(path = %path.display(), objects = entries.objects.len(), "removed the staged objects of an interrupted transaction");
             true
         }
         Err(error) => {
             let chain = anyhow::Error::from(error);
-            tracing::warn!(path = %path.display(), "{chain:#}; it will be tried again");
+            tracing::warn!(path = %path.display(), "{chain:#}; will retry");
             false
         }
     }
 }
 
-/// Time since the last line was written, and so at most since the commit was last sent; a clock that went backwards counts
-/// as no time.
+/// Returns the time since the last line was written, a lower bound of the time since the commit was last sent. Returns
+/// zero if the clock went backwards.
 fn age(path: &Path) -> Duration {
     let modified = std::fs::metadata(path).and_then(|m| m.modified());
     modified.ok().and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default()

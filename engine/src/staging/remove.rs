@@ -20,9 +20,9 @@ use crate::instance::Instance;
 use crate::metrics as names;
 
 /// Requests in flight at a time.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
-/// Removes what a journal names, with the lake's credentials or, where it has none, with those of each table.
+/// Removes a journal's objects, using the lake's credentials or those that the catalog vends for each table.
 pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) -> Result<(), RemoveError> {
     let lake = &instance.lake;
     let mut entries = entries.clone();
@@ -41,7 +41,7 @@ pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) ->
         }
         let mut vended = HashMap::new();
         let mut credentials = client::table_credentials(registration, &[&table.namespace], &table.name)?;
-        // The more exact a prefix is, the later its properties are added, and the later ones win.
+        // Apply longer prefixes last, so that the most specific credential wins.
         credentials.retain(|credential| table.location.starts_with(credential.prefix.trim_end_matches('/')));
         credentials.sort_by_key(|credential| credential.prefix.len());
         vended.extend(credentials.into_iter().flat_map(|credential| credential.config));
@@ -50,24 +50,24 @@ pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) ->
     Ok(())
 }
 
-/// Why objects are still there.
+/// The reason why staged objects could not be removed.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("{count} staged objects could not be removed from the object store, the first of them {path}")]
+    #[error("{count} staged objects could not be removed from the object store, including {path}")]
     Objects { count: usize, path: String, source: object_store::Error },
     #[error("{count} staged objects could not be removed in time")]
     Time { count: usize },
-    #[error("unfinished uploads could not be given up")]
+    #[error("could not abort unfinished uploads")]
     Uploads(#[from] UploadError),
     #[error(transparent)]
     Catalog(#[from] ClientError),
-    #[error("cannot start the clean-up of staged objects")]
+    #[error("could not start the cleanup of staged objects")]
     Runtime(#[source] std::io::Error),
 }
 
-/// Removes all of `objects` and gives up the uploads of `opened`, in `limit` at most.
+/// Removes `objects` and aborts the multipart uploads of `opened`, within `limit`.
 fn remove(
     access: &Access,
     objects: &BTreeSet<String>,
@@ -80,16 +80,16 @@ fn remove(
     let mut stores: HashMap<(&str, &str), Arc<dyn ObjectStore>> = HashMap::new();
     let mut work = Vec::new();
     for object in objects {
-        let place = ObjectUrl::parse(object);
-        let store = match stores.get(&(place.scheme, place.bucket)) {
+        let url = ObjectUrl::parse(object);
+        let store = match stores.get(&(url.scheme, url.bucket)) {
             Some(store) => store.clone(),
             None => {
-                let store = coldfront_lake::store::open(access, &place, &retry::limits())?;
-                stores.insert((place.scheme, place.bucket), store.clone());
+                let store = coldfront_lake::store::open(access, &url, &retry::limits())?;
+                stores.insert((url.scheme, url.bucket), store.clone());
                 store
             }
         };
-        work.push((store, place.path()?));
+        work.push((store, url.path()?));
     }
     let count = work.len();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RemoveError::Runtime)?;
@@ -114,7 +114,7 @@ async fn remove_all(work: Vec<(Arc<dyn ObjectStore>, Path)>) -> Result<(), Remov
                 Err(error) => Some((path, error)),
             }
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .filter_map(async |failure| failure)
         .boxed()
         .collect::<Vec<_>>()

@@ -1,5 +1,5 @@
-//! How long a clean-up waits for the object store: few tries and quick ones, because whoever waits wants an answer, and
-//! what is not removed now is tried again later.
+//! The retry policy for removing staged objects. Retries are few and short, because a client may be waiting and
+//! recovery tries again later.
 
 use std::time::Duration;
 

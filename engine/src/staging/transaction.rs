@@ -22,8 +22,8 @@ use crate::instance::Instance;
 
 /// How long the removal may keep a rollback waiting.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
-/// When to look a second time for objects of a statement that was interrupted.
-const SECOND_LOOK: Duration = Duration::from_secs(2);
+/// The delay before a second cleanup after an interrupted statement.
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a commit is not known to have succeeded.
 #[derive(Debug, thiserror::Error)]
@@ -34,27 +34,27 @@ pub enum CommitError {
     /// The catalog refused it; 409 means that another writer came first.
     #[error("the Iceberg catalog refused the commit with status {status}: {error}")]
     Refused { status: u16, error: duckdb::Error },
-    /// The answer was lost. The catalog shows nothing of it, but what was sent may still be on its way.
+    /// The response was lost. The catalog does not show the commit, but the request may still be in flight.
     #[error("the Iceberg catalog does not show the commit, but may still apply it: {cause}")]
     Lost { cause: String },
     /// A catalog without multi-table commits applied it to some tables only.
     #[error("the Iceberg catalog applied the commit to some tables only: {error}")]
     Partial { error: duckdb::Error },
-    /// Nobody knows.
+    /// The outcome could not be determined.
     #[error("the Iceberg catalog cannot tell whether the commit was applied: {cause}")]
     Unknown { cause: String },
 }
 
-/// See the module.
+/// The staging state of a write transaction.
 pub struct WriteStaging {
     instance: Arc<Instance>,
     journal: Arc<Journal>,
     tables: Vec<TableRef>,
-    /// Data files that [`Self::new_files`] has told of.
-    told: BTreeSet<String>,
-    /// Those of them whose rows change.
+    /// The data files that [`Self::new_files`] has already returned.
+    reported: BTreeSet<String>,
+    /// The tables whose rows the transaction changes.
     changed: Vec<TableRef>,
-    /// Those of them whose metadata has several partition specs.
+    /// The written tables that have several partition specs.
     multiple_partition_specs: Vec<TableRef>,
     /// Tables that are dropped with their files.
     purged: Vec<TableRef>,
@@ -70,7 +70,7 @@ impl WriteStaging {
             instance,
             journal,
             tables: Vec::new(),
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             changed: Vec::new(),
             multiple_partition_specs: Vec::new(),
             purged: Vec::new(),
@@ -79,12 +79,12 @@ impl WriteStaging {
         }
     }
 
-    /// Gets ready for a statement, and returns it as DuckDB is to run it. From now on, objects at the tables that it writes
-    /// are attributed to this transaction.
+    /// Prepares for a statement and returns the SQL for DuckDB to run. From now on, objects under the tables that it
+    /// writes are attributed to this transaction.
     ///
-    /// DuckDB 1.5.5 writes deletes as if all files had the present partition spec: other programs do not apply them then,
-    /// and some it cannot read back itself. So they are refused. So is a second table where the catalog would take their
-    /// commits one by one.
+    /// Deletes are rejected if a table has several partition specs. DuckDB 1.5.5 writes them as if all files had the
+    /// current spec, so other programs ignore them, and DuckDB itself cannot read some of them. Writing a second table
+    /// is rejected if the catalog has no multi-table commits.
     pub fn prepare<'a>(&mut self, sql: &'a str) -> Result<Cow<'a, str>, Failure> {
         if let Some((table, plain)) = purging_drop(sql) {
             self.purged.push(table);
@@ -92,7 +92,7 @@ impl WriteStaging {
         }
         for Target { table, effect } in written_tables(sql) {
             if effect != Effect::Defines && !self.changed.contains(&table) {
-                self.refuse_one_by_one(&table)?;
+                self.check_multi_table_commit(&table)?;
                 self.changed.push(table.clone());
             }
             if !self.tables.contains(&table) {
@@ -114,14 +114,14 @@ impl WriteStaging {
             .entries()
             .objects
             .into_iter()
-            .filter(|path| is_data(path) && !self.told.contains(path))
+            .filter(|path| is_data(path) && !self.reported.contains(path))
             .collect();
-        self.told.extend(new.iter().cloned());
+        self.reported.extend(new.iter().cloned());
         new
     }
 
     /// Refuses to change another table if a part of the transaction could be committed without the rest.
-    fn refuse_one_by_one(&self, table: &TableRef) -> Result<(), Failure> {
+    fn check_multi_table_commit(&self, table: &TableRef) -> Result<(), Failure> {
         let (Some(first), Some(registration)) = (self.changed.first(), self.instance.registration()) else {
             return Ok(());
         };
@@ -153,7 +153,7 @@ impl WriteStaging {
         }
     }
 
-    /// Commits through `commit` and finds out what became of it, whatever DuckDB says.
+    /// Runs `commit` and determines the real outcome, regardless of what DuckDB reports.
     pub fn commit(mut self, commit: impl FnOnce() -> Result<u64, duckdb::Error>) -> Result<(), CommitError> {
         let instance = self.instance.clone();
         let Some(registration) = instance.registration() else {
@@ -168,12 +168,12 @@ impl WriteStaging {
         });
         let purged = self.purged.iter().map(|table| (table.namespace.clone(), table.name.clone()));
         let purging = registration.purge(purged.collect());
-        let said = commit();
+        let result = commit();
         drop(purging);
         let settled = watch.settle(SETTLE_LIMIT);
         let entries = self.journal.entries();
         if !settled {
-            // Whatever DuckDB was told meanwhile, nobody knows.
+            // The outcome is unknown, regardless of the response that DuckDB received.
             return self.settle_unknown(&entries, "the catalog has not answered yet".to_owned());
         }
         let events: Vec<CommitEvent> = (watch.events().into_iter())
@@ -182,7 +182,7 @@ impl WriteStaging {
         if let Some(cause) = events.iter().find_map(unknown) {
             return self.settle_unknown(&entries, cause);
         }
-        let Err(error) = said else {
+        let Err(error) = result else {
             self.forget();
             return Ok(());
         };
@@ -197,7 +197,7 @@ impl WriteStaging {
             return Err(CommitError::Partial { error });
         }
         self.undo();
-        // DuckDB repeats what some statuses refuse: the last word counts.
+        // DuckDB retries after some statuses, so the last one counts.
         let refused = events.iter().rev().find_map(|event| match event.outcome {
             CommitOutcome::Refused { status } => Some(status),
             _ => None,
@@ -208,7 +208,7 @@ impl WriteStaging {
         })
     }
 
-    /// The answer to the commit was lost: asks the catalog until it knows.
+    /// Polls the catalog for the outcome of a commit whose response was lost.
     fn settle_unknown(mut self, entries: &Entries, cause: String) -> Result<(), CommitError> {
         let Some(registration) = self.instance.registration() else { return Err(CommitError::Unknown { cause }) };
         let began = Instant::now();
@@ -222,7 +222,7 @@ impl WriteStaging {
                 std::thread::sleep(ASK_PAUSE);
                 continue;
             }
-            // The journal stays: the objects are removed once the catalog had time to apply what may still be on its way.
+            // Keep the journal. Recovery removes the objects once the commit can no longer be in flight.
             self.leave_to_recovery();
             return Err(match verdict {
                 Verdict::NotCommitted => CommitError::Lost { cause },
@@ -237,7 +237,7 @@ impl WriteStaging {
         self.undo_except(&[]);
     }
 
-    /// Removes what was staged, but nothing at these table locations.
+    /// Removes the staged objects, except those under the given table locations.
     fn undo_except(&mut self, kept: &[String]) {
         if std::mem::replace(&mut self.resolved, true) {
             return;
@@ -252,7 +252,7 @@ impl WriteStaging {
         match remove_staged(&self.instance, &entries, REMOVE_LIMIT) {
             // DuckDB's upload threads do not stop with the statement.
             Ok(()) if self.interrupted && self.journal.is_kept() => {
-                self.instance.journals.leave(self.journal.path.clone(), SECOND_LOOK);
+                self.instance.journals.leave(self.journal.path.clone(), RECHECK_DELAY);
             }
             Ok(()) => {
                 self.instance.attribution.release(&self.journal.path);
@@ -261,7 +261,7 @@ impl WriteStaging {
             Err(error) => {
                 let chain = anyhow::Error::from(error);
                 if self.journal.is_kept() {
-                    tracing::warn!("{chain:#}; it will be tried again");
+                    tracing::warn!("{chain:#}; will retry");
                     self.instance.journals.leave(self.journal.path.clone(), RETRY);
                 } else {
                     tracing::warn!("{chain:#}; they are left to the compactor");
@@ -284,7 +284,8 @@ impl WriteStaging {
     }
 }
 
-/// True if a commit to these tables is that of a transaction. One that is not understood may be.
+/// Returns true if a commit to these tables may belong to this transaction, which includes one that could not be
+/// parsed.
 fn is_ours(tables: Option<&[CommittedTable]>, written: &[TableRef], journal: &Journal) -> bool {
     let Some(tables) = tables else { return true };
     let is_written = |table: &CommittedTable| {

@@ -1,8 +1,8 @@
-//! Finds out from the catalog whether a transaction was committed whose answer is missing.
+//! Determines from the catalog whether a commit was applied after its response was lost.
 //!
-//! "Not committed" is said only when the table's history from its current snapshot back to the one before the
-//! transaction is complete and holds none of the transaction's snapshots. A gap (snapshots were expired meanwhile)
-//! gives no verdict, because what was committed must never be removed.
+//! The verdict is "not committed" only if the table's history is complete from the current snapshot back to the
+//! transaction's base, and contains none of the transaction's snapshots. A gap, left by snapshot expiry, gives no
+//! verdict, because committed files must never be removed.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +11,18 @@ use super::journal::{Base, Entries};
 use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError, TableMetadata};
 
-/// The catalog's answer.
+/// The outcome of a commit according to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Committed,
     NotCommitted,
-    /// The catalog answers, but its history does not tell any more.
+    /// The catalog responds, but its history no longer proves either outcome.
     Untraceable(String),
-    /// The catalog could not be asked.
+    /// The catalog could not be reached.
     Unreachable(String),
 }
 
-/// Asks about all tables of a transaction.
+/// Checks all tables of a transaction.
 pub fn ask(registration: &Registration, entries: &Entries) -> Verdict {
     let has_part = |base: &&Base| {
         entries.objects.iter().any(|object| object.contains("/snap-") && is_below(object, &base.location))
@@ -36,12 +36,12 @@ pub fn ask(registration: &Registration, entries: &Entries) -> Verdict {
         Err(error @ ClientError::NotFound { .. }) => Verdict::Untraceable(error.to_string()),
         Err(error) => Verdict::Unreachable(error.to_string()),
     };
-    tables.into_iter().map(look).reduce(both).unwrap_or(Verdict::NotCommitted)
+    tables.into_iter().map(look).reduce(combine).unwrap_or(Verdict::NotCommitted)
 }
 
-/// What holds for two tables together. Where a commit creates a table, or the catalog takes one table at a time, some of
-/// them may be committed and others not.
-fn both(one: Verdict, other: Verdict) -> Verdict {
+/// Combines the verdicts for two tables. They can differ if the commit creates a table, or if the catalog has no
+/// multi-table commits.
+fn combine(one: Verdict, other: Verdict) -> Verdict {
     match (one, other) {
         (one, other) if one == other => one,
         (why @ Verdict::Unreachable(_), _) | (_, why @ Verdict::Unreachable(_)) => why,
@@ -107,14 +107,14 @@ mod tests {
     #[test]
     fn a_transaction_is_committed_when_all_its_tables_are() {
         use Verdict::{Committed, NotCommitted, Unreachable, Untraceable};
-        assert_eq!(both(Committed, Committed), Committed);
-        assert_eq!(both(NotCommitted, NotCommitted), NotCommitted);
+        assert_eq!(combine(Committed, Committed), Committed);
+        assert_eq!(combine(NotCommitted, NotCommitted), NotCommitted);
         for (one, other) in [(Committed, NotCommitted), (NotCommitted, Committed)] {
-            assert!(matches!(both(one, other), Untraceable(_)));
+            assert!(matches!(combine(one, other), Untraceable(_)));
         }
         let gap = || Untraceable("a gap".to_owned());
-        assert_eq!(both(gap(), Committed), gap());
-        assert_eq!(both(gap(), Unreachable(String::new())), Unreachable(String::new()));
+        assert_eq!(combine(gap(), Committed), gap());
+        assert_eq!(combine(gap(), Unreachable(String::new())), Unreachable(String::new()));
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub struct ErrorModel {
     pub code: u16,
 }
 
-/// An answer of the gateway's own.
+/// Builds an error response that originates in the gateway.
 pub fn error(status: StatusCode, kind: &str, message: &str) -> Response<Body> {
     let body = ErrorResponse {
         error: ErrorModel { message: message.to_owned(), kind: kind.to_owned(), code: status.as_u16() },

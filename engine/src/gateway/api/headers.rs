@@ -1,4 +1,4 @@
-//! Which headers pass the gateway.
+//! Filters the headers that the gateway forwards.
 
 use axum::http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderName, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
@@ -22,7 +22,7 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 /// Headers of a request that the gateway sets itself. The client's `Authorization` is for the gateway only.
 const OWN: [HeaderName; 4] = [AUTHORIZATION, CONTENT_LENGTH, EXPECT, HOST];
 
-/// What of a client's request goes to the catalog.
+/// Returns the request headers to forward to the catalog.
 pub fn to_catalog(mut headers: HeaderMap) -> HeaderMap {
     drop_hop_by_hop(&mut headers);
     for name in OWN {
@@ -31,7 +31,7 @@ pub fn to_catalog(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-/// Removes from a catalog's answer what concerned only the connection to it.
+/// Removes the hop-by-hop headers, including those that `Connection` lists.
 pub fn drop_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)

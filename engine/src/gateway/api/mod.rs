@@ -1,4 +1,4 @@
-//! The wire side of the gateway: routes, headers and error bodies. It may not reach a catalog by itself.
+//! The HTTP layer of the gateway: routes, headers and error bodies. It never contacts a catalog itself.
 
 pub mod error_model;
 pub mod headers;

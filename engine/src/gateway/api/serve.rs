@@ -1,4 +1,4 @@
-//! Accepts requests, checks who asks, and hands them to the verb that their path names.
+//! Accepts and authenticates requests, and dispatches them to their handlers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,16 +14,16 @@ use tokio::net::TcpListener;
 use super::error_model::error;
 use super::headers;
 use super::target::{self, Route};
-use crate::gateway::handlers::{self, Asked};
+use crate::gateway::handlers::{self, ClientRequest};
 use crate::gateway::registry::Registry;
 use crate::metrics;
 
 /// Serves until the runtime ends.
 pub async fn serve(listener: TcpListener, registry: Arc<Registry>) {
-    // Answers are small and waited for: holding them back to fill packets would cost 40 ms each.
+    // Responses are small and the client waits for each, so Nagle's algorithm would add 40 ms per request.
     let listener = listener.tap_io(|stream| {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot switch off packet coalescing");
+            tracing::debug!(%error, "could not set TCP_NODELAY");
         }
     });
     let router = Router::new().fallback(handle).with_state(registry);
@@ -49,27 +49,27 @@ async fn dispatch(registry: &Registry, request: Request) -> (&'static str, Respo
     let (parts, body) = request.into_parts();
     let path_and_query = parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let Some((id, path_and_query)) = target::split(&path_and_query) else {
-        return ("none", error(StatusCode::NOT_FOUND, "NotFoundException", "this path belongs to no lake"));
+        return ("none", error(StatusCode::NOT_FOUND, "NotFoundException", "this path does not belong to a lake"));
     };
     let Some(entry) = registry.authenticate(id, headers::bearer(&parts.headers)) else {
-        let message = "the ColdFront gateway does not know this token";
+        let message = "invalid token for the ColdFront gateway";
         return ("none", error(StatusCode::UNAUTHORIZED, "NotAuthorizedException", message));
     };
     let path = path_and_query.split('?').next().unwrap_or_default();
     let route = Route::of(&parts.method, path);
     let label = route.label();
     let length_bytes = parts.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
-    let asked = Asked {
+    let incoming = ClientRequest {
         method: parts.method,
         path_and_query: path_and_query.to_owned(),
         headers: headers::to_catalog(parts.headers),
         body,
         length_bytes,
     };
-    (label, handlers::answer(entry, route, asked).await)
+    (label, handlers::answer(entry, route, incoming).await)
 }
 
-/// A client may invent methods, but not make new time series with them.
+/// Maps unknown methods to one label, so that a client cannot create new time series.
 fn label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",

@@ -1,4 +1,4 @@
-//! What a request's path means: whose lake, which part of the Iceberg REST protocol. It may not decode what is passed on.
+//! Parses a request path into a lake and an Iceberg REST route. The path that is forwarded stays encoded.
 
 use axum::http::Method;
 use coldfront_lake::rest::percent::{decode, decode_namespace};
@@ -10,17 +10,17 @@ pub fn split(path_and_query: &str) -> Option<(&str, &str)> {
     rest.starts_with("/v1/").then_some((id, rest))
 }
 
-/// A part of the protocol.
+/// A route of the Iceberg REST protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
     Config,
     Tokens,
-    /// Also the creation of a namespace.
+    /// Lists or creates namespaces.
     Namespaces,
     Namespace {
         namespace: Vec<String>,
     },
-    /// Also the creation of a table.
+    /// Lists, creates or registers tables.
     Tables,
     Table {
         namespace: Vec<String>,
@@ -31,14 +31,14 @@ pub enum Route {
         table: String,
     },
     CommitTransaction,
-    /// Metrics, credentials, scan planning, …: something below one table.
+    /// A subresource of a table, such as metrics, credentials or scan planning.
     BelowTable,
     Views,
     Other,
 }
 
 impl Route {
-    /// Of a path from `/v1` on, without the query.
+    /// Parses a path that starts at `/v1` and has no query string.
     pub fn of(method: &Method, path: &str) -> Self {
         let segments: Vec<&str> = path.strip_prefix("/v1/").unwrap_or(path).split('/').collect();
         if let ["config"] = segments[..] {
@@ -53,7 +53,7 @@ impl Route {
         {
             return Self::CommitTransaction;
         }
-        // A prefix may have several segments, so the path is read from where it becomes known.
+        // The prefix may have several segments, so start at the first known one.
         let Some(at) = segments.iter().position(|s| *s == "namespaces") else { return Self::Other };
         match segments[at + 1..] {
             [] => Self::Namespaces,

@@ -1,4 +1,4 @@
-//! What requests do to tables: all of it waits for PostgreSQL's commit.
+//! Creates, updates and drops embedded tables. Nothing takes effect until PostgreSQL commits.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::lease::State;
 use super::{Catalog, Refusal};
 
-/// A table that is to be made, as the protocol describes it.
+/// The body of a request to create a table.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Creation {
@@ -25,7 +25,7 @@ pub struct Creation {
     properties: HashMap<String, String>,
 }
 
-/// What a commit does to one table.
+/// The requirements and updates of a commit for one table.
 #[derive(Deserialize)]
 pub struct Change {
     #[serde(default)]
@@ -34,7 +34,7 @@ pub struct Change {
 }
 
 impl Catalog {
-    /// The table as it will be made; it is there once a commit says so.
+    /// Stages a new table and returns its metadata. The table exists only after a commit.
     pub fn stage(&self, number: u32, table: &TableRef, creation: Creation) -> Result<TableMetadata, Refusal> {
         let mut properties = creation.properties;
         // Another table may have had the name, and its files may still be needed.
@@ -56,7 +56,7 @@ impl Catalog {
         let metadata = built.map_err(refused)?.metadata;
         self.files.make_table(&location)?;
         let mut leases = self.leases();
-        let state = leases.get(number).ok_or_else(over)?;
+        let state = leases.get(number).ok_or_else(transaction_ended)?;
         state.staged.insert(table.clone(), metadata.clone());
         Ok(metadata)
     }
@@ -65,21 +65,21 @@ impl Catalog {
     pub fn commit(&self, number: u32, table: &TableRef, mut change: Change) -> Result<Vec<u8>, Refusal> {
         let (staged, from) = {
             let mut leases = self.leases();
-            let state = leases.get(number).ok_or_else(over)?;
+            let state = leases.get(number).ok_or_else(transaction_ended)?;
             (state.staged.get(table).cloned(), state.tables.get(table).cloned())
         };
         let mut flattened = Vec::new();
         let outcome = self.files.flatten(&mut change.updates, &mut flattened);
-        self.leases().get(number).ok_or_else(over)?.flattened.extend(flattened);
+        self.leases().get(number).ok_or_else(transaction_ended)?.flattened.extend(flattened);
         outcome?;
         let updates = serde_json::from_value(change.updates.into())
-            .map_err(|e| Refusal::bad_request(format!("the request is not understood: {e}")))?;
+            .map_err(|e| Refusal::bad_request(format!("invalid request: {e}")))?;
         let next = self.files.write_next(&table.name, from.as_deref(), staged, &change.requirements, updates)?;
         let Next { location: to, content, written } = next;
         let mut leases = self.leases();
         let Some(state) = leases.get(number) else {
             self.files.forget(&to);
-            return Err(over());
+            return Err(transaction_ended());
         };
         state.staged.remove(table);
         state.tables.insert(table.clone(), to.clone());
@@ -88,10 +88,10 @@ impl Catalog {
         Ok(content)
     }
 
-    /// Notes that a table goes; its files stay until PostgreSQL has committed.
+    /// Records that a table is dropped. Its files are kept until PostgreSQL has committed.
     pub fn drop_table(&self, number: u32, table: &TableRef, purge: bool) -> Result<(), Refusal> {
         let mut leases = self.leases();
-        let State { tables, moved, .. } = leases.get(number).ok_or_else(over)?;
+        let State { tables, moved, .. } = leases.get(number).ok_or_else(transaction_ended)?;
         let from = tables.remove(table).ok_or_else(|| Refusal::no_table(&table.name))?;
         moved.push(Moved { table: table.clone(), from: Some(from), to: None, purge });
         Ok(())
@@ -100,11 +100,11 @@ impl Catalog {
     /// Removes the files of a table that raw SQL has dropped.
     pub fn purge(&self, location: &str) {
         if let Err(error) = self.files.purge(location) {
-            tracing::warn!(%error, "the files of a dropped table stay");
+            tracing::warn!(%error, "could not remove the files of a dropped table");
         }
     }
 }
 
-fn over() -> Refusal {
-    Refusal::bad_request("the transaction that asks is over")
+fn transaction_ended() -> Refusal {
+    Refusal::bad_request("the requesting transaction has ended")
 }

@@ -1,4 +1,4 @@
-//! What one DuckDB transaction sees of the embedded lake, and what it has written to it.
+//! A DuckDB transaction's view of the embedded lake, and its uncommitted changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -15,20 +15,20 @@ use super::{Catalog, Refusal, names};
 #[derive(Default)]
 pub struct Leases {
     open: HashMap<u32, State>,
-    /// Numbers are used again, so that DuckDB does not get to know ever more namespaces.
+    /// Numbers are reused, so that DuckDB does not accumulate namespaces.
     free: Vec<u32>,
 }
 
 /// One transaction's view.
 #[derive(Default)]
 pub struct State {
-    /// The metadata file of each table that the transaction was told of.
+    /// The metadata location of each table, as supplied by the backend.
     pub tables: HashMap<TableRef, String>,
-    /// Tables that it creates, as they are before the commit.
+    /// The tables that it has created but not yet committed.
     pub staged: HashMap<TableRef, TableMetadata>,
-    /// What its commit has written, in order.
+    /// The metadata changes of its commit, in order.
     pub moved: Vec<Moved>,
-    /// The snapshots of it.
+    /// The snapshots that its commit wrote.
     pub written: Vec<Written>,
     /// Files that the commit moved or rewrote, whose new names the staging journal does not have.
     pub flattened: Vec<String>,
@@ -40,7 +40,7 @@ impl Leases {
     }
 }
 
-/// A transaction's share of the catalog, from its begin to its end.
+/// A transaction's registration with the catalog, which lasts until the transaction ends.
 pub struct Lease {
     catalog: Arc<Catalog>,
     number: u32,
@@ -55,19 +55,19 @@ impl Lease {
         Self { catalog, number }
     }
 
-    /// Where tables are from now on. What DuckDB has read already stays as it was read.
+    /// Updates the metadata locations. Tables that DuckDB has already loaded are not affected.
     pub fn tell(&self, places: Vec<Place>) {
         if let Some(state) = self.catalog.leases().get(self.number) {
             state.tables.extend(places.into_iter().map(|place| (place.table, place.metadata)));
         }
     }
 
-    /// The metadata file of a table, if the transaction was told of one.
+    /// Returns a table's metadata location, if the backend has supplied it.
     pub fn place(&self, table: &TableRef) -> Option<String> {
         self.catalog.leases().get(self.number)?.tables.get(table).cloned()
     }
 
-    /// A statement with the names that belong to this transaction.
+    /// Rewrites a statement to use this transaction's namespaces.
     pub fn sql(&self, sql: &str) -> String {
         lake_names::rename(sql, &mut |namespace, _| names::with_number(namespace, self.number))
     }
@@ -77,7 +77,7 @@ impl Lease {
         TableRef::new(names::with_number(&table.namespace, self.number), &table.name)
     }
 
-    /// Waits until everything that the commit wrote is on disk, and hands it over.
+    /// Syncs all files of the commit to disk, and returns the prepared commit.
     pub fn finish(&self) -> Result<Prepared, Refusal> {
         let take = |state: &mut State| (std::mem::take(&mut state.written), std::mem::take(&mut state.moved));
         let (written, moved) = self.catalog.leases().get(self.number).map(take).unwrap_or_default();
@@ -92,7 +92,7 @@ impl Lease {
 }
 
 impl Drop for Lease {
-    /// What nobody took will never count.
+    /// Removes the files of any commit that was not handed to PostgreSQL, since it can never take effect.
     fn drop(&mut self) {
         let mut leases = self.catalog.leases();
         let state = leases.open.remove(&self.number).unwrap_or_default();
@@ -106,7 +106,7 @@ impl Drop for Lease {
     }
 }
 
-/// A commit that PostgreSQL has to confirm. If it never does, everything stays: doubt keeps files.
+/// A commit that awaits PostgreSQL's outcome. If that is never reported, all files are kept.
 pub struct Prepared {
     catalog: Arc<Catalog>,
     pub moved: Vec<Moved>,
@@ -115,7 +115,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Removes what is not needed now that PostgreSQL has committed, or has not.
+    /// Removes the files that PostgreSQL's commit or rollback has made obsolete.
     pub fn settle(self, committed: bool) {
         if !committed {
             self.files.iter().for_each(|file| self.catalog.files.forget(file));
@@ -130,7 +130,7 @@ impl Prepared {
 }
 
 impl Catalog {
-    /// Removes the metadata files of a commit that did not come about.
+    /// Removes the metadata files of a failed commit.
     fn forget(&self, moved: &[Moved]) {
         moved.iter().filter_map(|moved| moved.to.as_ref()).for_each(|file| self.files.forget(file));
     }

@@ -1,12 +1,12 @@
-//! The catalog of the embedded lake: answers Iceberg REST requests itself, where no other catalog is configured.
+//! The catalog of the embedded lake, which serves Iceberg REST requests if no external catalog is configured.
 //!
-//! Which metadata file a table has is known to PostgreSQL alone, in a table that commits with everything else. A backend
-//! reads it there with its own snapshot and tells it for the transaction that is going to need it; exactly that state is
-//! shown. A commit writes a new metadata file and hands its name back: it counts once the backend's transaction has put it
-//! into PostgreSQL's table and committed. So nothing here is ever published, and there is no connection to PostgreSQL.
+//! Only PostgreSQL knows a table's current metadata file, which it stores in an ordinary table. A backend reads the
+//! location with its own snapshot and sends it to the engine, and the transaction sees exactly that state. A commit
+//! writes a new metadata file and returns its location. It takes effect when the backend has stored that location and
+//! committed, so this module publishes nothing and needs no connection to PostgreSQL.
 //!
-//! DuckDB's requests do not say which transaction they are for. So each transaction has a number, which stands behind the
-//! namespace in its statements (`"ice"."lake~7"."orders"`) and comes back with its requests.
+//! DuckDB's requests do not identify their transaction. Each transaction therefore has a number, which is appended to
+//! the namespace in its statements (`"ice"."lake~7"."orders"`) and so appears in its requests.
 
 mod commit;
 mod lease;
@@ -41,7 +41,7 @@ pub struct Catalog {
     leases: Mutex<Leases>,
 }
 
-/// Why a request is refused: what the REST protocol says of it.
+/// A rejected request, in the terms of the REST protocol.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
@@ -64,7 +64,7 @@ impl Refusal {
         Self::new(StatusCode::NOT_FOUND, "NoSuchTableException", format!("there is no table {name}"))
     }
 
-    /// The disk, or a file on it.
+    /// A storage failure or a damaged file.
     fn broken(message: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "ServiceFailureException", message)
     }
@@ -82,12 +82,12 @@ impl From<Error> for Refusal {
 }
 
 impl Catalog {
-    /// Has to be called inside the runtime that serves it.
+    /// Must be called inside the runtime that will serve the catalog.
     pub fn new(lake: &Lake) -> Arc<Self> {
         Arc::new(Self { files: Files::of(lake), leases: Mutex::default() })
     }
 
-    /// Answers a request as a catalog on the network would.
+    /// Handles a request as a remote catalog would.
     pub async fn answer(self: &Arc<Self>, request: UpstreamRequest) -> Response<Body> {
         let UpstreamRequest { method, path_and_query, body, .. } = request;
         let body = match body {
@@ -95,10 +95,10 @@ impl Catalog {
             RequestBody::Streamed { body, .. } => body::collect(body, BODY_MAX_BYTES).await,
         };
         let Ok(body) = body else {
-            return error(StatusCode::BAD_REQUEST, "BadRequestException", "the body of the request was cut off");
+            return error(StatusCode::BAD_REQUEST, "BadRequestException", "the request body is incomplete");
         };
         let catalog = self.clone();
-        // Files are read and synced, which must not hold up the threads that move bytes.
+        // Reading and syncing files must not block the runtime's worker threads.
         let served =
             tokio::task::spawn_blocking(move || routes::serve(&catalog, &method, &path_and_query, &body)).await;
         match served {
@@ -118,6 +118,6 @@ impl Catalog {
     /// The table whose metadata file is `location`.
     pub fn table(&self, location: &str) -> Result<TableMetadata, Refusal> {
         let text = self.files.read(location)?;
-        serde_json::from_slice(&text).map_err(|e| Refusal::broken(format!("{location} cannot be read: {e}")))
+        serde_json::from_slice(&text).map_err(|e| Refusal::broken(format!("could not parse {location}: {e}")))
     }
 }

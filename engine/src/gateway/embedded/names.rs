@@ -1,6 +1,6 @@
-//! The number of a transaction behind the namespaces that it names.
+//! Encodes a transaction's number as a suffix of the namespace.
 
-/// Stands between a namespace and the number.
+/// Separates the namespace from the number.
 const MARK: char = '~';
 
 /// The namespace as transaction `number` names it.

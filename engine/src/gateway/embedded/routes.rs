@@ -1,4 +1,4 @@
-//! Which request is which: the part of the Iceberg REST protocol that DuckDB and the engine use.
+//! Routes the subset of the Iceberg REST protocol that DuckDB and the engine use.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -35,13 +35,13 @@ pub fn serve(catalog: &Catalog, method: &Method, path_and_query: &str, body: &[u
     let (path, query) = path_and_query.split_once('?').unwrap_or((path_and_query, ""));
     let parts: Vec<&str> = path.strip_prefix("/v1/").unwrap_or(path).split('/').collect();
     match (method.as_str(), &parts[..]) {
-        ("GET", ["config"]) => Ok(answer(&json!({"defaults": {}, "overrides": {}}))),
-        ("GET", ["namespaces"]) => Ok(answer(&json!({"namespaces": []}))),
-        // Namespaces are rows of PostgreSQL; whoever asks here comes from one.
+        ("GET", ["config"]) => Ok(json_response(&json!({"defaults": {}, "overrides": {}}))),
+        ("GET", ["namespaces"]) => Ok(json_response(&json!({"namespaces": []}))),
+        // Namespaces are stored in PostgreSQL, which has already resolved this one.
         ("GET" | "HEAD", ["namespaces", namespace]) => {
-            Ok(answer(&json!({"namespace": decode_namespace(namespace), "properties": {}})))
+            Ok(json_response(&json!({"namespace": decode_namespace(namespace), "properties": {}})))
         }
-        ("GET", ["namespaces", _, "tables"]) => Ok(answer(&json!({"identifiers": []}))),
+        ("GET", ["namespaces", _, "tables"]) => Ok(json_response(&json!({"identifiers": []}))),
         ("POST", ["namespaces", namespace, "tables"]) => create(catalog, &decode_namespace(namespace), body),
         ("GET" | "HEAD", ["namespaces", namespace, "tables", table]) => {
             let (number, table) = table_of(&decode_namespace(namespace), &decode(table))?;
@@ -58,19 +58,19 @@ pub fn serve(catalog: &Catalog, method: &Method, path_and_query: &str, body: &[u
             let (number, table) = table_of(&decode_namespace(namespace), &decode(table))?;
             let purge = query.split('&').any(|part| part.eq_ignore_ascii_case("purgeRequested=true"));
             catalog.drop_table(number, &table, purge)?;
-            Ok(nothing())
+            Ok(no_content())
         }
         ("POST", ["transactions", "commit"]) => {
             for Named { identifier, change } in parse::<Transaction>(body)?.table_changes {
                 let (number, table) = table_of(&identifier.namespace, &identifier.name)?;
                 catalog.commit(number, &table, change)?;
             }
-            Ok(nothing())
+            Ok(no_content())
         }
         _ => Err(Refusal::new(
             StatusCode::NOT_ACCEPTABLE,
             "UnsupportedOperationException",
-            format!("the embedded catalog does not know {method} {path}"),
+            format!("the embedded catalog does not support {method} {path}"),
         )),
     }
 }
@@ -87,7 +87,7 @@ fn create(catalog: &Catalog, namespace: &[String], body: &[u8]) -> Result<Respon
     loaded(None, &catalog.files.with_staging_path(metadata))
 }
 
-/// The transaction that asks, and the table as PostgreSQL knows it.
+/// Returns the number of the requesting transaction and the table's real name.
 fn table_of(namespace: &[String], name: &str) -> Result<(u32, TableRef), Refusal> {
     let namespace = namespace.join(".");
     let Some((namespace, number)) = names::split(&namespace) else {
@@ -97,17 +97,17 @@ fn table_of(namespace: &[String], name: &str) -> Result<(u32, TableRef), Refusal
 }
 
 fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
-    serde_json::from_slice(body).map_err(|e| Refusal::bad_request(format!("the request is not understood: {e}")))
+    serde_json::from_slice(body).map_err(|e| Refusal::bad_request(format!("invalid request: {e}")))
 }
 
-/// The answer to loading a table. The metadata passes as it is in its file.
+/// Builds a load-table response. The metadata is included verbatim.
 fn loaded(location: Option<&str>, metadata: &[u8]) -> Result<Response<Body>, Refusal> {
     let location = location.map(|at| format!("\"metadata-location\":{},", json!(at))).unwrap_or_default();
     let body = [b"{", location.as_bytes(), b"\"config\":{},\"metadata\":", metadata, b"}"].concat();
     Ok(with_type(Response::new(Body::from(body))))
 }
 
-fn answer(value: &Value) -> Response<Body> {
+fn json_response(value: &Value) -> Response<Body> {
     with_type(Response::new(Body::from(value.to_string())))
 }
 
@@ -116,7 +116,7 @@ fn with_type(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-fn nothing() -> Response<Body> {
+fn no_content() -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response

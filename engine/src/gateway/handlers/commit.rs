@@ -10,7 +10,7 @@ use std::time::Instant;
 use axum::body::{Body, Bytes};
 use axum::http::{Response, StatusCode};
 
-use super::Asked;
+use super::ClientRequest;
 use super::change::{self, Change};
 use super::deliver::deliver;
 use super::forward::upstream_request;
@@ -24,22 +24,27 @@ use crate::gateway::registry::Entry;
 use crate::gateway::store::body::RequestBody;
 use crate::metrics;
 
-pub async fn table(entry: Arc<Entry>, namespace: Vec<String>, table: String, asked: Asked) -> Response<Body> {
+pub async fn table(
+    entry: Arc<Entry>,
+    namespace: Vec<String>,
+    table: String,
+    incoming: ClientRequest,
+) -> Response<Body> {
     let route = Route::CommitTable { namespace: namespace.clone(), table: table.clone() };
-    pass(entry, route, asked, |body| Some(vec![change::of_table(body, namespace, table)])).await
+    pass(entry, route, incoming, |body| Some(vec![change::of_table(body, namespace, table)])).await
 }
 
-pub async fn transaction(entry: Arc<Entry>, asked: Asked) -> Response<Body> {
-    pass(entry, Route::CommitTransaction, asked, |body| change::of_transaction(body?)).await
+pub async fn transaction(entry: Arc<Entry>, incoming: ClientRequest) -> Response<Body> {
+    pass(entry, Route::CommitTransaction, incoming, |body| change::of_transaction(body?)).await
 }
 
 async fn pass(
     entry: Arc<Entry>,
     route: Route,
-    asked: Asked,
+    incoming: ClientRequest,
     changes: impl FnOnce(Option<&[u8]>) -> Option<Vec<Change>>,
 ) -> Response<Body> {
-    let mut request = match upstream_request(asked).await {
+    let mut request = match upstream_request(incoming).await {
         Ok(request) => request,
         Err(refusal) => return refusal,
     };

@@ -1,9 +1,10 @@
-//! Turns what the catalog answered, or that it did not, into the answer for the client.
+//! Converts the catalog's response, or the failure to get one, into the response for the client.
 //!
-//! Answers pass unchanged with these exceptions. Rejected credentials and missing answers get a message that names the
-//! catalog. A redirection becomes an error, since the client would follow it past the gateway. And where DuckDB would repeat
-//! the request three times, commits included, and then throw the body away, the status becomes 502 with the same body. The
-//! original status is kept in a header.
+//! Responses are passed on unchanged, with three exceptions:
+//! * Authentication and connection failures get a message that names the catalog.
+//! * A redirect becomes an error, because following it would bypass the gateway.
+//! * If DuckDB would retry a status three times (even for a commit) and then discard the body, the status becomes 502
+//!   with the same body. A header keeps the original status.
 
 use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, LOCATION};
@@ -19,7 +20,7 @@ use crate::gateway::registry::Entry;
 use crate::gateway::store::body;
 use crate::gateway::store::upstream::UpstreamError;
 
-/// Tells what the catalog answered where the gateway answers otherwise.
+/// The header that carries the catalog's status if the gateway replaces it.
 const UPSTREAM_STATUS: HeaderName = HeaderName::from_static("x-coldfront-upstream-status");
 /// Largest error body that is read, in bytes.
 const ERROR_BODY_MAX_BYTES: usize = 256 * 1024;
@@ -35,7 +36,7 @@ pub async fn deliver(entry: &Entry, route: &Route, result: Result<Response<Body>
     if status == StatusCode::UNAUTHORIZED || status == StatusCode::FORBIDDEN {
         return rejected(entry, response).await;
     }
-    if status.is_server_error() || is_repeated(status) {
+    if status.is_server_error() || duckdb_retries(status) {
         return failing(entry, response).await;
     }
     if status.is_redirection() && status != StatusCode::NOT_MODIFIED {
@@ -47,8 +48,8 @@ pub async fn deliver(entry: &Entry, route: &Route, result: Result<Response<Body>
     response
 }
 
-/// Whether DuckDB repeats a request that is answered so (`HTTPResponse::ShouldRetry`).
-fn is_repeated(status: StatusCode) -> bool {
+/// Whether DuckDB retries a request that gets this status (`HTTPResponse::ShouldRetry`).
+fn duckdb_retries(status: StatusCode) -> bool {
     matches!(status.as_u16(), 408 | 418 | 429 | 500 | 503 | 504)
 }
 
@@ -73,9 +74,9 @@ fn missing(entry: &Entry, route: &Route, problem: &UpstreamError) -> Response<Bo
 
 async fn rejected(entry: &Entry, response: Response<Body>) -> Response<Body> {
     let status = response.status();
-    let (_, said) = read(entry, response).await;
-    let said = said.unwrap_or_else(|| status.to_string());
-    let (kind, text) = entry.upstream.rejection(status, said);
+    let (_, reason) = read(entry, response).await;
+    let reason = reason.unwrap_or_else(|| status.to_string());
+    let (kind, text) = entry.upstream.rejection(status, reason);
     let exception = match kind {
         ProblemKind::Anonymous | ProblemKind::Unauthorized => "NotAuthorizedException",
         _ => "ForbiddenException",
@@ -86,11 +87,11 @@ async fn rejected(entry: &Entry, response: Response<Body>) -> Response<Body> {
 
 async fn failing(entry: &Entry, response: Response<Body>) -> Response<Body> {
     let status = response.status();
-    let (mut response, said) = read(entry, response).await;
+    let (mut response, reason) = read(entry, response).await;
     let at = entry.upstream.address();
-    let text = match &said {
-        Some(said) if entry.upstream.embedded().is_some() => said.clone(),
-        Some(said) => format!("the Iceberg catalog at {at} failed with {status}: {said}"),
+    let text = match &reason {
+        Some(reason) if entry.upstream.embedded().is_some() => reason.clone(),
+        Some(reason) => format!("the Iceberg catalog at {at} failed with {status}: {reason}"),
         None => format!("the Iceberg catalog at {at} failed with {status}"),
     };
     let kind = match entry.upstream.embedded() {
@@ -98,11 +99,11 @@ async fn failing(entry: &Entry, response: Response<Body>) -> Response<Body> {
         None => ProblemKind::Failing(status.as_u16()),
     };
     entry.problems.record(kind, text.clone());
-    if said.is_none() {
-        // A proxy's page, or nothing: no Iceberg client could read it.
+    if reason.is_none() {
+        // The body is empty or a proxy's error page, which an Iceberg client cannot parse.
         response = error(status, "ServiceFailureException", &text);
     }
-    if is_repeated(status) {
+    if duckdb_retries(status) {
         *response.status_mut() = StatusCode::BAD_GATEWAY;
         response.headers_mut().insert(UPSTREAM_STATUS, status.as_u16().into());
     }
@@ -114,31 +115,31 @@ fn redirected(entry: &Entry, response: &Response<Body>) -> Response<Body> {
     let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or("nowhere");
     let to = redact::mask(to.split('?').next().unwrap_or_default(), entry.upstream.secrets());
     let text =
-        format!("the Iceberg catalog at {at} sends us on to {to}: set coldfront.lakekeeper_endpoint to its new place");
+        format!("the Iceberg catalog at {at} redirects to {to}: set coldfront.lakekeeper_endpoint to the new address");
     entry.problems.record(ProblemKind::Failing(status.as_u16()), text.clone());
     error(StatusCode::BAD_GATEWAY, "ServiceFailureException", &text)
 }
 
 async fn no_warehouse(entry: &Entry, response: Response<Body>) -> Response<Body> {
-    let (response, said) = read(entry, response).await;
+    let (response, reason) = read(entry, response).await;
     let (at, warehouse) = (entry.upstream.address(), entry.upstream.warehouse());
-    let said = said.unwrap_or_else(|| StatusCode::NOT_FOUND.to_string());
-    let text = format!("the Iceberg catalog at {at} has no warehouse \"{warehouse}\": {said}");
+    let reason = reason.unwrap_or_else(|| StatusCode::NOT_FOUND.to_string());
+    let text = format!("the Iceberg catalog at {at} has no warehouse \"{warehouse}\": {reason}");
     entry.problems.record(ProblemKind::NoWarehouse, text);
     response
 }
 
-/// Reads an error body and puts it back. Also gives its message, if it has one, fit for showing.
+/// Buffers an error response. Returns it with its message, if any, in which credentials are masked.
 async fn read(entry: &Entry, response: Response<Body>) -> (Response<Body>, Option<String>) {
     let (mut parts, body) = response.into_parts();
     let bytes = body::collect(body, ERROR_BODY_MAX_BYTES).await.unwrap_or_else(|_| {
         parts.headers.remove(CONTENT_ENCODING);
         Bytes::new()
     });
-    // Of a HEAD, the length is that of a body which is not there.
+    // The length in a HEAD response describes a body that is not sent, so leave it unchanged.
     if !bytes.is_empty() {
         parts.headers.insert(CONTENT_LENGTH, bytes.len().into());
     }
-    let said = message(&bytes).map(|text| redact::mask(&text, entry.upstream.secrets()));
-    (Response::from_parts(parts, Body::from(bytes)), said)
+    let reason = message(&bytes).map(|text| redact::mask(&text, entry.upstream.secrets()));
+    (Response::from_parts(parts, Body::from(bytes)), reason)
 }

@@ -1,20 +1,26 @@
-//! `DELETE …/tables/{table}`: the table's files go too if that was asked for, whatever DuckDB says of it.
+//! `DELETE …/tables/{table}` is forwarded. If the session requested a purge, that overrides DuckDB's parameter.
 
 use axum::body::Body;
 use axum::http::Response;
 
-use super::Asked;
+use super::ClientRequest;
 use super::forward::forward;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
 
 const PURGE: &str = "purgeRequested";
 
-pub async fn drop(entry: &Entry, route: &Route, namespace: &[String], table: &str, mut asked: Asked) -> Response<Body> {
+pub async fn drop(
+    entry: &Entry,
+    route: &Route,
+    namespace: &[String],
+    table: &str,
+    mut incoming: ClientRequest,
+) -> Response<Body> {
     if entry.purges.has(namespace, table) {
-        asked.path_and_query = with_purge(&asked.path_and_query);
+        incoming.path_and_query = with_purge(&incoming.path_and_query);
     }
-    let response = forward(entry, route, asked).await;
+    let response = forward(entry, route, incoming).await;
     entry.acknowledged.dropped(namespace, table);
     response
 }
@@ -32,12 +38,12 @@ mod tests {
 
     #[test]
     fn the_purge_is_asked_for_once() {
-        for (asked, sent) in [
+        for (incoming, sent) in [
             ("/v1/t", "/v1/t?purgeRequested=true"),
             ("/v1/t?purgeRequested=false", "/v1/t?purgeRequested=true"),
             ("/v1/t?a=%20&purgeRequested=false&b", "/v1/t?a=%20&b&purgeRequested=true"),
         ] {
-            assert_eq!(with_purge(asked), sent);
+            assert_eq!(with_purge(incoming), sent);
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Answers that hold a table's metadata, as DuckDB has to see them: so that it always finds the table's head.
+//! Rewrites table metadata so that DuckDB always reads the table's head, its current snapshot.
 //!
-//! DuckDB reads a table as of the time, by its own clock, at which its transaction began: it takes the newest snapshot
-//! that is not younger, and a metadata file out of the log if the table was changed since. A table that somebody changed
-//! after the begin, or with a clock that is ahead, would be read stale, and a write to it refused with 409. So DuckDB
-//! gets the snapshots with the timestamps 1, 2, 3 …, the head last, and no logs; of all but the head without totals.
-//! A transaction still sees one state of a table, that of its first use.
+//! DuckDB reads a table as of the start of its transaction, by its own clock. It picks the newest snapshot up to that
+//! time, and an older metadata file from the log if the table has changed since. If another writer committed after the
+//! start, or has a fast clock, reads would be stale and writes would fail with 409. The gateway therefore gives the
+//! snapshots the timestamps 1, 2, 3 and so on, with the head last. It removes the logs, and the totals of all snapshots
+//! but the head. A transaction still sees one state of each table, as of its first use.
 //!
-//! Old snapshots can be read `AT (VERSION => …)`, with the columns of today, as a heap shows old rows: who reads an old
-//! state does so for a snapshot of PostgreSQL, whose columns are always today's. `AT (TIMESTAMP => …)` would read the head,
-//! whatever the time. What DuckDB commits on top of such an answer carries the real time.
+//! `AT (VERSION => …)` reads an old snapshot with the current columns, because it serves a PostgreSQL snapshot, which
+//! also sees old heap rows with the current columns. `AT (TIMESTAMP => …)` would always read the head. Snapshots that
+//! DuckDB commits still carry the real time.
 //!
-//! The properties [`STATE`] and [`UUID`] name the state and the table, so that a transaction can ask which ones it reads.
+//! The added properties [`STATE`] and [`UUID`] let a transaction find out which state and table it is reading.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -21,22 +21,22 @@ use super::rewrite::Rewrite;
 use super::schema_ids::{self, Schema};
 use super::specs;
 
-/// Most snapshots that DuckDB gets to see: it reads all of them whenever a transaction first uses the table.
+/// The maximum number of snapshots shown to DuckDB, which parses all of them when a transaction first uses the table.
 const SNAPSHOTS_MAX: usize = 1000;
 
-/// A property that only DuckDB sees: equal for equal rows under equal names, whatever becomes of the table's name.
+/// A synthetic property that identifies the table's rows and column names, regardless of the table's name.
 pub const STATE: &str = "coldfront.state";
 
-/// Another one: Iceberg's own name for the table.
+/// A synthetic property with the table's UUID.
 const UUID: &str = "coldfront.table-uuid";
 
-pub const REWRITE: Rewrite = Rewrite { what: "table", max_bytes: 256 * 1024 * 1024, change: with_head_in_sight };
+pub const REWRITE: Rewrite = Rewrite { what: "table", max_bytes: 256 * 1024 * 1024, change: rewrite_history };
 
-/// A JSON object whose values pass byte for byte.
+/// A JSON object whose values are preserved verbatim.
 pub type Object<'a> = BTreeMap<String, &'a RawValue>;
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct TableResponse<'a> {
     metadata: Metadata<'a>,
     #[serde(flatten)]
     rest: Object<'a>,
@@ -71,12 +71,12 @@ struct Snapshot<'a> {
     rest: Object<'a>,
 }
 
-/// The answer with another history of the table; None if it holds no table.
-fn with_head_in_sight(answer: &[u8]) -> Option<Vec<u8>> {
-    let mut answer: Object = serde_json::from_slice(answer).ok()?;
-    let mut metadata: Object = serde_json::from_str(answer.remove("metadata")?.get()).ok()?;
+/// Rewrites the history in a response. Returns `None` if it contains no table metadata.
+fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
+    let mut response: Object = serde_json::from_slice(response).ok()?;
+    let mut metadata: Object = serde_json::from_str(response.remove("metadata")?.get()).ok()?;
     let snapshots = match parsed::<Option<i64>>(&metadata, "current-snapshot-id")? {
-        // Any snapshot would be taken for the head; writers of old say -1 for "none".
+        // DuckDB would treat any listed snapshot as the head. Older writers use -1 for "none".
         None | Some(-1) => Vec::new(),
         Some(head) => in_order(&metadata, head)?,
     };
@@ -121,16 +121,16 @@ fn with_head_in_sight(answer: &[u8]) -> Option<Vec<u8>> {
             metadata
         },
     };
-    serde_json::to_vec(&Answer { metadata, rest: answer }).ok()
+    serde_json::to_vec(&TableResponse { metadata, rest: response }).ok()
 }
 
-/// Which table it is, which rows it has, and what its columns are called.
+/// Builds the value of [`STATE`] from the table's UUID, snapshot ID and schema ID.
 fn state(metadata: &Object) -> String {
     let part = |name| metadata.get(name).map_or("", |value| value.get());
     ["table-uuid", "current-snapshot-id", "current-schema-id"].map(part).join(" ")
 }
 
-/// The newest snapshots, oldest first and the head last, dated by their place.
+/// Returns the newest snapshots, oldest first and the head last, with their positions as timestamps.
 fn in_order<'a>(metadata: &Object<'a>, head: i64) -> Option<Vec<Snapshot<'a>>> {
     let snapshots: Vec<Object> = parsed(metadata, "snapshots")?;
     let mut snapshots: Vec<_> = snapshots.into_iter().map(Snapshot::read).collect::<Option<_>>()?;
@@ -139,12 +139,12 @@ fn in_order<'a>(metadata: &Object<'a>, head: i64) -> Option<Vec<Snapshot<'a>>> {
     });
     snapshots.drain(..snapshots.len().saturating_sub(SNAPSHOTS_MAX));
     let columns = metadata.get("current-schema-id").copied();
-    for (place, snapshot) in (1..).zip(&mut snapshots) {
-        snapshot.timestamp_ms = place;
+    for (position, snapshot) in (1..).zip(&mut snapshots) {
+        snapshot.timestamp_ms = position;
         if let Some(columns) = columns {
             snapshot.rest.insert("schema-id".into(), columns);
         }
-        // Half of DuckDB's work with a long history. It builds on the head's totals only.
+        // Summaries take half of DuckDB's time on a long history, and it uses only the head's totals.
         if let Some(summary) = snapshot.summary.as_mut().filter(|_| snapshot.snapshot_id != head) {
             summary.retain(|name, _| name == "operation");
         }
@@ -174,7 +174,7 @@ fn refs_to<'a>(snapshots: &[Snapshot], metadata: &Object<'a>) -> Option<Object<'
     Some(refs)
 }
 
-/// A part of an object; its default if it is missing or null, None if it is something else.
+/// Parses a member of an object. Returns the default if it is missing or null, and `None` if it has the wrong type.
 pub fn parsed<'a, T: serde::Deserialize<'a> + Default>(object: &Object<'a>, name: &str) -> Option<T> {
     match object.get(name) {
         Some(part) => serde_json::from_str::<Option<T>>(part.get()).ok().map(Option::unwrap_or_default),
@@ -192,8 +192,8 @@ mod tests {
 
     use super::*;
 
-    fn changed(answer: &Value) -> Value {
-        serde_json::from_slice(&with_head_in_sight(answer.to_string().as_bytes()).unwrap()).unwrap()
+    fn changed(response: &Value) -> Value {
+        serde_json::from_slice(&rewrite_history(response.to_string().as_bytes()).unwrap()).unwrap()
     }
 
     fn snapshot(id: i64, sequence: i64, timestamp: i64) -> Value {
@@ -202,7 +202,7 @@ mod tests {
             "manifest-list": format!("m{id}")})
     }
 
-    /// As one that is not the head is shown.
+    /// The rewritten form of a snapshot other than the head.
     fn past(id: i64, sequence: i64, timestamp: i64) -> Value {
         let mut snapshot = snapshot(id, sequence, timestamp);
         snapshot["summary"] = json!({"operation": "append"});
@@ -210,14 +210,14 @@ mod tests {
     }
 
     /// Ids and timestamps.
-    fn shown(answer: &Value) -> Vec<(i64, i64)> {
-        let snapshots = answer["metadata"]["snapshots"].as_array().unwrap();
+    fn shown(response: &Value) -> Vec<(i64, i64)> {
+        let snapshots = response["metadata"]["snapshots"].as_array().unwrap();
         snapshots.iter().map(|s| (s["snapshot-id"].as_i64().unwrap(), s["timestamp-ms"].as_i64().unwrap())).collect()
     }
 
     #[test]
     fn the_head_is_the_last_of_the_snapshots_and_long_ago() {
-        let answer = changed(&json!({
+        let response = changed(&json!({
             "metadata-location": "s3://l/t/v3.json",
             "metadata": {
                 "current-snapshot-id": 8, "last-sequence-number": 3, "last-updated-ms": 1_900_000_000_000i64,
@@ -234,15 +234,15 @@ mod tests {
                 "snapshot-log": [], "metadata-log": [], "properties": {STATE: " 8 "},
                 "refs": {"main": {"snapshot-id": 8, "type": "branch"}, "old": {"snapshot-id": -7, "type": "tag"}}},
             "config": {"a": "b"}});
-        assert_eq!(answer, expected);
+        assert_eq!(response, expected);
     }
 
     #[test]
     fn properties_name_the_state_and_the_table() {
         let metadata = json!({"table-uuid": "u", "current-snapshot-id": 8, "current-schema-id": 3,
             "snapshots": [snapshot(8, 1, 1)], "properties": {"a": "b"}});
-        let answer = changed(&json!({"metadata": metadata}));
-        assert_eq!(answer["metadata"]["properties"], json!({"a": "b", STATE: "\"u\" 8 3", UUID: "u"}));
+        let response = changed(&json!({"metadata": metadata}));
+        assert_eq!(response["metadata"]["properties"], json!({"a": "b", STATE: "\"u\" 8 3", UUID: "u"}));
     }
 
     #[test]
@@ -250,8 +250,8 @@ mod tests {
         let mut old = snapshot(1, 1, 1);
         old["schema-id"] = json!(0);
         let metadata = json!({"current-snapshot-id": 2, "current-schema-id": 3, "snapshots": [old, snapshot(2, 2, 2)]});
-        let answer = changed(&json!({"metadata": metadata}));
-        let shown: Vec<_> = (0..2).map(|n| answer["metadata"]["snapshots"][n]["schema-id"].clone()).collect();
+        let response = changed(&json!({"metadata": metadata}));
+        let shown: Vec<_> = (0..2).map(|n| response["metadata"]["snapshots"][n]["schema-id"].clone()).collect();
         assert_eq!(shown, [3, 3]);
     }
 
@@ -268,33 +268,33 @@ mod tests {
     #[test]
     fn a_head_that_is_not_the_newest_snapshot_still_comes_last() {
         let snapshots = [snapshot(1, 1, 10), snapshot(2, 2, 20), snapshot(3, 3, 30)];
-        let answer = changed(&json!({"metadata": {"current-snapshot-id": 2, "snapshots": snapshots}}));
-        assert_eq!(shown(&answer), [(1, 1), (3, 2), (2, 3)]);
+        let response = changed(&json!({"metadata": {"current-snapshot-id": 2, "snapshots": snapshots}}));
+        assert_eq!(shown(&response), [(1, 1), (3, 2), (2, 3)]);
     }
 
     #[test]
     fn snapshots_without_sequence_numbers_go_by_their_time() {
         let snapshots = [json!({"snapshot-id": 1, "timestamp-ms": 20}), json!({"snapshot-id": 2, "timestamp-ms": 10})];
-        let answer = changed(&json!({"metadata": {"current-snapshot-id": 1, "snapshots": snapshots}}));
-        assert_eq!(shown(&answer), [(2, 1), (1, 2)]);
+        let response = changed(&json!({"metadata": {"current-snapshot-id": 1, "snapshots": snapshots}}));
+        assert_eq!(shown(&response), [(2, 1), (1, 2)]);
     }
 
     #[test]
     fn of_a_long_history_the_newest_part_is_shown() {
         let snapshots: Vec<Value> = (1..=1500).map(|n| snapshot(n, n, n)).collect();
         let refs = json!({"main": {"snapshot-id": 7}, "tag": {"snapshot-id": 8}, "new": {"snapshot-id": 1400}});
-        let answer = changed(&json!({"metadata": {"current-snapshot-id": 7, "snapshots": snapshots, "refs": refs}}));
-        let shown = shown(&answer);
+        let response = changed(&json!({"metadata": {"current-snapshot-id": 7, "snapshots": snapshots, "refs": refs}}));
+        let shown = shown(&response);
         assert_eq!((shown.len(), shown[0], shown[998], shown[999]), (1000, (502, 1), (1500, 999), (7, 1000)));
-        assert_eq!(answer["metadata"]["refs"], json!({"main": {"snapshot-id": 7}, "new": {"snapshot-id": 1400}}));
+        assert_eq!(response["metadata"]["refs"], json!({"main": {"snapshot-id": 7}, "new": {"snapshot-id": 1400}}));
     }
 
     #[test]
     fn a_table_without_a_head_has_no_snapshots() {
         for head in [json!(null), json!(-1)] {
             let metadata = json!({"current-snapshot-id": head, "last-updated-ms": 9, "snapshots": [snapshot(1, 1, 1)]});
-            let answer = changed(&json!({"metadata": metadata}));
-            assert_eq!((shown(&answer), &answer["metadata"]["last-updated-ms"]), (vec![], &json!(1)));
+            let response = changed(&json!({"metadata": metadata}));
+            assert_eq!((shown(&response), &response["metadata"]["last-updated-ms"]), (vec![], &json!(1)));
         }
         assert_eq!(shown(&changed(&json!({"metadata": {"snapshots": null, "refs": null}}))), []);
     }
@@ -305,7 +305,7 @@ mod tests {
         let text = format!(
             r#"{{"metadata":{{"schemas":[{{"schema-id":0,"fields":{default}}}],"current-snapshot-id":null}}}}"#
         );
-        let changed = String::from_utf8(with_head_in_sight(text.as_bytes()).unwrap()).unwrap();
+        let changed = String::from_utf8(rewrite_history(text.as_bytes()).unwrap()).unwrap();
         assert!(changed.contains(default), "{changed}");
     }
 
@@ -317,7 +317,7 @@ mod tests {
             r#"{"metadata":{"current-snapshot-id":"1","snapshots":[]}}"#,
         ];
         for body in ["", "{", "[]", "{}"].into_iter().chain(strange) {
-            assert_eq!(with_head_in_sight(body.as_bytes()), None, "{body}");
+            assert_eq!(rewrite_history(body.as_bytes()), None, "{body}");
         }
     }
 }

@@ -1,12 +1,12 @@
-//! `GET …/tables/{table}`: the table as it is now, also where the catalog's read replicas lag behind its commits; and no other
-//! table of that name than the one that PostgreSQL's relation has.
+//! `GET …/tables/{table}` loads a table's current state, and waits if a read replica of the catalog lags behind. It
+//! rejects a table whose UUID differs from the one that PostgreSQL expects.
 
 use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 
-use super::Asked;
+use super::ClientRequest;
 use super::forward::upstream_request;
 use super::{head, rewrite};
 use crate::gateway::acknowledged::{CatchingUp, Shown};
@@ -17,9 +17,9 @@ use crate::gateway::problem::ProblemKind;
 use crate::gateway::registry::Entry;
 use crate::gateway::table;
 
-pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut asked: Asked) -> Response<Body> {
-    rewrite::ask_for_plain_text(&mut asked);
-    let mut request = match upstream_request(asked).await {
+pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incoming: ClientRequest) -> Response<Body> {
+    rewrite::disable_compression(&mut incoming);
+    let mut request = match upstream_request(incoming).await {
         Ok(request) => request,
         Err(refusal) => return refusal,
     };
@@ -27,33 +27,33 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut asked
     let known_as = entry.plain(&namespace);
     let is_other = |shown: Option<&Shown>| entry.is_other(&known_as, &name, shown.and_then(Shown::uuid));
     let is_behind = |shown: Option<&Shown>| entry.is_behind(shown, &namespace, &name);
-    if let Some(answer) = entry.heads.get(&key) {
-        let shown = Shown::read(&answer);
-        // Another table may have been there until lately.
+    if let Some(response) = entry.heads.get(&key) {
+        let shown = Shown::read(&response);
+        // The cached response may be outdated, or describe an earlier table of the same name.
         if !is_behind(shown.as_ref()) && !is_other(shown.as_ref()) {
-            return rewrite::finish(Ok((rewrite::json_head(), answer)), &head::REWRITE).await;
+            return rewrite::finish(Ok((rewrite::json_head(), response)), &head::REWRITE).await;
         }
     }
     let mut catching_up = CatchingUp::default();
     let route = Route::Table { namespace: namespace.clone(), table: name.clone() };
     loop {
         let (again, began) = (request.copy(), Instant::now());
-        let answer = rewrite::fetch(entry, &route, request, &head::REWRITE).await;
-        let shown = answer.as_ref().ok().and_then(|(_, bytes)| Shown::read(bytes));
-        let asks_again = match &answer {
+        let response = rewrite::fetch(entry, &route, request, &head::REWRITE).await;
+        let shown = response.as_ref().ok().and_then(|(_, bytes)| Shown::read(bytes));
+        let should_retry = match &response {
             Ok(_) => is_behind(shown.as_ref()),
             Err(refusal) => refusal.status() == StatusCode::NOT_FOUND && is_behind(None),
         };
         request = match again {
-            Some(again) if asks_again => again,
+            Some(again) if should_retry => again,
             _ if is_other(shown.as_ref()) => {
                 return unavailable(entry, ProblemKind::OtherTable, &entry.other_table(&known_as, &name));
             }
             _ => {
-                if let Ok((_, answer)) = &answer {
-                    entry.heads.keep(key, began, answer);
+                if let Ok((_, response)) = &response {
+                    entry.heads.keep(key, began, response);
                 }
-                return rewrite::finish(answer, &head::REWRITE).await;
+                return rewrite::finish(response, &head::REWRITE).await;
             }
         };
         if !catching_up.wait().await {

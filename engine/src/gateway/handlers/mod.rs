@@ -1,6 +1,6 @@
-//! What the requests mean, one file per verb. This layer neither parses HTTP nor opens connections.
+//! The request handlers, one file for each operation. They neither parse HTTP nor open connections.
 //!
-//! Most of the protocol is passed on as it is (`forward`). Verbs that need more have their own file.
+//! Most requests are passed on unchanged by `forward`.
 
 mod change;
 mod commit;
@@ -28,38 +28,40 @@ use super::missing;
 use super::registry::Entry;
 pub use head::STATE;
 
-/// A request whose sender is known.
-pub struct Asked {
+/// An authenticated request.
+pub struct ClientRequest {
     pub method: Method,
     /// From `/v1` on, still encoded.
     pub path_and_query: String,
-    /// What may go to the catalog.
+    /// The headers to forward to the catalog.
     pub headers: HeaderMap,
     pub body: Body,
-    /// Length of the body, if the client told it.
+    /// The length of the body, if the client declared it.
     pub length_bytes: Option<u64>,
 }
 
-/// Answers one request.
-pub async fn answer(entry: Arc<Entry>, route: Route, mut asked: Asked) -> Response<Body> {
+/// Handles one request.
+pub async fn answer(entry: Arc<Entry>, route: Route, mut incoming: ClientRequest) -> Response<Body> {
     match route {
         Route::Config => {
-            asked.path_and_query = missing::of_warehouse(&asked.path_and_query);
-            rewrite::forward(&entry, &route, asked, config::REWRITE).await
+            incoming.path_and_query = missing::of_warehouse(&incoming.path_and_query);
+            rewrite::forward(&entry, &route, incoming, config::REWRITE).await
         }
         Route::Tokens => refuse_token::post(),
-        Route::CommitTable { namespace, table } => commit::table(entry, namespace, table, asked).await,
-        Route::CommitTransaction => commit::transaction(entry, asked).await,
-        Route::Table { namespace, table } if asked.method == Method::GET => {
-            load::load(&entry, namespace, table, asked).await
+        Route::CommitTable { namespace, table } => commit::table(entry, namespace, table, incoming).await,
+        Route::CommitTransaction => commit::transaction(entry, incoming).await,
+        Route::Table { namespace, table } if incoming.method == Method::GET => {
+            load::load(&entry, namespace, table, incoming).await
         }
-        Route::Table { ref namespace, ref table } if asked.method == Method::DELETE => {
-            drop::drop(&entry, &route, namespace, table, asked).await
+        Route::Table { ref namespace, ref table } if incoming.method == Method::DELETE => {
+            drop::drop(&entry, &route, namespace, table, incoming).await
         }
-        // A table that is created or registered is shown like one that is loaded.
-        Route::Tables if asked.method == Method::POST => rewrite::forward(&entry, &route, asked, head::REWRITE).await,
-        Route::Namespace { ref namespace } if asked.method != Method::POST => {
-            namespace::look(&entry, &route, namespace, asked).await
+        // The response to creating or registering a table is rewritten like that to loading one.
+        Route::Tables if incoming.method == Method::POST => {
+            rewrite::forward(&entry, &route, incoming, head::REWRITE).await
+        }
+        Route::Namespace { ref namespace } if incoming.method != Method::POST => {
+            namespace::look(&entry, &route, namespace, incoming).await
         }
         Route::Namespaces
         | Route::Namespace { .. }
@@ -67,6 +69,6 @@ pub async fn answer(entry: Arc<Entry>, route: Route, mut asked: Asked) -> Respon
         | Route::Table { .. }
         | Route::BelowTable
         | Route::Views
-        | Route::Other => forward::forward(&entry, &route, asked).await,
+        | Route::Other => forward::forward(&entry, &route, incoming).await,
     }
 }

@@ -1,15 +1,15 @@
-//! `GET …/namespaces/{namespace}`, by which DuckDB asks whether there is one. It may remember those that are missing.
+//! `GET …/namespaces/{namespace}` is DuckDB's existence check. Misses are recorded, because DuckDB may cache them.
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 
-use super::Asked;
+use super::ClientRequest;
 use super::forward::forward;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
 
-pub async fn look(entry: &Entry, route: &Route, namespace: &[String], asked: Asked) -> Response<Body> {
-    let response = forward(entry, route, asked).await;
+pub async fn look(entry: &Entry, route: &Route, namespace: &[String], incoming: ClientRequest) -> Response<Body> {
+    let response = forward(entry, route, incoming).await;
     if response.status() == StatusCode::NOT_FOUND && entry.upstream.embedded().is_none() {
         entry.missing.note(namespace);
     }

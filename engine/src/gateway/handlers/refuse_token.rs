@@ -1,4 +1,4 @@
-//! `POST /v1/oauth/tokens`: the gateway gives no tokens away, its own or the catalog's.
+//! `POST /v1/oauth/tokens` is rejected. The gateway hands out neither its own tokens nor the catalog's.
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
@@ -9,6 +9,6 @@ pub fn post() -> Response<Body> {
     error(
         StatusCode::NOT_FOUND,
         "NotFoundException",
-        "the ColdFront gateway gives no tokens: use the one you came with",
+        "the ColdFront gateway does not issue tokens: keep using the current one",
     )
 }

@@ -1,11 +1,11 @@
-//! Changes the body of a catalog's answer on its way to the client.
+//! Rewrites the body of a catalog response before it reaches the client.
 
 use axum::body::{Body, Bytes};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::response::Parts;
 use axum::http::{HeaderValue, Response, StatusCode};
 
-use super::Asked;
+use super::ClientRequest;
 use super::deliver::deliver;
 use super::forward::upstream_request;
 use crate::gateway::api::error_model::error;
@@ -14,34 +14,34 @@ use crate::gateway::registry::Entry;
 use crate::gateway::store::body;
 use crate::gateway::store::upstream::UpstreamRequest;
 
-/// What to do to a body.
+/// A transformation of a response body.
 pub struct Rewrite {
-    /// What the body holds, for messages.
+    /// A description of the body, for error messages.
     pub what: &'static str,
     /// Largest body that is read, in bytes.
     pub max_bytes: usize,
-    /// Gives the new body; None leaves it as it is.
+    /// Returns the new body, or `None` to leave it unchanged.
     pub change: fn(&[u8]) -> Option<Vec<u8>>,
 }
 
-/// An answer with its whole body, or what the client gets instead.
+/// A buffered successful response, or the error response for the client.
 pub type Fetched = Result<(Parts, Bytes), Response<Body>>;
 
-/// Passes a request on, and its answer back with another body, if it is a success.
-pub async fn forward(entry: &Entry, route: &Route, mut asked: Asked, rewrite: Rewrite) -> Response<Body> {
-    ask_for_plain_text(&mut asked);
-    match upstream_request(asked).await {
+/// Forwards a request, and rewrites the response if it is successful.
+pub async fn forward(entry: &Entry, route: &Route, mut incoming: ClientRequest, rewrite: Rewrite) -> Response<Body> {
+    disable_compression(&mut incoming);
+    match upstream_request(incoming).await {
         Ok(request) => finish(fetch(entry, route, request, &rewrite).await, &rewrite).await,
         Err(refusal) => refusal,
     }
 }
 
-/// The answer is going to be read here.
-pub fn ask_for_plain_text(asked: &mut Asked) {
-    asked.headers.remove(ACCEPT_ENCODING);
+/// Disables compression, because the gateway has to parse the response.
+pub fn disable_compression(incoming: &mut ClientRequest) {
+    incoming.headers.remove(ACCEPT_ENCODING);
 }
 
-/// Passes a request on and reads the answer.
+/// Forwards a request and buffers the response.
 pub async fn fetch(entry: &Entry, route: &Route, request: UpstreamRequest, rewrite: &Rewrite) -> Fetched {
     let response = deliver(entry, route, entry.upstream.send(request).await).await;
     if response.status() != StatusCode::OK {
@@ -51,27 +51,31 @@ pub async fn fetch(entry: &Entry, route: &Route, request: UpstreamRequest, rewri
     match body::collect(body, rewrite.max_bytes).await {
         Ok(bytes) => Ok((parts, bytes)),
         Err(_) => {
-            let text = format!("the Iceberg catalog at {} gave half a {}", entry.upstream.address(), rewrite.what);
+            let text = format!(
+                "the Iceberg catalog at {} sent an incomplete {} response",
+                entry.upstream.address(),
+                rewrite.what
+            );
             Err(error(StatusCode::BAD_GATEWAY, "ServiceFailureException", &text))
         }
     }
 }
 
-/// Of an answer that did not come from the catalog just now.
+/// Returns the status and headers for a cached response.
 pub fn json_head() -> Parts {
     let mut response = Response::new(());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.into_parts().0
 }
 
-/// The answer for the client.
+/// Applies the rewrite and builds the response for the client.
 pub async fn finish(fetched: Fetched, rewrite: &Rewrite) -> Response<Body> {
     let (mut parts, bytes) = match fetched {
         Ok(answer) => answer,
         Err(refusal) => return refusal,
     };
     let (original, change) = (bytes.clone(), rewrite.change);
-    // Not on a thread that moves bytes: a large one takes a while.
+    // Rewriting a large body would block a worker thread of the runtime.
     let bytes = match tokio::task::spawn_blocking(move || change(&original)).await {
         Ok(Some(changed)) => changed.into(),
         Ok(None) | Err(_) => bytes,

@@ -1,21 +1,21 @@
-//! Ids of schemas, as DuckDB has to see them: so that the one it gives to a new schema is free.
+//! Remaps schema IDs so that the ID which DuckDB picks for a new schema is always free.
 //!
-//! For DuckDB that is the current one's plus one, and it refuses where it is taken. So it is once columns became what they
-//! were before: DuckDB finds the schema that was the same and makes it current again, as it should. Therefore all schemas but
-//! the current one are shown with ids far away, and what DuckDB says of them is put back in its commits.
+//! DuckDB uses the current ID plus one, and fails if that is taken. This happens after a table returns to an earlier
+//! set of columns, because DuckDB then correctly makes the earlier schema current again. The gateway therefore adds a
+//! large offset to the IDs of all schemas except the current one, and removes it from DuckDB's commits.
 //!
-//! An added schema gets its id from the catalog, whatever the commit says. So a commit speaks of it as of the last one
-//! added (-1 in `set-current-schema`: Iceberg's REST specification), and snapshots of the same commit leave it out, which
-//! they may (table specification, "Snapshots").
+//! The catalog assigns the ID of a new schema, regardless of the commit. A commit therefore refers to it as the last
+//! one added (-1 in `set-current-schema`, see the Iceberg REST specification). Snapshots in the same commit omit the
+//! ID, which the table specification allows (section "Snapshots").
 
 use serde::Serialize;
 use serde_json::Value;
 
 use super::head::{Object, number, parsed};
 
-/// What is added to the ids of schemas that are not current. Real ids are given one after the other; but some tables have one
-/// from here on, by a transaction that dropped a column and added another. Those are shown from twice this on.
-const FAR: i64 = 1 << 24;
+/// The offset for schemas that are not current. Real IDs are sequential, but some tables got one at or above this value
+/// from a transaction that dropped a column and added another. Those tables use twice the offset.
+const ID_OFFSET: i64 = 1 << 24;
 
 /// A schema as DuckDB sees it.
 #[derive(Serialize)]
@@ -26,20 +26,20 @@ pub struct Schema<'a> {
     rest: Object<'a>,
 }
 
-/// The schemas of a table's metadata; None if they are not understood.
+/// Returns the table's schemas with remapped IDs, or `None` if they cannot be parsed.
 pub fn shown<'a>(metadata: &Object<'a>) -> Option<Vec<Schema<'a>>> {
     let current = number(metadata, "current-schema-id");
-    let far = if current.is_some_and(|id| id >= FAR) { 2 * FAR } else { FAR };
+    let offset = if current.is_some_and(|id| id >= ID_OFFSET) { 2 * ID_OFFSET } else { ID_OFFSET };
     let show = |mut rest: Object<'a>| {
         let id = number(&rest, "schema-id")?;
         rest.remove("schema-id");
         let is_current = current.is_none_or(|current| current == id);
-        Some(Schema { schema_id: if is_current { id } else { id + far }, rest })
+        Some(Schema { schema_id: if is_current { id } else { id + offset }, rest })
     };
     parsed::<Vec<Object>>(metadata, "schemas")?.into_iter().map(show).collect()
 }
 
-/// The body of a commit as the catalog has to see it; None if that is how it is.
+/// Restores the real IDs in the body of a commit. Returns `None` if nothing changes.
 pub fn put_back(body: &[u8]) -> Option<Vec<u8>> {
     if !std::str::from_utf8(body).ok()?.contains("set-current-schema") {
         return None;
@@ -53,7 +53,7 @@ pub fn put_back(body: &[u8]) -> Option<Vec<u8>> {
     changed.then(|| serde_json::to_vec(&commit).ok())?
 }
 
-/// The same for one table's part; whether it changed. A table that is being made has no other schemas.
+/// Restores the IDs for one table, and returns true if any changed. A new table has no remapped schemas.
 fn put_back_in(table: &mut Value) -> bool {
     let is_new = |requirement: &Value| requirement["type"] == "assert-create";
     if table.get("requirements").and_then(Value::as_array).is_some_and(|r| r.iter().any(is_new)) {
@@ -66,15 +66,16 @@ fn put_back_in(table: &mut Value) -> bool {
             Some("add-schema") => {
                 let Some(id) = update["schema"]["schema-id"].as_i64() else { continue };
                 added.push(id);
-                // It follows on one that was made current again in the same commit. The catalog takes the next free one.
-                if near(id) != id {
-                    update["schema"]["schema-id"] = near(id).into();
+                // This ID was derived from an old schema that the same commit made current. The catalog assigns the
+                // next free one.
+                if real_id(id) != id {
+                    update["schema"]["schema-id"] = real_id(id).into();
                     changed = true;
                 }
             }
             Some("set-current-schema") => {
                 let Some(id) = update["schema-id"].as_i64() else { continue };
-                let real = if added.last() == Some(&id) { -1 } else { near(id) };
+                let real = if added.last() == Some(&id) { -1 } else { real_id(id) };
                 update["schema-id"] = real.into();
                 changed |= real != id;
             }
@@ -84,9 +85,9 @@ fn put_back_in(table: &mut Value) -> bool {
                 if added.contains(&id) {
                     snapshot.remove("schema-id");
                 } else {
-                    snapshot.insert("schema-id".into(), near(id).into());
+                    snapshot.insert("schema-id".into(), real_id(id).into());
                 }
-                changed |= added.contains(&id) || near(id) != id;
+                changed |= added.contains(&id) || real_id(id) != id;
             }
             _ => {}
         }
@@ -94,10 +95,10 @@ fn put_back_in(table: &mut Value) -> bool {
     changed
 }
 
-fn near(id: i64) -> i64 {
+fn real_id(id: i64) -> i64 {
     match id {
-        id if id >= 2 * FAR => id - 2 * FAR,
-        id if id >= FAR => id - FAR,
+        id if id >= 2 * ID_OFFSET => id - 2 * ID_OFFSET,
+        id if id >= ID_OFFSET => id - ID_OFFSET,
         id => id,
     }
 }
@@ -118,17 +119,17 @@ mod tests {
         let set = |id: i64| json!({"action": "set-current-schema", "schema-id": id});
         let snapshot = |of: Value| json!({"action": "add-snapshot", "snapshot": of});
         let id = 9_007_199_254_740_993_i64;
-        let asked = json!({"table-changes": [
+        let incoming = json!({"table-changes": [
             {"identifier": {"namespace": ["n"], "name": "a"}, "requirements": [{"type": "assert-table-uuid"}],
              "updates": [add, set(1), snapshot(json!({"snapshot-id": id, "schema-id": 1}))]},
-            {"updates": [set(FAR + 4), snapshot(json!({"snapshot-id": 8, "schema-id": FAR + 4}))]},
+            {"updates": [set(ID_OFFSET + 4), snapshot(json!({"snapshot-id": 8, "schema-id": ID_OFFSET + 4}))]},
             {"updates": [snapshot(json!({"snapshot-id": 8, "schema-id": 1}))]}]});
         let expected = json!({"table-changes": [
             {"identifier": {"namespace": ["n"], "name": "a"}, "requirements": [{"type": "assert-table-uuid"}],
              "updates": [add, set(-1), snapshot(json!({"snapshot-id": id}))]},
             {"updates": [set(4), snapshot(json!({"snapshot-id": 8, "schema-id": 4}))]},
             {"updates": [snapshot(json!({"snapshot-id": 8, "schema-id": 1}))]}]});
-        assert_eq!(sent(&asked), Some(expected));
+        assert_eq!(sent(&incoming), Some(expected));
         assert_eq!(sent(&json!({"updates": [add, set(1)]})), Some(json!({"updates": [add, set(-1)]})));
     }
 
@@ -136,17 +137,18 @@ mod tests {
     fn a_schema_that_follows_on_an_old_one_gets_an_id_near_it() {
         let add = |id: i64| json!({"action": "add-schema", "schema": {"schema-id": id}});
         let set = |id: i64| json!({"action": "set-current-schema", "schema-id": id});
-        let asked = json!({"updates": [set(FAR), add(FAR + 1), set(FAR + 1)]});
-        assert_eq!(sent(&asked), Some(json!({"updates": [set(0), add(1), set(-1)]})));
+        let incoming = json!({"updates": [set(ID_OFFSET), add(ID_OFFSET + 1), set(ID_OFFSET + 1)]});
+        assert_eq!(sent(&incoming), Some(json!({"updates": [set(0), add(1), set(-1)]})));
     }
 
     #[test]
     fn ids_that_are_far_away_themselves_stay_apart() {
         let metadata =
-            json!({"current-schema-id": FAR + 1, "schemas": [{"schema-id": 1}, {"schema-id": FAR + 1}]}).to_string();
+            json!({"current-schema-id": ID_OFFSET + 1, "schemas": [{"schema-id": 1}, {"schema-id": ID_OFFSET + 1}]})
+                .to_string();
         let shown = shown(&serde_json::from_str(&metadata).unwrap()).unwrap();
-        assert_eq!(shown.iter().map(|schema| schema.schema_id).collect::<Vec<_>>(), [1 + 2 * FAR, 1 + FAR]);
-        assert_eq!(near(1 + 2 * FAR), 1);
+        assert_eq!(shown.iter().map(|schema| schema.schema_id).collect::<Vec<_>>(), [1 + 2 * ID_OFFSET, 1 + ID_OFFSET]);
+        assert_eq!(real_id(1 + 2 * ID_OFFSET), 1);
     }
 
     #[test]

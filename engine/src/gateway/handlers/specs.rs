@@ -1,23 +1,23 @@
-//! Partition specs, as DuckDB has to see them: with a column for every field.
+//! Rewrites partition specs so that every field has a source column.
 //!
-//! DuckDB looks for the column of each partition field that files have or had. Where another program dropped it, a read fails
-//! or ends the process (DuckDB 1.5.5). Such a field is shown as one of another column, with the transform `void`: DuckDB
-//! finds no value of it in any file, and leaves out no file for it.
+//! DuckDB 1.5.5 looks up the source column of every current or former partition field. If another program has dropped
+//! it, a read fails or aborts the process. Such a field is presented as the `void` transform of another column. DuckDB
+//! finds no value for it in any file, and so prunes nothing by it.
 
 use serde_json::Value;
 
 use super::head::{Object, number, parsed};
 
-/// What is added to the ids of such fields, so that no file has them.
-const FAR: i64 = 1 << 24;
+/// The offset added to the IDs of such fields, so that they match no file.
+const ID_OFFSET: i64 = 1 << 24;
 
-/// Types of which any bytes are a value, or nearly so.
-const TEXTS: &[&str] = &["binary", "string"];
+/// Types for which almost any byte string is a valid value.
+const STRING_TYPES: &[&str] = &["binary", "string"];
 
-/// The partition specs of a table's metadata; None if they are not understood.
+/// Returns the rewritten partition specs, or `None` if they cannot be parsed.
 pub fn shown(metadata: &Object) -> Option<Vec<Value>> {
     let mut specs: Vec<Value> = parsed(metadata, "partition-specs")?;
-    // The columns of a table's only spec are there.
+    // If the table has only one spec, all its source columns exist.
     if specs.len() > 1 {
         let schemas: Vec<Value> = parsed(metadata, "schemas")?;
         let current = number(metadata, "current-schema-id")?;
@@ -25,7 +25,8 @@ pub fn shown(metadata: &Object) -> Option<Vec<Value>> {
         for spec in &mut specs {
             for field in spec.get_mut("fields")?.as_array_mut()? {
                 if let Some(id) = field["source-id"].as_i64().filter(|id| column(schema, *id).is_none()) {
-                    // Its schema may be gone too. Without an answer here the table would be shown as it is, with a stale head.
+                    // The old schema may have been removed too. Use a default type, because failing here would skip the
+                    // whole rewrite and allow stale reads.
                     let dropped = schemas.iter().find_map(|schema| column(schema, id)?["type"].as_str());
                     replace(field, dropped.unwrap_or("string"), schema)?;
                 }
@@ -49,26 +50,27 @@ fn replace(field: &mut Value, dropped: &str, schema: &Value) -> Option<()> {
     let transform = field["transform"].as_str()?;
     let keeps_type = transform == "identity" || transform.starts_with("truncate");
     let values = if keeps_type { dropped } else { "int" };
-    field["source-id"] = stand_in(schema, values)?.into();
+    field["source-id"] = substitute_column(schema, values)?.into();
     field["transform"] = "void".into();
-    field["field-id"] = (field["field-id"].as_i64()? + FAR).into();
+    field["field-id"] = (field["field-id"].as_i64()? + ID_OFFSET).into();
     Some(())
 }
 
-/// A column to name instead of one with such values: for a condition on it, DuckDB reads their bounds as its own.
-fn stand_in(schema: &Value, values: &str) -> Option<i64> {
+/// Picks a substitute column of a compatible type. For a predicate on it, DuckDB decodes the field's bounds as that
+/// type.
+fn substitute_column(schema: &Value, values: &str) -> Option<i64> {
     let columns = schema["fields"].as_array()?;
     let of = |types: &[&str]| types.iter().find_map(|ty| columns.iter().find(|c| c["type"] == *ty));
-    of(alike(values)).or_else(|| of(TEXTS)).or(columns.first())?["id"].as_i64()
+    of(compatible_types(values)).or_else(|| of(STRING_TYPES)).or(columns.first())?["id"].as_i64()
 }
 
-/// Types whose values take as many bytes; last the one that such a column may have been promoted to.
-fn alike(ty: &str) -> &'static [&'static str] {
+/// Returns the types with the same encoded width, followed by the one that such a column may have been promoted to.
+fn compatible_types(ty: &str) -> &'static [&'static str] {
     match ty {
         "boolean" => &["boolean"],
         "int" | "date" | "float" => &["int", "date", "float", "long"],
         "long" | "double" | "time" | "timestamp" | "timestamptz" => &["long", "double", "timestamp", "timestamptz"],
-        _ => TEXTS,
+        _ => STRING_TYPES,
     }
 }
 
@@ -98,9 +100,9 @@ mod tests {
             field(1003, 1, "bucket[2]"),
         ];
         let expected = [
-            field(1000 + FAR, 5, "void"),
-            field(1001 + FAR, 6, "void"),
-            field(1002 + FAR, 1, "void"),
+            field(1000 + ID_OFFSET, 5, "void"),
+            field(1001 + ID_OFFSET, 6, "void"),
+            field(1002 + ID_OFFSET, 1, "void"),
             field(1003, 1, "bucket[2]"),
         ];
         assert_eq!(
@@ -108,8 +110,8 @@ mod tests {
             Some(vec![json!({"fields": expected}), json!({"fields": []})])
         );
         let forgotten = json!([{"fields": [field(1000, 9, "identity")]}, {"fields": []}]);
-        assert_eq!(shown(forgotten).unwrap()[0], json!({"fields": [field(1000 + FAR, 5, "void")]}));
-        // The only one is left as it is, and what is not understood too.
+        assert_eq!(shown(forgotten).unwrap()[0], json!({"fields": [field(1000 + ID_OFFSET, 5, "void")]}));
+        // A single spec is left unchanged, and so is input that cannot be parsed.
         assert_eq!(shown(json!([{"fields": old}])), Some(vec![json!({"fields": old})]));
         assert_eq!(shown(json!([{"fields": 7}, {}])), None);
     }
