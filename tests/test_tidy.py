@@ -15,8 +15,8 @@ LINES_MAX = 600
 LONG = {
     "tests/test_archiver.py", "tests/test_tiered.py",
 }  # fmt: skip
-# The one place that knows PostgreSQL's major versions, and two that have yet to ask it.
-KNOW_VERSIONS = {"extension/src/pg/compat.rs", "extension/src/ddl/columns.rs", "extension/src/tier/errors.rs"}
+# The one place that knows PostgreSQL's major versions.
+KNOW_VERSIONS = {"extension/src/pg/compat.rs"}
 # Where C interfaces are spoken to.
 UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "engine/src/duckdb/", "extension/src/")
 NOT_IN_A_BACKEND = {"iceberg", "parquet", "object_store", "libduckdb-sys", "duckdb", "tokio", "reqwest", "hyper"}

@@ -5,7 +5,7 @@
 use coldfront_core::{frame::Failure, sqlstate};
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys::panic::ErrorReport};
 
-use crate::{pg::interrupts, worker};
+use crate::{gucs, pg::interrupts};
 
 /// Everything that can go wrong between a backend and the lake.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ impl Error {
             }
             Self::EngineUnavailable { socket, cause } => (
                 Some(format!("Connecting to \"{socket}\" failed: {cause}.")),
-                Some(match worker::starts_engine() {
+                Some(match gucs::starts_engine() {
                     true => "See the server log for why the engine does not start.".to_owned(),
                     false => "The server does not start the engine: coldfront.engine_autostart is off, or \
                               coldfront.supervise does not name it. Start it, or change that."

@@ -1,40 +1,59 @@
-//! The ColdFront extension: what runs inside a PostgreSQL backend.
+//! The ColdFront extension: the code that runs inside a PostgreSQL backend.
 //!
-//! No Iceberg, Parquet or object-store library is linked here and no thread is started; the engine process does that
-//! work. Unsafe code lives in `pg/` and in the callbacks of `fdw/`, `txn/`, `ddl/` and `worker/`.
+//! It links no Iceberg, Parquet or object store library and starts no thread. The engine process does that work.
+//!
+//! # Layers
+//!
+//! A module may import only from the rows below its own. `tests/test_layers.py` reads this table and enforces it.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `hooks` | PostgreSQL's hooks and transaction callbacks |
+//! | `sqlfn` | functions called from SQL |
+//! | `ddl`, `worker` | utility statements; background workers |
+//! | `fdw` | the callbacks of the foreign data wrapper |
+//! | `pushdown` | the custom scan that runs an entire query in the engine |
+//! | `scan` | execution code that the foreign scan and the custom scan share |
+//! | `deparse` | shippability rules and the translation to engine SQL |
+//! | `tier` | routing of statements on tiered tables |
+//! | `delta` | the write path `wal` and its drains |
+//! | `watermark` | read-your-writes tokens and reads on standbys |
+//! | `txn` | locks, writes, savepoints and commit |
+//! | `engine`, `mesh` | the session with the engine; write locks across servers |
+//! | `catalog`, `convert` | the extension's metadata; conversion between datums and Arrow |
+//! | `error` | errors and how they are reported |
+//! | `gucs` | settings |
+//! | `pg` | wrappers around PostgreSQL's C interface; only `pg::compat` knows major versions |
 
-mod bound;
-mod client;
+mod catalog;
 mod convert;
 mod ddl;
 mod delta;
-mod embedded;
+mod deparse;
+mod engine;
 mod error;
 mod fdw;
-mod guc_checks;
 mod gucs;
-mod identity;
-mod internal_access;
-mod lake;
-mod log_mask;
+mod hooks;
 mod mesh;
 mod pg;
-mod session;
+mod pushdown;
+mod scan;
 mod sqlfn;
-mod tell;
 mod tier;
 mod txn;
-mod version;
 mod watermark;
 mod worker;
 
 use pgrx::{pg_guard, pg_sys};
 
+use crate::catalog::{lake, server_identity};
+
 pgrx::pg_module_magic!();
 
 /// Runs when the library is loaded, which must be at server start: hooks and the supervisor belong to every process.
 #[pg_guard]
-#[allow(non_snake_case, unsafe_code)]
+#[allow(non_snake_case)]
 pub unsafe extern "C-unwind" fn _PG_init() {
     // SAFETY: a plain read of process-local state.
     if unsafe { !pg_sys::process_shared_preload_libraries_in_progress } {
@@ -49,14 +68,9 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     // SAFETY: the postmaster has a single thread.
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     gucs::init();
-    identity::init();
+    server_identity::init();
     worker::init();
-    delta::init();
-    txn::init();
+    delta::shmem::init();
     lake::init();
-    ddl::init();
-    log_mask::init();
-    internal_access::init();
-    fdw::init();
-    tier::init();
+    hooks::install();
 }

@@ -2,10 +2,10 @@
 //!
 //! Whole columns at a time: reading builds the datums of a batch before its first row is handed out.
 
-#![allow(unsafe_code)]
-
 pub mod read;
 pub mod row;
+pub mod target;
+pub mod text_rows;
 pub mod write;
 
 use coldfront_core::{

@@ -3,8 +3,6 @@
 //! By-reference datums point into memory owned by the [`Column`], or into the batch's memory context where
 //! PostgreSQL's own input functions make them; both live until the batch is dropped.
 
-#![allow(unsafe_code)]
-
 use arrow_array::{Array, ArrayRef, cast::AsArray, types};
 use coldfront_core::{epoch, numeric, sqlstate, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
@@ -183,7 +181,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Float4Array => real_arrays(array),
         ColumnType::Vector { type_oid } => {
-            let from_reals = super::vector_of_reals(type_oid)?;
+            let from_reals = crate::convert::vector_of_reals(type_oid)?;
             // SAFETY: the function takes a real[].
             let vector = |reals| unsafe { cast::call(from_reals, reals) };
             real_arrays(array)
@@ -294,4 +292,22 @@ impl Arena {
     fn datum(&self, at: usize) -> Datum {
         Datum::from(self.words[at..].as_ptr().cast::<u8>().cast_mut())
     }
+}
+
+/// `sum / count` as PostgreSQL's `avg` computes it; NULL where nothing was counted.
+pub fn averages(sums: Column, counts: &Column) -> Column {
+    let mut out = sums.like();
+    for (i, sum) in sums.datums.iter().enumerate() {
+        let count = counts.datums[i];
+        if count.value() == 0 || sums.nulls.get(i).copied().unwrap_or(false) {
+            out.push_null();
+            continue;
+        }
+        // SAFETY: both functions take and return numerics made here.
+        out.push(unsafe {
+            let count = io::call(pg_sys::int8_numeric, &[Some(count)]);
+            io::call(pg_sys::numeric_div, &[Some(*sum), Some(count)])
+        });
+    }
+    out
 }

@@ -1,7 +1,5 @@
 //! Converts whole rows to Arrow, and refuses one that would not fit into a frame between a backend and the engine.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::frame::FRAME_MAX_BYTES;
 use pgrx::pg_sys::Datum;
 

@@ -2,8 +2,6 @@
 //!
 //! A value the lake cannot hold is refused with a class 22 SQLSTATE; none is ever changed.
 
-#![allow(unsafe_code)]
-
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, builder as b};
@@ -146,7 +144,7 @@ impl Column {
                 }
                 (Builder::Floats(c), ty) => {
                     let datum = match ty {
-                        ColumnType::Vector { type_oid } => super::reals_of_vector(datum, type_oid)?,
+                        ColumnType::Vector { type_oid } => crate::convert::reals_of_vector(datum, type_oid)?,
                         _ => datum,
                     };
                     let elements = io::real_elements(datum).ok_or_else(|| dimensions(name))?;

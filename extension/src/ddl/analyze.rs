@@ -3,11 +3,9 @@
 //! Users cannot name that table, so privileges are checked on the view and the command is issued as a superuser. PostgreSQL
 //! switches to the table's owner before it runs any function.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
-use super::{columns::registered, hook::Plan};
+use super::{columns::registered, dispatch::Plan};
 use crate::pg::{catalog, compat, node, privilege, xact};
 
 /// Moves the decoupled tables that the user may analyze into a statement of their own. PostgreSQL warns of the others.

@@ -1,16 +1,17 @@
 //! ALTER TABLE on a tiered relation: named by its view or by its hot table, it changes the hot table, and the cold tier
 //! and the view follow in the same statement. What they could not follow is refused.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
-use super::{constraint_names, guard, hook::Plan, registry, shape, stale, table_only};
+use super::{constraint_names, decoupled, dispatch::Plan, guard, table_only};
 use crate::{
+    catalog::{extension_version, registry},
+    delta::stale_snapshot,
+    engine::session,
     error::{Error, OrRaise, Result},
-    pg::{catalog, locks, node, privilege},
-    session, txn, version,
+    pg::{catalog, compat, locks, node, privilege},
+    txn,
 };
 
 /// What has to follow once the statement ran.
@@ -85,7 +86,7 @@ pub unsafe fn before_alter(plan: &mut Plan) {
                 && let Some((entry, _)) = registered((*original).relation)
                 && entry.hot_table.is_none()
             {
-                shape::before_alter(plan, entry);
+                decoupled::before_alter(plan, entry);
             }
             return;
         }
@@ -118,7 +119,7 @@ pub unsafe fn before_alter(plan: &mut Plan) {
             .raise();
         }
         if entry.hot_table.is_none() {
-            shape::before_alter(plan, entry);
+            decoupled::before_alter(plan, entry);
             return;
         }
         if by_view {
@@ -192,11 +193,7 @@ unsafe fn refused(command: *mut pg_sys::AlterTableCmd) -> Option<Refusal> {
     // SAFETY: the definition is a ColumnDef or a Constraint by the subtype.
     unsafe {
         let subtype = (*command).subtype;
-        #[cfg(not(feature = "pg16"))]
-        let sets_expression = subtype == At::AT_SetExpression;
-        #[cfg(feature = "pg16")]
-        let sets_expression = false;
-        if sets_expression {
+        if compat::sets_expression(subtype) {
             return Some(Refusal {
                 what: "change the expression of a generated column of",
                 because: "because its cold rows would keep what they have",
@@ -293,7 +290,7 @@ pub(super) fn claim(entry: &registry::Entry) -> Result<bool> {
     if !privilege::owns_relation(hot.unwrap_or(view), privilege::current_user()) {
         return Ok(false);
     }
-    version::check()?;
+    extension_version::check()?;
     locks::relation_xact(view);
     hot.into_iter().for_each(locks::relation_xact);
     locks::relation_xact(relation("coldfront_cold", &entry.foreign_table));
@@ -307,7 +304,7 @@ impl Mirror {
     fn set_view_aside(&self) {
         let names = [self.entry.schema.as_str().into(), self.entry.table.as_str().into()];
         let query = include_str!("../../sql/query/tier_view_aside.sql");
-        guard::at_rest(|| privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)))
+        guard::while_suspended(|| privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)))
             .map_err(|e| self.failed(&e))
             .or_raise();
     }
@@ -337,13 +334,13 @@ impl Mirror {
                 Spi::run_with_args(include_str!("../../sql/query/mirror_owner.sql"), &arguments).map(|()| None)
             }
         };
-        let outcome = guard::at_rest(|| privilege::as_bootstrap_superuser(mirror));
+        let outcome = guard::while_suspended(|| privilege::as_bootstrap_superuser(mirror));
         if let Some(fill) = outcome.map_err(|e| self.failed(&e)).or_raise() {
-            stale::refuse_stale_snapshot(entry.cold()).or_raise();
+            stale_snapshot::refuse_stale_snapshot(entry.cold()).or_raise();
             // By whoever gave the hot rows their values, and with all guards up: it evaluates what users wrote.
-            session::with(|s| s.txn.straight = TableRef::parse(&entry.iceberg_table).ok());
+            session::with(|s| s.txn.bypass_delta(TableRef::parse(&entry.iceberg_table).ok()));
             Spi::run(&fill).map_err(|e| self.failed(&e)).or_raise();
-            session::with(|s| s.txn.straight = None);
+            session::with(|s| s.txn.bypass_delta(None));
         }
         if matches!(change, Change::Columns) {
             let hot = catalog::relation_oid(schema, entry.hot_table.as_deref().unwrap_or_default());
@@ -357,11 +354,11 @@ pub(super) fn follow_constraints(
     entry: &registry::Entry,
     of: pg_sys::Oid,
 ) -> std::result::Result<(), pgrx::spi::Error> {
-    guard::at_rest(|| {
+    guard::while_suspended(|| {
         let arguments = [of.into(), entry.cold().into(), entry.view().into()];
         let reads_rows = include_str!("../../sql/query/has_new_constraints.sql");
         if Spi::get_one_with_args(reads_rows, &arguments[..2])? == Some(true) {
-            stale::refuse_stale_snapshot(entry.cold()).or_raise();
+            stale_snapshot::refuse_stale_snapshot(entry.cold()).or_raise();
         }
         privilege::as_user(catalog::owner(of), || {
             Spi::run_with_args(include_str!("../../sql/query/check_cold_rows.sql"), &arguments)

@@ -1,8 +1,6 @@
 //! Names of constraints that ALTER TABLE leaves to PostgreSQL. It would make them from the name of the hot table; they are chosen
 //! here, in its way, from that of the relation.
 
-#![allow(unsafe_code)]
-
 use std::{
     ffi::{c_char, c_void},
     ptr::null_mut,
@@ -10,8 +8,10 @@ use std::{
 
 use pgrx::pg_sys;
 
-use super::registry;
-use crate::pg::{catalog, node};
+use crate::{
+    catalog::registry,
+    pg::{catalog, node},
+};
 
 unsafe extern "C-unwind" {
     /// `catalog/pg_constraint.h`; not part of the generated bindings.

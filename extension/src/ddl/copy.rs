@@ -2,15 +2,14 @@
 //!
 //! PostgreSQL copies neither into nor out of a view. The view's privileges are what counts, as for INSERT and SELECT.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CString, c_char};
 
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::CopyCold, copy_rows::CopyRows, hook::Plan, registry};
+use super::{copy_cold::CopyCold, copy_rows::CopyRows, dispatch::Plan};
 use crate::{
+    catalog::registry,
     error::{Error, OrRaise},
     pg::{catalog, node::c_string, privilege},
     tier::Tiered,

@@ -3,8 +3,6 @@
 //! Users have no access to the schema `coldfront_cold`, because an owner could attach code to the foreign table there that
 //! maintenance roles would run. As for INSERT, the user needs privileges on the view, and its owner on the foreign table.
 
-#![allow(unsafe_code)]
-
 use std::{ffi::c_char, ptr::null_mut};
 
 use pgrx::{pg_guard, pg_sys};

@@ -1,7 +1,5 @@
 //! COPY FROM into a tiered view: PostgreSQL's own reader makes the rows, and one INSERT takes each to its tier.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::quote;
 use pgrx::pg_sys;
 

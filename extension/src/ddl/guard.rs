@@ -1,29 +1,25 @@
 //! Refuses what would lose a cold relation or part it from its Iceberg table.
 
-#![allow(unsafe_code)]
-
 use std::cell::Cell;
 
 use coldfront_core::sqlstate;
 use pgrx::{PgList, Spi, pg_guard, pg_sys};
 
-use super::registry;
 use crate::{
+    catalog::registry,
     delta,
     error::{Error, OrRaise},
     pg::{catalog, node, privilege, xact},
 };
 
-static mut PREVIOUS: pg_sys::object_access_hook_type = None;
-
 thread_local! {
     /// The extension changes registered relations itself.
-    static RESTS: Cell<bool> = const { Cell::new(false) };
+    static IS_SUSPENDED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether the guards rest.
-pub fn rests() -> bool {
-    RESTS.get()
+pub fn is_suspended() -> bool {
+    IS_SUSPENDED.get()
 }
 
 /// Restores the previous state, also by unwinding.
@@ -31,40 +27,20 @@ struct Rest(bool);
 
 impl Drop for Rest {
     fn drop(&mut self) {
-        RESTS.set(self.0);
+        IS_SUSPENDED.set(self.0);
     }
 }
 
 /// Runs `f`, which knows what it does to registered relations, without guards and followers.
-pub fn at_rest<T>(f: impl FnOnce() -> T) -> T {
-    let _rest = Rest(RESTS.replace(true));
+pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
+    let _rest = Rest(IS_SUSPENDED.replace(true));
     f()
-}
-
-/// Called for every look at every object, functions in expressions included, so it decides before it does anything.
-/// No Rust value lives across the call of the previous hook, which may leave by a long jump.
-unsafe extern "C-unwind" fn object_access(
-    access: pg_sys::ObjectAccessType::Type,
-    class: pg_sys::Oid,
-    object: pg_sys::Oid,
-    sub_object: i32,
-    argument: *mut std::ffi::c_void,
-) {
-    // SAFETY: the arguments are those of this call.
-    unsafe {
-        if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
-            relation_dropped(object, argument);
-        }
-        if let Some(previous) = PREVIOUS {
-            previous(access, class, object, sub_object, argument);
-        }
-    }
 }
 
 /// Raises for a drop of a registered relation, however it comes about (also CASCADE and DROP OWNED).
 #[pg_guard]
-unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
-    if xact::may_work() && !rests() && !is_internal(argument) {
+pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
+    if xact::may_work() && !is_suspended() && !is_internal(argument) {
         refuse_drop(relation);
         delta::refuse_drop(relation);
         forget_lifecycle(relation);
@@ -235,12 +211,4 @@ pub fn refuse_columns(entry: &registry::Entry) -> ! {
         format!("ALTER TABLE {} changes both.", entry.relation()),
     )
     .raise()
-}
-
-pub fn init() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
-    unsafe {
-        PREVIOUS = pg_sys::object_access_hook;
-        pg_sys::object_access_hook = Some(object_access);
-    }
 }

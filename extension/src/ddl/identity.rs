@@ -1,7 +1,5 @@
 //! OVERRIDING USER VALUE for decoupled tables, whose identity columns are serial columns to PostgreSQL (`sql/47_identity.sql`).
 
-#![allow(unsafe_code)]
-
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag, OverridingKind::OVERRIDING_USER_VALUE},

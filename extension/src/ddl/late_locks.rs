@@ -2,8 +2,6 @@
 //! statements lock first. A snapshot from before a cutover that the statement then waited for would fit neither tier. So a
 //! tiered relation is locked here, and the statement gets a snapshot from afterwards.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use crate::{
@@ -17,7 +15,7 @@ use crate::{
 /// # Safety
 /// `statement` is a utility statement that is about to run, with the snapshot it was given active.
 pub unsafe fn lock_first(statement: *mut pg_sys::Node) -> bool {
-    if xact::uses_one_snapshot() {
+    if xact::uses_transaction_snapshot() {
         return false;
     }
     // SAFETY: the caller's promise.

@@ -1,21 +1,18 @@
 //! CREATE TABLE … (LIKE t) of a cold table. Its view has no constraints, generated columns or indexes, so the clause is pointed
 //! at the hot table or at a temporary copy of the full definition.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
 use super::{
     columns::{hot_name, registered},
+    dispatch::Plan,
     guard,
-    hook::Plan,
-    registry::Entry,
 };
 use crate::{
+    catalog::{extension_version, registry::Entry},
     error::{Error, OrRaise},
     pg::{catalog, locks, node, privilege},
-    version,
 };
 
 /// # Safety
@@ -32,7 +29,7 @@ pub unsafe fn handle(plan: &mut Plan) {
         if cold_clauses(plan.statement).next().is_none() {
             return;
         }
-        version::check().or_raise();
+        extension_version::check().or_raise();
         plan.statement = node::copy(plan.statement);
         for (like, entry) in cold_clauses(plan.statement) {
             locks::relation_to_read(entry.view());
@@ -78,7 +75,7 @@ pub fn drop_sources(names: &[String]) {
 }
 
 fn as_superuser<T>(f: impl FnOnce() -> T) -> T {
-    guard::at_rest(|| privilege::as_bootstrap_superuser(f))
+    guard::while_suspended(|| privilege::as_bootstrap_superuser(f))
 }
 
 fn failed(error: spi::Error) -> Error {

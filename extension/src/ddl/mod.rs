@@ -6,24 +6,16 @@ mod analyze;
 mod columns;
 mod constraint_names;
 mod copy;
-mod copy_cold;
+pub mod copy_cold;
 mod copy_rows;
+mod decoupled;
+pub mod dispatch;
 pub mod guard;
-mod hook;
 pub mod identity;
 mod late_locks;
 mod like;
-pub mod registry;
 mod rename;
-mod shape;
-pub mod stale;
 mod table_only;
 mod triggers;
 mod types;
 mod using_iceberg;
-
-/// Installs the hooks. Runs once, at load.
-pub fn init() {
-    hook::init();
-    guard::init();
-}

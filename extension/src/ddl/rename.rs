@@ -1,13 +1,12 @@
 //! RENAME and SET SCHEMA of a registered view or of a table with a lifecycle, and RENAME of its schema: the registry follows
 //! in the same transaction.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
-use super::{guard, registry};
+use super::guard;
 use crate::{
+    catalog::registry,
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -93,7 +92,7 @@ pub fn follow(pending: &Pending) {
         }
     };
     let arguments: Vec<_> = names.into_iter().map(Into::into).collect();
-    guard::at_rest(|| {
+    guard::while_suspended(|| {
         privilege::as_bootstrap_superuser(|| {
             Spi::run_with_args(statement, &arguments)?;
             // What foreign tables are called in messages.
@@ -130,7 +129,7 @@ fn move_hot(entry: &registry::Entry, hot: &str, schema: &str) {
         quote::ident(hot),
         quote::ident(schema)
     );
-    guard::at_rest(|| Spi::run(&statement)).map_err(unfollowed).or_raise();
+    guard::while_suspended(|| Spi::run(&statement)).map_err(unfollowed).or_raise();
 }
 
 fn unfollowed(error: pgrx::spi::Error) -> Error {

@@ -1,13 +1,11 @@
 //! Statements that PostgreSQL has for tables and not for views. Said of a tiered relation, they go to its hot table: an
 //! index, statistics, storage, VACUUM and ANALYZE. A comment stays with the view.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_sys};
 
 use super::{
     columns::{hot_name, registered, tiered},
-    hook::Plan,
+    dispatch::Plan,
 };
 use crate::pg::{catalog, node};
 

@@ -1,8 +1,6 @@
 //! Statement triggers on a decoupled table. PostgreSQL accepts them on its view, but fires them only for events that an
 //! INSTEAD OF trigger handles.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 

@@ -1,14 +1,13 @@
 //! ALTER DOMAIN and ALTER TYPE for types that cold tables use. PostgreSQL considers only tables that it stores itself.
 
-#![allow(unsafe_code)]
-
 use std::ptr::null_mut;
 
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{registry, stale};
 use crate::{
+    catalog::registry,
+    delta::stale_snapshot,
     error::{Error, OrRaise},
     pg::{interrupts, node, privilege, xact},
 };
@@ -86,7 +85,7 @@ impl Column {
             pg_sys::LockRelationOid(self.entry.view(), pg_sys::AccessShareLock as i32);
             pg_sys::LockRelationOid(self.entry.cold(), pg_sys::ShareLock as i32);
         }
-        stale::refuse_stale_snapshot(self.entry.cold()).or_raise();
+        stale_snapshot::refuse_stale_snapshot(self.entry.cold()).or_raise();
         let is_cold = select("SELECT coldfront._is_cold_row($1::pg_catalog.regclass)", self.entry.view(), |row| {
             row.get::<String>(1)
         });

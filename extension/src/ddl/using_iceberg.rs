@@ -2,13 +2,12 @@
 //! table, and `sql/46_using_iceberg.sql` makes of it a relation whose rows live in Iceberg. With `default_table_access_method =
 //! iceberg` that is what a plain CREATE TABLE makes, for programs that cannot write USING.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{analyze, guard, hook::Plan, registry};
+use super::{analyze, dispatch::Plan, guard};
 use crate::{
+    catalog::registry,
     error::{Error, OrRaise},
     pg::{
         catalog,
@@ -211,7 +210,7 @@ pub fn follow(pending: &Pending) {
         let make = || Spi::get_one_with_args::<Vec<String>>(sql, &[relation.into(), terms.into()]);
         let left = match privilege::administers() {
             true => make(),
-            false => guard::at_rest(|| privilege::as_bootstrap_superuser(make)),
+            false => guard::while_suspended(|| privilege::as_bootstrap_superuser(make)),
         }?;
         left.into_iter().flatten().try_for_each(|statement| Spi::run(&statement))
     };

@@ -6,9 +6,9 @@
 
 use std::cell::RefCell;
 
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys;
 
-use super::gathered::{self, Wait};
+use super::shmem::{self, Wait};
 use crate::{gucs, pg::interrupts, watermark};
 
 /// Milliseconds between two looks.
@@ -26,28 +26,21 @@ pub fn committed(deltas: impl Iterator<Item = pg_sys::Oid>) {
     }
 }
 
-#[pg_guard]
-unsafe extern "C-unwind" fn on_release(
-    phase: pg_sys::ResourceReleasePhase::Type,
-    is_commit: bool,
-    is_top_level: bool,
-    _arg: *mut std::ffi::c_void,
-) {
-    if is_top_level && is_commit && phase == pg_sys::ResourceReleasePhase::RESOURCE_RELEASE_AFTER_LOCKS {
-        let written = WRITTEN.take();
-        if !written.is_empty() {
-            wait(&written);
-        }
+/// Waits for the drains of the transaction that has just committed and released its locks.
+pub fn after_locks_released() {
+    let written = WRITTEN.take();
+    if !written.is_empty() {
+        wait(&written);
     }
 }
 
 fn wait(written: &[pg_sys::Oid]) {
     for delta in written {
-        let Some(wanted) = gathered::want(*delta) else {
+        let Some(wanted) = shmem::want(*delta) else {
             pgrx::warning!("coldfront: COMMIT does not wait for the lake, as too many relations do");
             return;
         };
-        while gathered::wait(*delta, wanted) == Wait::Open {
+        while shmem::wait(*delta, wanted) == Wait::Open {
             if interrupts::take_cancel() {
                 pgrx::ereport!(
                     WARNING,
@@ -62,9 +55,8 @@ fn wait(written: &[pg_sys::Oid]) {
             }
             interrupts::wait_for_drain(PAUSE_MS);
         }
-        if gathered::wait(*delta, wanted) == Wait::GivenUp {
-            let cause =
-                gathered::failing(*delta).map_or_else(|| "a drain has failed".into(), |failing| failing.cause());
+        if shmem::wait(*delta, wanted) == Wait::GivenUp {
+            let cause = shmem::failing(*delta).map_or_else(|| "a drain has failed".into(), |failing| failing.cause());
             pgrx::ereport!(
                 WARNING,
                 pgrx::PgSqlErrorCode::ERRCODE_WARNING,
@@ -76,10 +68,4 @@ fn wait(written: &[pg_sys::Oid]) {
         }
     }
     watermark::reached_lake();
-}
-
-/// Registers the callback. Runs once, at load.
-pub fn init() {
-    // SAFETY: a static function, which lives as long as the process.
-    unsafe { pg_sys::RegisterResourceReleaseCallback(Some(on_release), std::ptr::null_mut()) };
 }

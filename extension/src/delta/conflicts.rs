@@ -8,10 +8,10 @@ use roaring::RoaringTreemap;
 
 use super::{INDEX_COLUMNS, OWN_COLUMNS, read};
 use crate::{
+    convert::target::targets,
+    engine::{query, row_batches::RowBatches},
     error::{Error, Result},
-    fdw::{RowBatches, targets},
     pg::{index, interrupts},
-    sqlfn,
 };
 
 /// Whether a snapshot sees any change of a row of the files. The partial index answers that without reading the added rows.
@@ -71,7 +71,7 @@ pub unsafe fn find(
             "SELECT g.c0 FROM (SELECT filename, file_row_number FROM {source}) AS t \
              JOIN coldfront_input({input}) AS g ON t.file_row_number = g.c2 AND t.filename = g.c1"
         );
-        sqlfn::read_batches(&sql, scope, |_| true, &mut |batch| {
+        query::read_batches(&sql, scope, |_| true, &mut |batch| {
             verified.extend(batch.column(0).as_primitive::<Int64Type>().values().iter().map(|n| n.unsigned_abs()));
             Ok(true)
         })?;

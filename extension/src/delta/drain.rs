@@ -7,21 +7,21 @@ use coldfront_core::{frame::Scope, ident::TableRef, quote, ranges, sqlstate};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{OWN_COLUMNS, ahead, bases, conflicts, gathered, overlay, read};
+use super::{OWN_COLUMNS, base_snapshots, conflicts, divergence, overlay, read, shmem, stale_snapshot};
 use crate::{
-    ddl::stale,
+    catalog::lake,
+    convert::target::targets,
+    engine::{query, row_batches::RowBatches, session, transaction::Write},
     error::{Error, Result},
-    fdw::{RowBatches, RowSender, targets},
-    gucs, lake,
+    gucs,
     pg::{
         catalog::{self, ColdTable},
         interrupts, locks, xact,
     },
-    session::{self, Write},
-    sqlfn,
     txn::{
         self,
         joint::{self, OpenDrain},
+        row_sender::RowSender,
     },
 };
 
@@ -38,7 +38,7 @@ pub(super) fn property() -> String {
 fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<Option<RoaringTreemap>> {
     txn::refuse_read_only(&cold.relation);
     // DDL drains with the table locked, so it can verify that the snapshot misses nothing.
-    if xact::uses_one_snapshot() && !stale::is_locked_exclusively(foreign_table) {
+    if xact::uses_transaction_snapshot() && !stale_snapshot::is_locked_exclusively(foreign_table) {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
             format!("coldfront: {} cannot be drained in a transaction with one snapshot", cold.relation),
@@ -50,11 +50,11 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     locks::rows_xact(&cold.table.to_string(), true);
     txn::lock_table(&cold.table);
     session::ensure_connected()?;
-    session::with(|s| s.txn.used = true);
-    stale::refuse_stale_snapshot(foreign_table)?;
+    session::with(|s| s.txn.mark_used());
+    stale_snapshot::refuse_stale_snapshot(foreign_table)?;
     let open = joint::open_drains(&cold.table)?;
     let known = if open.is_empty() { None } else { Some(in_lake(&cold.table, &open)?) };
-    ahead::refuse_drained_elsewhere(&cold.table, foreign_table, delta)?;
+    divergence::refuse_drained_elsewhere(&cold.table, foreign_table, delta)?;
     Ok(known)
 }
 
@@ -76,13 +76,14 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
     let interrupted = prepare(&cold, foreign_table, delta)?;
     // An interrupted drain has to be settled once, even if its rows have been set aside since.
-    let has_drained = session::with(|s| s.txn.dirty.iter().any(|d| d.table == cold.table && d.write == Write::Drained));
+    let has_drained =
+        session::with(|s| s.txn.dirty().iter().any(|d| d.table == cold.table && d.write == Write::Drained));
     let must_settle = interrupted.is_some() && !has_drained;
     let mut known = interrupted.unwrap_or_default();
-    let mut begun = gathered::begin(delta);
+    let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
     let moved = unsafe { move_rows(cold.clone(), delta, &mut known) }?;
-    bases::clear(&cold.table);
+    base_snapshots::clear(&cold.table);
     if moved > 0 || must_settle {
         let value = format!("{}:{}", xact::current_id(), ranges::encode(&known));
         let set =
@@ -90,14 +91,17 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
         session::exec(&set, &cold.table, Write::Drained)?;
     }
     begun.has_moved = moved > 0;
-    session::with(|s| s.txn.drains.push(begun));
+    session::with(|s| s.txn.add_drain(begun));
     Ok(moved)
 }
 
 /// Before COMMIT: drains relations whose rows the transaction has changed, and that other servers write too. Without that they
 /// would change the same rows.
 pub fn drain_shared() -> Result<()> {
-    let written = session::try_with(|s| if s.txn.shared_rows.is_empty() { Vec::new() } else { s.txn.gathered.clone() });
+    let written =
+        session::try_with(
+            |s| if s.txn.shared_tables().is_empty() { Vec::new() } else { s.txn.delta_writes().to_vec() },
+        );
     let written = written.unwrap_or_default();
     if written.is_empty() {
         return Ok(());
@@ -107,7 +111,7 @@ pub fn drain_shared() -> Result<()> {
         for (delta, _) in written {
             let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
             let table = catalog::cold_table(foreign_table).table;
-            if session::with(|s| s.txn.shared_rows.contains(&table)) {
+            if session::with(|s| s.txn.shared_tables().contains(&table)) {
                 run(foreign_table, delta)?;
             }
         }
@@ -163,9 +167,9 @@ fn delete(cold: &ColdTable, input: u64, rows: u64) -> Result<()> {
     if deleted == rows {
         return Ok(());
     }
-    if session::with(|s| s.txn.shared_rows.contains(&cold.table)) {
+    if session::with(|s| s.txn.shared_tables().contains(&cold.table)) {
         // Nothing of this transaction stays here, so that there is nothing to mend either.
-        return Err(joint::out_of_reach("Another server did so while this one was taken for dead."));
+        return Err(joint::serialization_failure("Another server did so while this one was taken for dead."));
     }
     Err(conflicts::error(&cold.relation, rows.abs_diff(deleted)))
 }
@@ -174,7 +178,7 @@ fn delete(cold: &ColdTable, input: u64, rows: u64) -> Result<()> {
 fn in_lake(table: &TableRef, open: &[OpenDrain]) -> Result<RoaringTreemap> {
     let mut known = RoaringTreemap::new();
     // Otherwise the last drain that the lake took is one that PostgreSQL knows of.
-    if let Some((by, numbers)) = last_of(table, sqlfn::rows_for_write, &known_as())?
+    if let Some((by, numbers)) = last_of(table, query::rows_for_write, &known_as())?
         && open.iter().any(|drain| drain.by == by)
     {
         for range in ranges::decode(&numbers).ok_or_else(|| unreadable(table, &numbers))? {

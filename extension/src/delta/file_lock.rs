@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{INDEX_COLUMNS, gone};
-use crate::{pg::index, session};
+use super::{INDEX_COLUMNS, tombstones};
+use crate::{engine::session, pg::index};
 
 /// The lock of one row.
 pub struct FileLock<'a> {
@@ -46,7 +46,7 @@ impl<'a> FileLock<'a> {
                 dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
                 let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {
                     let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
-                    gone::is_named(self.delta, index, &raw mut dirty, self.file, self.position)
+                    tombstones::is_named(self.delta, index, &raw mut dirty, self.file, self.position)
                 });
                 if !is_replaced {
                     return true;
@@ -66,10 +66,10 @@ impl<'a> FileLock<'a> {
     pub fn acquire_to_keep(&self) -> bool {
         // SAFETY: the setting is constant after server start.
         let limit = unsafe { pg_sys::max_locks_per_xact } as usize / 2;
-        let has_room = session::with(|s| s.txn.file_locks.len() < limit || s.txn.file_locks.contains(&self.hash));
+        let has_room = session::with(|s| s.txn.has_room_for_file_lock(self.hash, limit));
         let is_held = has_room && self.acquire();
         if is_held {
-            session::with(|s| s.txn.file_locks.insert(self.hash));
+            session::with(|s| s.txn.add_file_lock(self.hash));
         }
         is_held
     }

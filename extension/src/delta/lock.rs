@@ -5,10 +5,7 @@ use std::collections::HashSet;
 use pgrx::pg_sys;
 
 use super::{Found, Writer};
-use crate::{
-    error::Result,
-    fdw::{self, rowid},
-};
+use crate::{engine::rowid, error::Result, pg::expressions};
 
 /// Locks the rows that a scan delivers. If the lock manager has no room for a row of the files, the row is copied to the
 /// delta, which locks it exclusively.
@@ -56,7 +53,7 @@ impl Locker {
                 }
                 Found::Newer => {
                     self.writer.read(row);
-                    Ok(fdw::meets_conditions(node, row))
+                    Ok(expressions::meets_conditions(node, row))
                 }
                 Found::Gone => Ok(false),
             }

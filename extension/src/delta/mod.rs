@@ -9,7 +9,7 @@
 //!   row is converted as if it went to the lake, so that none can block a drain.
 //! * **Reads** take the files in the state that belongs to their snapshot, without the rows that the delta names, and the rows
 //!   of the delta: behind those of the files ([`read`]), or with the query where the engine aggregates ([`overlay`]). Who looks
-//!   for rows to change them asks about each one that the files have ([`gone`]).
+//!   for rows to change them asks about each one that the files have ([`tombstones`]).
 //! * **Positions** have to stay as long as somebody may use them. Who changes or locks rows shares a lock from the beginning
 //!   of the statement to the end of the transaction ([`crate::txn::lock_rows`]); a drain has it to itself.
 //!   Other programs do not take that lock, so each read verifies that the positions are still valid ([`read_check`]).
@@ -18,50 +18,47 @@
 //!   committed, a row of `coldfront.joint_commit` stands that says so ([`crate::txn::joint`]): readers stay with the state
 //!   before, and the next drain takes out of the delta what the lake says it has.
 //! * **Copies** of the database, and servers that were restored to an older state, have rows that the original has drained
-//!   since, and are refused the relation until somebody decides ([`ahead`]).
+//!   since, and are refused the relation until somebody decides ([`divergence`]).
 //! * **Several servers** ([`crate::mesh`]) have a delta each. Added rows wait in it as ever; who changes rows has its turn among
 //!   the writers of all servers, and drains with its COMMIT, so that no delta names rows that another server may change.
-//! * **When** to drain follows from the age of the rows, and from what has [`gathered`]: many rows, or somebody who waits for
+//! * **When** to drain follows from the age of the rows, and from what has [`shmem`]: many rows, or somebody who waits for
 //!   the lake in COMMIT ([`commit_wait`]).
 
-#![allow(unsafe_code)]
-
-mod ahead;
-mod bases;
-mod commit_wait;
+pub mod base_snapshots;
+pub mod commit_wait;
 mod conflicts;
-mod drain;
-mod failing;
+mod divergence;
+pub mod drain;
+mod drain_failures;
 mod file_lock;
-pub mod gathered;
-mod gone;
 mod lock;
 mod overlay;
-mod read;
+pub mod read;
 mod read_check;
 mod report;
-mod sql;
+pub mod shmem;
+pub mod stale_snapshot;
+mod tombstones;
 mod writer;
-
-pub use drain::drain_shared;
-pub use gathered::{Amount, Begun as Drain};
-pub use gone::Gone;
-pub use lock::Locker;
-pub use overlay::Overlay;
-pub use read::Rows;
-pub use read_check::ReadCheck;
-pub use report::{state, tell};
-pub use writer::{Found, Writer};
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{
+    engine::{session, transaction::Transaction},
     error::Error,
     pg::catalog,
-    session::{self, Transaction},
     watermark,
 };
+
+pub use drain::drain_shared;
+pub use lock::Locker;
+pub use overlay::{Overlay, Source};
+pub use read::Rows;
+pub use read_check::ReadCheck;
+pub use report::{state, tell};
+pub use tombstones::Tombstones;
+pub use writer::{Found, Writer};
 
 const SCHEMA: &str = "coldfront_delta";
 /// Columns of a delta that are not the relation's: the row's number, and the row of the files that it stands for, if any.
@@ -71,29 +68,23 @@ const POSITION: usize = 2;
 /// Columns of a delta's unique index.
 const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 
-/// Asks for shared memory, and lets commits wait for drains. Runs once, at load.
-pub fn init() {
-    gathered::init();
-    commit_wait::init();
-}
-
 /// A transaction has committed what it wrote and drained. Cannot fail.
 pub fn committed(transaction: &Transaction) {
-    if !transaction.gathered.is_empty() {
-        gathered::committed(&transaction.gathered);
+    if !transaction.delta_writes().is_empty() {
+        shmem::committed(transaction.delta_writes());
         watermark::left_lake_behind();
-        commit_wait::committed(transaction.gathered.iter().map(|(delta, _)| *delta));
+        commit_wait::committed(transaction.delta_writes().iter().map(|(delta, _)| *delta));
     }
-    transaction.drains.iter().for_each(gathered::end);
+    transaction.drains().iter().for_each(shmem::end);
 }
 
 /// Nothing is urgent about deltas that have no rows, or are gone, and nobody waits for them any more.
 pub fn forget_empty() {
-    for delta in gathered::urgent_here() {
+    for delta in shmem::urgent_here() {
         // Before the rows are looked at.
-        let begun = gathered::begin(delta);
+        let begun = shmem::begin(delta);
         if catalog::relation_kind(delta) == 0 || !read::has(delta, |_| true) {
-            gathered::end(&begun);
+            shmem::end(&begun);
         }
     }
 }
@@ -110,7 +101,7 @@ pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
 /// The same for a statement that changes or locks rows. None where the transaction writes to the lake itself: beyond the cutoff,
 /// where nobody reads, and what is new in all rows of a relation that it has to itself.
 pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys::Oid> {
-    match session::with(|s| s.txn.unseen.contains(table) || s.txn.straight.as_ref() == Some(table)) {
+    match session::with(|s| s.txn.bypasses_delta(table)) {
         true => None,
         false => of(foreign_table),
     }

@@ -6,8 +6,9 @@ use pgrx::pg_sys;
 
 use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, read};
 use crate::{
+    convert::target::targets,
+    engine::{row_batches::RowBatches, version::Version},
     error::Result,
-    fdw::{RowBatches, targets},
     pg::{index, interrupts},
 };
 
@@ -105,5 +106,23 @@ pub unsafe fn names_rows_of_files(delta: pg_sys::Relation) -> bool {
             pg_sys::index_close(index, pg_sys::NoLock as i32);
             pages > 1
         })
+    }
+}
+
+/// What the statement reads for a table.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    pub version: Version,
+    pub overlay: Option<&'a Overlay>,
+}
+
+impl Source<'_> {
+    pub fn of(self, table: &str) -> String {
+        let files = match self.version {
+            Version::Head => table.to_owned(),
+            Version::At(id) => format!("{table} AT (VERSION => {id})"),
+            Version::Empty => format!("({WITH_PLACE}{table} WHERE FALSE)"),
+        };
+        self.overlay.map_or(files.clone(), |overlay| overlay.over(&files))
     }
 }

@@ -2,10 +2,10 @@
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{Amount, FILE, places};
+use super::{FILE, places};
 use crate::{
-    fdw::{self, rowid},
-    pg::interrupts,
+    engine::{rowid, transaction::Amount},
+    pg::{expressions, interrupts},
 };
 
 /// Makes keys for a scan of a delta, of the places of the relation's columns in it.
@@ -54,7 +54,7 @@ impl Rows {
                     continue;
                 }
                 copy(open.slot, into, &open.places);
-                if fdw::meets_conditions(node, into) {
+                if expressions::meets_conditions(node, into) {
                     return true;
                 }
             }

@@ -1,7 +1,7 @@
 //! Verifies, before a scan returns its first row, that a delta fits the state of the lake that the scan has opened.
 //!
 //! A delta names changed rows by file and position. If another program has moved such a row, a scan would return its old version.
-//! The positions are valid if the scan reads the snapshot in which they were found ([`bases`]), or one that only appends to it.
+//! The positions are valid if the scan reads the snapshot in which they were found ([`base_snapshots`]), or one that only appends to it.
 //! Only otherwise are they looked up in the files ([`conflicts`]).
 
 use std::{cell::RefCell, collections::HashMap};
@@ -10,14 +10,13 @@ use coldfront_core::{frame::Scope, ident::TableRef};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{ahead, bases, conflicts, overlay};
+use super::{Source, base_snapshots, conflicts, divergence, overlay};
 use crate::{
-    embedded,
+    catalog::embedded,
+    engine::{session, version::Version},
     error::Result,
-    fdw::Source,
     pg::catalog,
-    session,
-    txn::joint::{self, Version},
+    txn::joint,
 };
 
 thread_local! {
@@ -63,7 +62,7 @@ impl ReadCheck {
     pub fn of_query(tables: &[TableRef], foreign_tables: &[u32], versions: &[Version], scope: Scope) -> Vec<Self> {
         let check = |at: usize| {
             let foreign_table = foreign_tables[at].into();
-            Some(Self::new(&tables[at], foreign_table, super::of(foreign_table)?, versions[at], scope, false))
+            Some(Self::new(&tables[at], foreign_table, crate::delta::of(foreign_table)?, versions[at], scope, false))
         };
         (0..tables.len()).filter_map(check).collect()
     }
@@ -87,18 +86,18 @@ impl ReadCheck {
         // SAFETY: the snapshot is a registered MVCC snapshot.
         unsafe {
             if self.version == Version::Head {
-                ahead::refuse_ahead(&self.table, self.foreign_table, self.delta, snapshot)?;
+                divergence::refuse_ahead(&self.table, self.foreign_table, self.delta, snapshot)?;
             }
             if self.may_have_changes
-                && !self.extends(read, bases::seen_by(&self.table, snapshot))?
+                && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
                 && conflicts::are_possible(self.delta, snapshot)
             {
                 self.refuse_conflicts(read, snapshot)?;
             }
         }
         match read {
-            Version::At(id) if self.writes => bases::add(&self.table, self.delta, Some(id)),
-            Version::Head if self.writes => bases::add(&self.table, self.delta, None),
+            Version::At(id) if self.writes => base_snapshots::add(&self.table, self.delta, Some(id)),
+            Version::Head if self.writes => base_snapshots::add(&self.table, self.delta, None),
             _ => {}
         }
         Ok(())
@@ -138,8 +137,8 @@ impl ReadCheck {
         match conflicts.len() {
             0 => Ok(()),
             // With several servers, the only undrained changes are those of this transaction.
-            _ if session::with(|s| s.txn.shared_rows.contains(&self.table)) => {
-                Err(joint::out_of_reach("This transaction has changed some of them too."))
+            _ if session::with(|s| s.txn.shared_tables().contains(&self.table)) => {
+                Err(joint::serialization_failure("This transaction has changed some of them too."))
             }
             count => Err(conflicts::error(&catalog::cold_table(self.foreign_table).relation, count)),
         }

@@ -9,10 +9,10 @@ use pgrx::{
     spi::{self, SpiHeapTupleData},
 };
 
-use super::gathered;
+use super::shmem;
 use crate::{
+    engine::session,
     error::{Error, Result},
-    session,
 };
 
 /// What there is to tell. The transaction holds a lock of each delta from then on, so it ends before the engine is told.
@@ -21,7 +21,7 @@ pub fn state() -> Result<Option<Deltas>> {
         Error::value(sqlstate::INTERNAL, format!("coldfront: the state of the deltas cannot be read: {error}"))
     })?;
     // The engine hears of the last one that goes, and nothing where there never was one.
-    Ok((!deltas.is_empty() || gathered::is_used_here()).then_some(Deltas { deltas }))
+    Ok((!deltas.is_empty() || shmem::is_used_here()).then_some(Deltas { deltas }))
 }
 
 pub fn tell(deltas: &Deltas) -> Result<()> {

@@ -8,12 +8,15 @@ use std::cell::RefCell;
 use coldfront_core::{quote, sqlstate};
 use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
-use super::{Amount, FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, places};
+use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, places};
 use crate::{
+    engine::{
+        rowid::{self, RowLocation},
+        session,
+        transaction::Amount,
+    },
     error::{Error, Result},
-    fdw::rowid::{self, Place},
     pg::{catalog, index, privilege, sequence, tuple, xact},
-    session,
 };
 
 /// Writes rows of a foreign table to its delta. Belongs to one statement; [`Writer::close`] ends it, and an error does so
@@ -74,7 +77,7 @@ impl Writer {
         // SAFETY: `open` made them; the lock stays until the transaction ends.
         unsafe {
             let delta = (*self.delta).rd_id;
-            session::with(|s| s.txn.gathered(delta, self.written));
+            session::with(|s| s.txn.add_delta_write(delta, self.written));
             pg_sys::ExecDropSingleTupleTableSlot(self.slot);
             pg_sys::ExecDropSingleTupleTableSlot(self.held);
             pg_sys::table_close(self.delta, pg_sys::NoLock as i32);
@@ -115,7 +118,7 @@ impl Writer {
             if self.held_number() < 0 {
                 self.update(row);
                 let copy = self.place((*self.slot).tts_tid);
-                session::with(|s| s.txn.lock_copies.insert(copy));
+                session::with(|s| s.txn.add_lock_copy(copy));
             }
         }
     }
@@ -201,7 +204,7 @@ impl Writer {
 
     /// Locks a row of the files without copying it to the delta. If this returns false, [`Self::hold`] must lock the row.
     pub fn lock_in_file(&self, id: u64) -> bool {
-        let Place::File(file, position) = rowid::place(id) else { return false };
+        let RowLocation::File(file, position) = rowid::locate(id) else { return false };
         // SAFETY: the delta is open until `close`.
         unsafe { FileLock::new(self.delta, &file, position, self.shares_locks) }.acquire_to_keep()
     }
@@ -215,9 +218,9 @@ impl Writer {
     /// # Safety
     /// The identity is one that a scan of the statement made, whose executor this is.
     pub unsafe fn hold(&mut self, id: u64, estate: *mut pg_sys::EState) -> Result<Found> {
-        let (at, found) = match rowid::place(id) {
-            Place::Delta(at) => (at, Found::Same),
-            Place::File(file, position) => {
+        let (at, found) = match rowid::locate(id) {
+            RowLocation::Delta(at) => (at, Found::Same),
+            RowLocation::File(file, position) => {
                 // SAFETY: the relation is open.
                 let statements = unsafe { Statements::of((*self.delta).rd_id) }?;
                 // SAFETY: the delta is open until `close`.
@@ -282,7 +285,8 @@ impl Writer {
         // SAFETY: a place in the delta; the slot is of its kind.
         let (result, traversed) = unsafe {
             let lock = (*(*self.delta).rd_tableam).tuple_lock.expect("every table has it");
-            let last = if xact::uses_one_snapshot() { 0 } else { pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION as u8 };
+            let last =
+                if xact::uses_transaction_snapshot() { 0 } else { pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION as u8 };
             let mut failure = pg_sys::TM_FailureData::default();
             let result = pg_sys::ffi::pg_guard_ffi_boundary(|| {
                 lock(
@@ -327,7 +331,7 @@ impl Writer {
             // This statement has made it: by locking the row, which leaves it as it was, or by changing it.
             pg_sys::TM_Result::TM_Invisible => {
                 let place = self.place(at);
-                if !session::with(|s| s.txn.lock_copies.contains(&place)) {
+                if !session::with(|s| s.txn.is_lock_copy(place)) {
                     return Ok(Found::Gone);
                 }
                 // SAFETY: as above.
@@ -335,7 +339,7 @@ impl Writer {
                 Ok(Found::Same)
             }
             pg_sys::TM_Result::TM_SelfModified => Ok(Found::Gone),
-            _ if xact::uses_one_snapshot() => Err(Error::refused(
+            _ if xact::uses_transaction_snapshot() => Err(Error::refused(
                 sqlstate::SERIALIZATION_FAILURE,
                 "could not serialize access due to concurrent update",
                 "Retry the transaction.",
@@ -350,7 +354,7 @@ impl Writer {
     /// After [`Self::hold`]; what the slot refers to is valid until the next call.
     pub unsafe fn read(&self, into: *mut pg_sys::TupleTableSlot) {
         // SAFETY: the caller's promise.
-        unsafe { super::read::copy(self.held, into, &self.places) };
+        unsafe { crate::delta::read::copy(self.held, into, &self.places) };
     }
 }
 

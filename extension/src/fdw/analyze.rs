@@ -1,20 +1,16 @@
 //! ANALYZE of a cold table: the engine draws the sample, and PostgreSQL makes its statistics of it.
 
-#![allow(unsafe_code)]
-
 use arrow_array::RecordBatch;
 use coldfront_core::frame::Scope;
 use pgrx::{pg_guard, pg_sys};
 
-use super::{
-    batch::{self, Batch},
-    paths,
-};
+use super::paths;
 use crate::{
     delta,
+    engine::{query, session},
     error::{OrRaise, Result},
     pg::catalog,
-    session, sqlfn,
+    scan::batch::{self, Batch},
 };
 
 /// Rows of a page, for PostgreSQL's idea of a table's size.
@@ -67,7 +63,7 @@ unsafe extern "C-unwind" fn sample(
         };
         // Only the write transaction knows a table or a column that has not been committed yet.
         let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        sqlfn::read_batches(&sql, scope, |_| true, &mut keep).or_raise();
+        query::read_batches(&sql, scope, |_| true, &mut keep).or_raise();
         found
     }
 }

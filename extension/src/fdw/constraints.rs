@@ -1,8 +1,6 @@
 //! NOT NULL and CHECK, which PostgreSQL leaves to the wrapper for foreign tables. An error names the relation that users know, also
 //! in the fields that programs read.
 
-#![allow(unsafe_code)]
-
 use std::ptr::null_mut;
 
 use pgrx::{PgMemoryContexts, pg_sys};

@@ -3,42 +3,16 @@
 //! Planning may ask the engine for a table's size and nothing else; the catalog and the store are touched when a scan
 //! delivers its first row or a write its first batch.
 
-mod alone;
 mod analyze;
-mod batch;
 mod constraints;
-mod deparse;
+mod epq;
 mod explain;
-mod expressions;
-mod fill;
-mod kept;
-mod keys;
-mod literal;
 mod modify;
 mod modify_plan;
-mod newer;
-mod pairs;
 mod paths;
-pub mod pending;
-mod private;
-mod row_batches;
-mod row_sender;
-pub mod rowid;
 mod scan;
-mod shared;
-mod ship;
 mod shortcut;
-mod template;
 mod upper;
-mod whole;
-
-pub use alone::forget_plans;
-pub use expressions::{may_raise, meets_conditions};
-pub use fill::Source;
-pub use modify_plan::targets;
-pub use row_batches::RowBatches;
-pub use row_sender::RowSender;
-pub use whole::init;
 
 use pgrx::{PgBox, pg_guard, pg_sys};
 
@@ -51,7 +25,6 @@ unsafe extern "C-unwind" fn updatable(_relation: pg_sys::Relation) -> i32 {
 }
 
 /// The table of callbacks that PostgreSQL calls the wrapper through.
-#[allow(unsafe_code)]
 pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     // SAFETY: the node is zeroed by its allocation, and every callback has the signature its field asks for.
     let mut routine = unsafe { PgBox::<pg_sys::FdwRoutine>::alloc_node(pg_sys::NodeTag::T_FdwRoutine) };

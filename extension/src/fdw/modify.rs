@@ -1,28 +1,26 @@
 //! Execution of INSERT, UPDATE, DELETE and COPY FROM: each row goes to the lake ([`RowSender`]) or, on the write path `wal`,
 //! to the relation's delta ([`crate::delta`]).
 
-#![allow(unsafe_code)]
-
 use std::{cell::RefCell, rc::Rc};
 
 use pgrx::{PgList, PgMemoryContexts, pg_guard, pg_sys};
 use roaring::RoaringTreemap;
 
-use super::{
-    constraints, expressions,
-    modify_plan::{ModifyKind, ModifyPlan, targets},
-    newer,
-    pending::Pending,
-    private,
-    row_sender::RowSender,
-    rowid,
-};
+use super::{constraints, epq, modify_plan::ModifyPlan};
 use crate::{
+    catalog::lake,
+    convert::target::targets,
     delta::{self, Found, Writer},
+    engine::{rowid, session},
     error::{Error, OrRaise, Result},
-    lake,
-    pg::{catalog, node},
-    session, tier, txn,
+    pg::{catalog, expressions, node},
+    scan::plan,
+    tier,
+    txn::{
+        self,
+        pending::Pending,
+        row_sender::{ModifyKind, RowSender, WritePlan},
+    },
 };
 
 /// State of one modification, owned by the executor's memory context.
@@ -144,7 +142,8 @@ unsafe fn start(
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         let delta = delta.map(|delta| context.switch_to(|_| Writer::open(relation, delta)));
         let named = constraints::named(info, estate, &plan.relation);
-        let sender = RowSender::new(plan.clone(), alone);
+        let ModifyPlan { table, relation: name, kind, columns, .. } = plan.clone();
+        let sender = RowSender::new(WritePlan { table, relation: name, kind, columns }, alone);
         let destination = match delta {
             Some(writer) => Destination::Delta { writer, checker: Box::new(sender) },
             None => {
@@ -182,7 +181,7 @@ pub unsafe extern "C-unwind" fn begin(
     }
     // SAFETY: valid executor nodes; the private list was packed by `plan`.
     unsafe {
-        let plan: ModifyPlan = private::unpack(fdw_private);
+        let plan: ModifyPlan = plan::unpack(fdw_private);
         let estate = (*mtstate).ps.state;
         let planned = (*estate).es_plannedstmt;
         let alone =
@@ -198,7 +197,7 @@ pub unsafe extern "C-unwind" fn begin(
             state.wholerow_attribute =
                 pg_sys::ExecFindJunkAttributeInTlist((*subplan).targetlist, c"wholerow".as_ptr());
             state.node = mtstate;
-            state.moves_rows = tier::moved::cold_table(mtstate).is_some();
+            state.moves_rows = tier::row_movement::cold_table(mtstate).is_some();
         }
     }
 }
@@ -345,8 +344,8 @@ unsafe extern "C-unwind" fn claim_old_row(
         match delta.hold(id, estate).or_raise() {
             Found::Same => slot,
             Found::Gone => state.skip(Found::Gone),
-            Found::Newer => match newer::check(state.node, info, delta) {
-                Some(plan_slot) => newer::updated(estate, info, delta, plan_slot).or_raise(),
+            Found::Newer => match epq::check(state.node, info, delta) {
+                Some(plan_slot) => epq::updated(estate, info, delta, plan_slot).or_raise(),
                 None => state.skip(Found::Newer),
             },
         }
@@ -369,7 +368,7 @@ pub unsafe extern "C-unwind" fn exec_delete(
             match delta.hold(id, estate).or_raise() {
                 Found::Same => {}
                 Found::Gone => return state.skip(Found::Gone),
-                Found::Newer => match newer::check(state.node, info, delta) {
+                Found::Newer => match epq::check(state.node, info, delta) {
                     Some(now) => plan_slot = now,
                     None => return state.skip(Found::Newer),
                 },

@@ -1,25 +1,17 @@
 //! Planning of INSERT, UPDATE, DELETE and COPY FROM: which rows and columns travel.
 
-#![allow(unsafe_code)]
-
-use coldfront_core::{ident::TableRef, sqlstate, types::ColumnType};
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};
 
-use super::{paths, private};
 use crate::{
-    error::{Error, OrRaise, Result},
+    convert::target::{Target, targets},
+    error::{Error, OrRaise},
     pg::catalog,
+    scan::plan,
     tier,
+    txn::row_sender::ModifyKind,
 };
-
-/// What a statement does to its rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ModifyKind {
-    Insert,
-    Update,
-    Delete,
-}
 
 /// A modification as planned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,36 +27,6 @@ pub struct ModifyPlan {
     pub lock_late: bool,
     /// Set for a part of a MERGE, which may not affect a row twice.
     pub merge: Option<tier::OtherActions>,
-}
-
-/// One column that is written.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
-    pub attribute: i16,
-    pub ty: ColumnType,
-    pub name: String,
-}
-
-/// Columns of a relation that take part, in attribute order.
-///
-/// # Safety
-/// The relation is open.
-pub unsafe fn targets(relation: pg_sys::Relation, wanted: impl Fn(i32) -> bool) -> Result<Vec<Target>> {
-    // SAFETY: the relation is open; its descriptor is valid while it is.
-    unsafe {
-        let descriptor = (*relation).rd_att;
-        let mut out = Vec::new();
-        for i in 0..(*descriptor).natts {
-            let attribute = crate::pg::compat::attribute(descriptor, i);
-            if (*attribute).attisdropped || !wanted(i + 1) {
-                continue;
-            }
-            let name = catalog::text((*attribute).attname.data.as_ptr());
-            let ty = paths::column_type((*attribute).atttypid, (*attribute).atttypmod, (*relation).rd_id, &name)?;
-            out.push(Target { attribute: (i + 1) as i16, ty, name });
-        }
-        Ok(out)
-    }
 }
 
 /// Adds what identifies a row, and the old row where RETURNING of a DELETE needs it.
@@ -140,7 +102,7 @@ pub unsafe extern "C-unwind" fn plan(
             lock_late,
             merge: tier::OtherActions::of(&*(*root).parse),
         };
-        private::pack(&plan)
+        plan::pack(&plan)
     }
 }
 

@@ -1,29 +1,30 @@
 //! Planning of a base scan: size, path, plan.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::{frame::TableStats, ident::TableRef, quote, types::ColumnType};
 use pgrx::{PgList, pg_guard, pg_sys};
 
-use super::{
-    deparse::{Deparser, OPERANDS_MAX},
-    expressions::comes_from_nodes,
-    kept::KeptPlan,
-    keys::{self, PlannedKey},
-    pairs,
-    private::{self, Output, ScanPlan},
-    template::{Piece, Template},
-};
 use crate::{
-    convert, delta,
+    catalog::lake,
+    convert::target::column_type,
+    delta,
+    deparse::{
+        row_lists,
+        table_scan::{Deparser, OPERANDS_MAX},
+        template::{Piece, Template},
+    },
+    engine::session,
     error::{Error, OrRaise, Result},
-    lake,
     pg::{
         catalog::{self, ColdTable},
+        expressions::comes_from_nodes,
         node::{self, Step},
         xact,
     },
-    session,
+    scan::{
+        keys::{self, PlannedKey},
+        plan::{self, Output, ScanPlan},
+        rescan_cache::RescanPlan,
+    },
     tier::{
         self,
         bounds::{self, Bound},
@@ -89,7 +90,7 @@ pub unsafe fn state<'a>(rel: *mut pg_sys::RelOptInfo) -> &'a RelState {
 
 /// Rows of a table as its current snapshot tells, or `None` where the engine cannot say.
 fn table_rows(table: &TableRef) -> Option<f64> {
-    if !xact::may_work() || lake::require_configured().is_err() || session::with(|s| s.txn.streaming.is_some()) {
+    if !xact::may_work() || lake::require_configured().is_err() || session::with(|s| s.txn.is_streaming()) {
         return None;
     }
     let ask = || -> Result<TableStats> {
@@ -126,7 +127,7 @@ pub unsafe extern "C-unwind" fn rel_size(
                 local.push(info);
                 continue;
             }
-            if let Some(lists) = pairs::lists((*info).clause.cast()) {
+            if let Some(lists) = row_lists::lists((*info).clause.cast()) {
                 remote.extend(lists.into_iter().filter_map(|list| deparser.clause(list)));
                 local.push(info); // which says all of it
                 continue;
@@ -221,7 +222,7 @@ pub unsafe extern "C-unwind" fn plan(
     // SAFETY: valid planner nodes; rel_size ran before.
     unsafe {
         if (*rel).reloptkind == pg_sys::RelOptKind::RELOPT_UPPER_REL {
-            return super::upper::plan(best_path, tlist, outer_plan);
+            return crate::fdw::upper::plan(best_path, tlist, outer_plan);
         }
         let state = state(rel);
         // A scan below LATERAL also receives join clauses, which were never considered for pushdown.
@@ -242,7 +243,7 @@ pub unsafe extern "C-unwind" fn plan(
         let copies_rows = locks && has_delta;
         let (outputs, wants_row_ids) = outputs(rel, relation, local, is_target, copies_rows).or_raise();
         let mut values = state.values.clone();
-        let limit = super::upper::limit_clause(root, rel, relation, &mut values);
+        let limit = crate::fdw::upper::limit_clause(root, rel, relation, &mut values);
         // Of few rows it is quicker to ask which are gone than to tell the engine all that are.
         let asks_what_is_gone =
             limit.is_none() && (wants_row_ids || ((*rel).rows <= FEW_ROWS && !state.keys.is_empty() && has_delta));
@@ -251,7 +252,7 @@ pub unsafe extern "C-unwind" fn plan(
         let kept = match &state.often {
             Some((same, keys)) if !is_target && !wants_row_ids => {
                 let columns = key_columns(relation, keys).or_raise();
-                Some(KeptPlan::new(keys.clone(), columns, (*rel).tuples, |names| {
+                Some(RescanPlan::new(keys.clone(), columns, (*rel).tuples, |names| {
                     let mut sql = Template::text("SELECT ");
                     names.iter().for_each(|name| sql.push(&format!("{name}, ")));
                     sql.push(select.trim_start_matches("SELECT "));
@@ -291,14 +292,14 @@ pub unsafe extern "C-unwind" fn plan(
             is_part: is_target && (tier::is_part((*root).parse) || tier::reads_cold_tier(root, relation)),
             row_of_nothing: None,
             is_half: false,
-            stays_for: super::whole::why_stayed(relation),
+            not_pushed_down: crate::pushdown::reason_not_pushed_down(relation),
         };
         pg_sys::make_foreignscan(
             tlist,
             local,
             (*rel).relid,
             value_list(&values),
-            private::pack(&plan),
+            plan::pack(&plan),
             std::ptr::null_mut(),
             recheck,
             outer_plan,
@@ -444,20 +445,6 @@ unsafe fn columns(
         }
         Ok(out)
     }
-}
-
-/// The lake's type for a column, or an error that names it.
-pub fn column_type(type_oid: pg_sys::Oid, typmod: i32, relation: pg_sys::Oid, name: &str) -> Result<ColumnType> {
-    convert::column_type(type_oid, typmod).map_err(|why| {
-        Error::refused(
-            coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
-            format!(
-                "coldfront: column \"{name}\" of {} has a type the lake cannot hold: {why}",
-                catalog::qualified_name(relation)
-            ),
-            why.hint(),
-        )
-    })
 }
 
 /// `SELECT …` for the outputs of a base scan.

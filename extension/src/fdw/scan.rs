@@ -1,7 +1,5 @@
 //! Execution of a scan: opens a stream in the engine on first use and turns its batches into tuples.
 
-#![allow(unsafe_code)]
-
 mod callbacks;
 
 use arrow_array::RecordBatch;
@@ -14,32 +12,34 @@ use coldfront_core::{
 };
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{
-    batch::{self, Batch},
-    expressions::{evaluate, raises},
-    fill::{Source, fill},
-    kept::{Keeper, Kept},
-    keys,
-    private::{self, ScanPlan},
-    shared,
-};
-pub use callbacks::{begin, end, iterate, rescan};
-
 use crate::{
-    client::{Interrupts, decode},
+    catalog::{embedded, lake},
     convert::KEPT_BUFFER_BYTES,
-    delta::{self, Overlay, ReadCheck},
-    embedded,
-    error::{Error, Result},
-    lake,
-    pg::xact,
-    session,
-    txn::{
-        self,
-        joint::{self, Version},
+    delta::{self, Overlay, ReadCheck, Source},
+    engine::{
+        client::{Interrupts, decode},
+        session,
+        version::Version,
     },
+    error::{Error, Result},
+    pg::{
+        expressions::{evaluate, raises},
+        xact,
+    },
+    scan::{
+        batch::{self, Batch},
+        fill::fill,
+        keys,
+        plan::{self, ScanPlan},
+        rescan_cache::{CachedRows, RescanCache},
+        shared,
+        stream::{ScanStats, batch_context, unreadable},
+    },
+    txn::{self, joint},
     watermark::{self, standby},
 };
+
+pub use callbacks::{begin, end, iterate, rescan};
 
 /// State of one scan node, owned by the executor's memory context.
 pub struct Scan {
@@ -60,22 +60,12 @@ pub struct Scan {
     fresh: Option<delta::Rows>,
     /// Locks the rows of the relation with a delta.
     locker: Option<delta::Locker>,
-    gone: Option<delta::Gone>,
+    gone: Option<delta::Tombstones>,
     /// Sums over all streams of this node, for EXPLAIN ANALYZE.
-    pub delivered: Delivered,
-    keeper: Keeper,
+    pub delivered: ScanStats,
+    keeper: RescanCache,
     /// Holds what input functions make for the present batch.
     batch_context: PgMemoryContexts,
-}
-
-#[derive(Default, Clone, Copy)]
-pub struct Delivered {
-    pub rows: u64,
-    pub bytes: u64,
-    pub files: u64,
-    pub files_known: bool,
-    /// Whether the plan's shortcut was run, at least once; known at the end of a stream.
-    pub shortcut: Option<bool>,
 }
 
 impl Drop for Scan {
@@ -97,7 +87,7 @@ impl Scan {
     /// Ends the scan, or lets it begin anew.
     fn close(&mut self) {
         self.close_stream();
-        if let Keeper::Has(kept) = &mut self.keeper {
+        if let RescanCache::Has(kept) = &mut self.keeper {
             kept.leave();
         }
         if let Some(fresh) = &mut self.fresh {
@@ -133,7 +123,7 @@ impl Scan {
     }
 
     fn scope(&self) -> Scope {
-        if self.reads_for_write() || self.was_dirty() || xact::uses_one_snapshot() {
+        if self.reads_for_write() || self.was_dirty() || xact::uses_transaction_snapshot() {
             Scope::Write
         } else {
             Scope::Read(shared::scope(self.estate))
@@ -156,16 +146,14 @@ impl Scan {
             self.refuse_missed()?;
             return self.open_at(Version::Head, econtext);
         }
-        if self.changes_now() > 0 && xact::uses_one_snapshot() {
+        if self.changes_now() > 0 && xact::uses_transaction_snapshot() {
             // The engine's transaction has the changes; what was there before them is the head that it began with.
             let version = self.version_before_changes()?;
             return self.open_at(version, econtext);
         }
         if embedded::is_used() {
             // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
-            unsafe {
-                embedded::refuse_unreadable(&self.plan.table, (*(self.estate as *mut pg_sys::EState)).es_snapshot)
-            }?;
+            unsafe { joint::refuse_unreadable(&self.plan.table, (*(self.estate as *mut pg_sys::EState)).es_snapshot) }?;
             // The engine is told the state that the snapshot sees.
             return self.open_at(Version::Head, econtext);
         }
@@ -198,8 +186,8 @@ impl Scan {
 
     /// In a transaction with one snapshot: commits that it misses cannot be changed, nor read together with changes of its own.
     fn refuse_missed(&self) -> Result<()> {
-        if xact::uses_one_snapshot() && self.version_now()? != Version::Head {
-            return Err(joint::out_of_reach("It cannot change what it does not see."));
+        if xact::uses_transaction_snapshot() && self.version_now()? != Version::Head {
+            return Err(joint::serialization_failure("It cannot change what it does not see."));
         }
         Ok(())
     }
@@ -222,7 +210,7 @@ impl Scan {
         let Version::At(id) = version else { return error };
         let is_gone = || session::with(|s| s.has_snapshot(&self.plan.table, id)).is_ok_and(|has| !has);
         if error.sqlstate() == sqlstate::SNAPSHOT_TOO_OLD || is_gone() {
-            return joint::out_of_reach(&format!(
+            return joint::serialization_failure(&format!(
                 "Snapshot {id}, which the table had before, was removed or is too old."
             ));
         }
@@ -254,7 +242,7 @@ impl Scan {
         let has_rows = self.lock_for_rows(econtext)?;
         self.was_without_rows = !has_rows;
         // Where others changed the table meanwhile, the statement is going to begin again.
-        if has_rows && (xact::uses_one_snapshot() || matches!(self.version_now(), Ok(Version::Head))) {
+        if has_rows && (xact::uses_transaction_snapshot() || matches!(self.version_now(), Ok(Version::Head))) {
             self.open_for_write(econtext)?;
         }
         Ok(())
@@ -274,7 +262,7 @@ impl Scan {
         if self.version_now()? != Version::Head
             && !(self.plan.reads_nothing_else && self.has_row_at(Version::Head, econtext)?)
         {
-            return Err(joint::out_of_reach("Cold rows that the statement is for were found while it ran."));
+            return Err(joint::serialization_failure("Cold rows that the statement is for were found while it ran."));
         }
         self.open_at(Version::Head, econtext)
     }
@@ -288,7 +276,7 @@ impl Scan {
         lake::require_configured()?;
         session::ensure_connected()?;
         let is_needed = !self.plan.is_part
-            || xact::uses_one_snapshot()
+            || xact::uses_transaction_snapshot()
             || session::with(|s| s.txn.holds_lock(&self.plan.table))
             || self.has_row(econtext)?;
         if is_needed {
@@ -326,7 +314,7 @@ impl Scan {
         lake::require_configured()?;
         session::ensure_connected()?;
         // Values of the query may come from other scans, which must not begin the session anew.
-        session::with(|s| s.txn.used = true);
+        session::with(|s| s.txn.mark_used());
         let overlay = match self.delta.filter(|_| self.gone.is_none()) {
             // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
             Some(delta) => unsafe {
@@ -364,17 +352,18 @@ impl Scan {
         self.decoder = StreamDecoder::new();
         let stream = session::with(|s| {
             s.refuse_doomed()?;
-            s.txn.used = true;
-            if xact::uses_one_snapshot() {
+            s.txn.mark_used();
+            if xact::uses_transaction_snapshot() {
                 s.note_head(&self.plan.table, version)?;
             }
-            s.tell_places(scope, &sql)?;
+            s.send_context(scope, &sql)?;
             let stream = s.new_stream();
             let release = s.take_released();
             let delivery = if self.plan.is_half { Delivery::Ahead } else { Delivery::Streamed };
             let request = Query { stream, scope, sql, shortcut, pick, delivery, tracked, release };
-            let call =
-                |c: &mut crate::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
+            let call = |c: &mut crate::engine::client::Connection| {
+                c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)
+            };
             let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
             let mut buffer = Buffer::from_vec(frame.payload);
             self.decoder.decode(&mut buffer).map_err(|e| unreadable(&e))?;
@@ -392,16 +381,16 @@ impl Scan {
     /// Begins to deliver rows: those of the engine, or some of what it has sent for all scans of this node.
     fn start(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
         // An uncommitted state cannot be read again once a function has made the statement apply its first rows.
-        let is_urgent = self.was_dirty() && super::pending::is_modified(&self.plan.table);
+        let is_urgent = self.was_dirty() && crate::txn::pending::is_modified(&self.plan.table);
         if self.keeper.counts(&self.plan, is_urgent) {
             self.keep(econtext)?;
         }
-        if !matches!(self.keeper, Keeper::Has(_)) {
+        if !matches!(self.keeper, RescanCache::Has(_)) {
             return if self.stream.is_none() && !self.at_end { self.open(econtext) } else { Ok(()) };
         }
         self.at_end = true;
         let may_have_rows = self.may_have_rows(econtext);
-        let Keeper::Has(kept) = &mut self.keeper else { return Ok(()) };
+        let RescanCache::Has(kept) = &mut self.keeper else { return Ok(()) };
         // SAFETY: the expressions were initialised for this node and its context is valid while it runs.
         if !may_have_rows || !unsafe { kept.find(&self.plan, &self.values, econtext) } {
             self.batch = self.plan.row_of_nothing.as_deref().map(Batch::of_nothing);
@@ -412,33 +401,33 @@ impl Scan {
     /// How many rows serve all scans of this node, if any do.
     pub fn rows_kept(&self) -> Option<usize> {
         match &self.keeper {
-            Keeper::Has(kept) => Some(kept.len()),
+            RescanCache::Has(kept) => Some(kept.len()),
             _ => None,
         }
     }
 
     /// Reads the rows of all scans of this node, if they are not too many.
     fn keep(&mut self, econtext: *mut pg_sys::ExprContext) -> Result<()> {
-        self.keeper = Keeper::Reading;
+        self.keeper = RescanCache::Reading;
         self.open(econtext)?;
         if self.stream.is_none() {
             // This scan has no row whatever the engine has; the next one may.
-            self.keeper = Keeper::of(&self.plan);
+            self.keeper = RescanCache::of(&self.plan);
             return Ok(());
         }
         // SAFETY: the executor's state outlives its nodes.
-        let mut kept = Kept::new(unsafe { batch_context(self.estate as *mut pg_sys::EState) });
+        let mut kept = CachedRows::new(unsafe { batch_context(self.estate as *mut pg_sys::EState) });
         while let Some(record) = self.receive()? {
             let is_gone = |id| self.gone.as_ref().is_some_and(|gone| gone.has(id));
             if !kept.add(&self.plan, &record, is_gone)? {
                 kept.forget();
                 self.close_stream();
-                self.keeper = Keeper::Nothing;
+                self.keeper = RescanCache::Nothing;
                 return Ok(());
             }
         }
         kept.finish();
-        self.keeper = Keeper::Has(Box::new(kept));
+        self.keeper = RescanCache::Has(Box::new(kept));
         Ok(())
     }
 
@@ -483,7 +472,7 @@ impl Scan {
         if self.stream.is_none() && !self.at_end {
             self.start(econtext)?;
         }
-        if let Keeper::Has(kept) = &mut self.keeper
+        if let RescanCache::Has(kept) = &mut self.keeper
             // SAFETY: the node's slot.
             && unsafe { kept.store_next(slot) }
         {
@@ -521,10 +510,6 @@ fn changed_since() -> Error {
     )
 }
 
-pub(super) fn unreadable(error: &arrow_schema::ArrowError) -> Error {
-    Error::EngineLost { cause: format!("The engine's rows could not be read: {error}.") }
-}
-
 /// The state of a node.
 ///
 /// # Safety
@@ -540,22 +525,5 @@ pub unsafe fn state<'a>(node: *mut pg_sys::ForeignScanState) -> Option<&'a mut S
 /// `node` is a foreign scan of this wrapper.
 pub unsafe fn plan_of(node: *mut pg_sys::ForeignScanState) -> ScanPlan {
     // SAFETY: the private list was packed by `paths::plan` or `upper::plan`.
-    unsafe { private::unpack((*(*node).ss.ps.plan.cast::<pg_sys::ForeignScan>()).fdw_private) }
-}
-
-/// A context for what input functions make for one batch.
-///
-/// # Safety
-/// The executor's state.
-pub(super) unsafe fn batch_context(estate: *mut pg_sys::EState) -> PgMemoryContexts {
-    // SAFETY: the caller's promise; the context goes with the executor's own.
-    unsafe {
-        PgMemoryContexts::For(pg_sys::AllocSetContextCreateInternal(
-            (*estate).es_query_cxt,
-            c"coldfront batch".as_ptr(),
-            pg_sys::ALLOCSET_DEFAULT_MINSIZE as usize,
-            pg_sys::ALLOCSET_DEFAULT_INITSIZE as usize,
-            pg_sys::ALLOCSET_DEFAULT_MAXSIZE as usize,
-        ))
-    }
+    unsafe { plan::unpack((*(*node).ss.ps.plan.cast::<pg_sys::ForeignScan>()).fdw_private) }
 }

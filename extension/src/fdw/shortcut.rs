@@ -4,13 +4,12 @@
 //! read for each row and drops none. The engine asks first whether there is such a row, which the bounds of manifests and
 //! row groups answer, and does so in the transaction that reads the rows afterwards.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
-use super::{deparse::Deparser, paths, template::Template};
+use super::paths;
 use crate::{
+    deparse::{table_scan::Deparser, template::Template},
     pg::node,
     tier::{self, bounds::Bound},
 };

@@ -4,22 +4,25 @@
 //! integers and decimals (an average travels as sum and count, and PostgreSQL divides), minimum and maximum of types
 //! whose order both sides share. Sums of floats depend on the order of rows and stay in PostgreSQL.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
 use super::{
-    deparse::{Deparser, unpadded},
-    fill,
-    kept::KeptPlan,
     paths::{self, value_list},
-    private::{self, Output, ScanPlan},
     shortcut,
-    template::{Piece, Template},
 };
 use crate::{
+    deparse::{
+        aggregate::{Shape, shape},
+        literal,
+        table_scan::{Deparser, unpadded},
+        template::{Piece, Template},
+    },
     pg::{catalog, collation, compat, node},
+    scan::{
+        plan::{self, Output, ScanPlan},
+        rescan_cache::RescanPlan,
+    },
     tier,
 };
 
@@ -77,7 +80,7 @@ pub unsafe fn limit_clause(
             })
         };
         if let (Some(count), Some(offset)) = (constant((*parse).limitCount), constant((*parse).limitOffset)) {
-            sql.push(&fill::limit(Some(count), Some(offset)).ok()?);
+            sql.push(&literal::limit(Some(count), Some(offset)).ok()?);
             return Some(sql);
         }
         let count = value((*parse).limitCount)?;
@@ -202,12 +205,12 @@ unsafe fn add_aggregate_path(
         let statement = |source, keys: &[String]| statement(source, keys, &items, groups.len());
         let sql = statement(state.source(), &[]);
         let shortcut = shortcut::without_cutoff(&mut deparser, input)
-            .map(|(unless, source)| private::Shortcut { unless, sql: statement(source, &[]) });
+            .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
         let kept = match &state.often {
             Some((same, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
                 let columns = paths::key_columns(relation, keys).ok()?;
                 let select = |names: &[String]| statement(state.source_where(same), names);
-                Some(KeptPlan::new(keys.clone(), columns, (*input).tuples, select))
+                Some(RescanPlan::new(keys.clone(), columns, (*input).tuples, select))
             }
             _ => None,
         };
@@ -241,9 +244,9 @@ unsafe fn add_aggregate_path(
             is_part: false,
             row_of_nothing,
             is_half: tier::reads_cold_tier(root, deparser.relation),
-            stays_for: None,
+            not_pushed_down: None,
         };
-        let mut private = PgList::<std::ffi::c_void>::from_pg(private::pack(&plan));
+        let mut private = PgList::<std::ffi::c_void>::from_pg(plan::pack(&plan));
         private.push(tlist.cast());
         private.push(value_list(&deparser.values).cast());
         let total = STARTUP_COST + (*input).rows * AGGREGATED_ROW_COST + rows * GROUP_COST;
@@ -346,44 +349,6 @@ unsafe fn group_column(deparser: &Deparser, expr: *mut pg_sys::Node, attribute: 
     }
 }
 
-/// What an aggregate becomes.
-pub enum Shape {
-    Count,
-    /// Sum of 16- or 32-bit integers: bigint.
-    SumToInt8,
-    /// Sum of bigint or decimals: numeric.
-    SumToNumeric,
-    Average,
-    /// `min` or `max`.
-    Extreme(&'static str),
-    /// `stddev_samp` and its kin, in whole queries.
-    Deviation(&'static str),
-}
-
-pub fn shape(aggregate: u32) -> Option<Shape> {
-    Some(match aggregate {
-        pg_sys::F_COUNT_ | pg_sys::F_COUNT_ANY => Shape::Count,
-        pg_sys::F_SUM_INT2 | pg_sys::F_SUM_INT4 => Shape::SumToInt8,
-        pg_sys::F_SUM_INT8 | pg_sys::F_SUM_NUMERIC => Shape::SumToNumeric,
-        pg_sys::F_AVG_INT2 | pg_sys::F_AVG_INT4 | pg_sys::F_AVG_INT8 | pg_sys::F_AVG_NUMERIC => Shape::Average,
-        pg_sys::F_MIN_INT2
-        | pg_sys::F_MIN_INT4
-        | pg_sys::F_MIN_INT8
-        | pg_sys::F_MIN_NUMERIC
-        | pg_sys::F_MIN_DATE
-        | pg_sys::F_MIN_TIMESTAMP
-        | pg_sys::F_MIN_TIMESTAMPTZ => Shape::Extreme("min"),
-        pg_sys::F_MAX_INT2
-        | pg_sys::F_MAX_INT4
-        | pg_sys::F_MAX_INT8
-        | pg_sys::F_MAX_NUMERIC
-        | pg_sys::F_MAX_DATE
-        | pg_sys::F_MAX_TIMESTAMP
-        | pg_sys::F_MAX_TIMESTAMPTZ => Shape::Extreme("max"),
-        _ => return None,
-    })
-}
-
 unsafe fn aggregate(deparser: &mut Deparser, node: *mut pg_sys::Aggref, attribute: i16) -> Option<Item> {
     // SAFETY: a valid Aggref of the query; its arguments are TargetEntries.
     unsafe {
@@ -483,13 +448,13 @@ pub unsafe fn plan(
         let private = PgList::<std::ffi::c_void>::from_pg((*best_path).fdw_private);
         let scan_tlist = private.get_ptr(1).unwrap_or(std::ptr::null_mut());
         let values = private.get_ptr(2).unwrap_or(std::ptr::null_mut());
-        let plan: ScanPlan = private::unpack((*best_path).fdw_private);
+        let plan: ScanPlan = plan::unpack((*best_path).fdw_private);
         pg_sys::make_foreignscan(
             tlist,
             std::ptr::null_mut(),
             0,
             values.cast(),
-            private::pack(&plan),
+            plan::pack(&plan),
             scan_tlist.cast(),
             std::ptr::null_mut(),
             outer_plan,

@@ -21,7 +21,7 @@ use crate::{
 /// Where a claim stands, as the waiting backend hears it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Standing {
-    pub place: Place,
+    pub place: ClaimState,
     /// The last sign of life of each peer that owes an ack.
     pub signs: Vec<(i32, i64)>,
     /// Whether a claim is known that comes first.
@@ -31,7 +31,7 @@ pub struct Standing {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum ClaimState {
     Served,
     Waiting,
     Lost,
@@ -150,12 +150,12 @@ fn claim_turn(table: &str, ticket: Ticket, silent: &[i32]) -> Result<Standing> {
         }
     }
     let (place, owing) = match turn {
-        Turn::Yours(_) => (Place::Served, BTreeSet::new()),
-        Turn::Wait(owing) => (Place::Waiting, owing),
-        Turn::Lost => (Place::Lost, BTreeSet::new()),
+        Turn::Yours(_) => (ClaimState::Served, BTreeSet::new()),
+        Turn::Wait(owing) => (ClaimState::Waiting, owing),
+        Turn::Lost => (ClaimState::Lost, BTreeSet::new()),
     };
     let signs = known.iter().filter(|(node, ..)| owing.contains(node)).map(|(node, sign, _)| (node.number(), *sign));
-    let trouble = if place == Place::Served { trouble(table)? } else { None };
+    let trouble = if place == ClaimState::Served { trouble(table)? } else { None };
     Ok(Standing { place, signs: signs.collect(), is_behind: is_behind(&ledger, ticket), trouble })
 }
 

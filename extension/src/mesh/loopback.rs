@@ -54,7 +54,6 @@ fn rows(loopback: &mut Option<Remote>, sql: &str) -> std::result::Result<Vec<Vec
 fn open() -> std::result::Result<Remote, Failure> {
     let mut remote = Remote::connect(&gucs::loopback_dsn(), "coldfront_loopback")?;
     let reached = remote.rows(OPEN, 1)?.pop().and_then(|mut row| row.pop().flatten()).unwrap_or_default();
-    #[allow(unsafe_code)]
     // SAFETY: plain reads of the process's state.
     let (started, database) = unsafe { (pg_sys::PgStartTime, pg_sys::MyDatabaseId.to_u32()) };
     match reached == format!("{started} {database}") {

@@ -4,13 +4,11 @@
 //! PostgreSQL. All of them are taken on this server's [`loopback`], a connection to itself, so that they are committed at once,
 //! whatever becomes of the writer's transaction.
 
+mod claims;
 mod decisions;
 mod ledger;
 mod loopback;
 mod members;
-mod turn;
-
-pub use turn::{assert_news_followed, assert_turns, claim, has_claims, release};
 
 use coldfront_bakery::Node;
 use pgrx::{pg_extern, pg_sys};
@@ -20,9 +18,10 @@ use crate::{
     gucs,
 };
 
+pub use claims::{assert_claims, assert_definition_applied, claim, has_claims, release};
+
 /// Whether writers of this server wait for those of others. A server on its own has no publication of claims.
-pub fn is_armed() -> Result<bool> {
-    #[allow(unsafe_code)]
+pub fn is_enabled() -> Result<bool> {
     // SAFETY: a look-up in the system caches with a valid C string, in a transaction.
     let is_member = unsafe { pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) != pg_sys::InvalidOid };
     if is_member {
@@ -61,7 +60,7 @@ fn _node() -> i32 {
 
 #[pg_extern]
 fn _bakery_armed() -> bool {
-    is_armed().or_raise()
+    is_enabled().or_raise()
 }
 
 /// Runs a statement on the loopback, and returns the first column of its first row.

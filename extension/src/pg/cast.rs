@@ -1,7 +1,5 @@
 //! Casts by the functions that the catalogue names for them.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys::{self, Datum};
 
 /// The function that casts one type to another; None where there is none, or none is needed.

@@ -1,7 +1,5 @@
 //! Look-ups in the system catalogues that need no SQL.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CStr, CString};
 
 use coldfront_core::ident::TableRef;

@@ -1,9 +1,6 @@
 //! What a collation means for the engine, which compares text byte by byte.
 
-#![allow(unsafe_code)]
-
-use std::cell::RefCell;
-use std::collections::HashMap;
+use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::case_mapping::{self, Case};
 use pgrx::{IntoDatum, pg_sys};
@@ -68,7 +65,7 @@ fn find_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
     let changed = unsafe {
         let text = letters.as_str().into_datum()?;
         let changed = pg_sys::OidFunctionCall1Coll(pg_sys::Oid::from(function), collation, text);
-        let copy = super::io::with_text(changed, str::to_owned);
+        let copy = crate::pg::io::with_text(changed, str::to_owned);
         pg_sys::pfree(changed.cast_mut_ptr());
         pg_sys::pfree(text.cast_mut_ptr());
         copy
@@ -120,6 +117,6 @@ unsafe fn attribute_text(cache: i32, tuple: pg_sys::HeapTuple, attribute: i16) -
     unsafe {
         let mut is_null = false;
         let datum = pg_sys::SysCacheGetAttr(cache, tuple, attribute, &raw mut is_null);
-        if is_null { String::new() } else { super::io::with_text(datum, str::to_owned) }
+        if is_null { String::new() } else { crate::pg::io::with_text(datum, str::to_owned) }
     }
 }

@@ -1,7 +1,5 @@
 //! The only place that knows PostgreSQL's major versions.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 /// The n-th attribute of a descriptor, counted from zero.
@@ -329,7 +327,7 @@ pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
         pg_sys::pg_class_aclcheck(relation, user, pg_sys::ACL_MAINTAIN.into()) == pg_sys::AclResult::ACLCHECK_OK
     };
     #[cfg(feature = "pg16")]
-    super::privilege::owns_relation(relation, user)
+    crate::pg::privilege::owns_relation(relation, user)
 }
 
 /// Whether an expression is `merge_action()` (PostgreSQL 17).
@@ -344,5 +342,56 @@ pub unsafe fn is_merge_action(node: *mut pg_sys::Node) -> bool {
     {
         let _ = node;
         false
+    }
+}
+
+/// Whether an ALTER TABLE subcommand is SET EXPRESSION, which PostgreSQL 17 introduced.
+pub fn sets_expression(subtype: pg_sys::AlterTableType::Type) -> bool {
+    #[cfg(not(feature = "pg16"))]
+    let set_expression = Some(pg_sys::AlterTableType::AT_SetExpression);
+    #[cfg(feature = "pg16")]
+    let set_expression = None;
+    set_expression == Some(subtype)
+}
+
+/// The part of an `ExecutorRun_hook` that does not depend on its signature, which lost an argument in PostgreSQL 18.
+pub trait ExecutorRunHook {
+    /// Runs a query. `proceed` passes the original arguments to the given hook, or to PostgreSQL if there is none.
+    ///
+    /// # Safety
+    /// The executor has been started for `description`.
+    unsafe fn run(description: *mut pg_sys::QueryDesc, proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy);
+}
+
+/// Adapts `H` to this version's signature of `ExecutorRun_hook`.
+///
+/// # Safety
+/// Only the executor calls this function.
+pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
+    description: *mut pg_sys::QueryDesc,
+    direction: pg_sys::ScanDirection::Type,
+    count: u64,
+    #[cfg(not(feature = "pg18"))] once: bool,
+) {
+    unsafe extern "C-unwind" {
+        /// Declared without pgrx's guard, so that errors pass through unchanged.
+        fn standard_ExecutorRun(
+            description: *mut pg_sys::QueryDesc,
+            direction: pg_sys::ScanDirection::Type,
+            count: u64,
+            #[cfg(not(feature = "pg18"))] once: bool,
+        );
+    }
+    // SAFETY: the executor's arguments are passed on unchanged.
+    unsafe {
+        H::run(description, |next| {
+            next.unwrap_or(standard_ExecutorRun)(
+                description,
+                direction,
+                count,
+                #[cfg(not(feature = "pg18"))]
+                once,
+            );
+        });
     }
 }

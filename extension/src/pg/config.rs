@@ -1,7 +1,5 @@
 //! Settings of the server and of other extensions.
 
-#![allow(unsafe_code)]
-
 use std::{ffi::CStr, time::Duration};
 
 use pgrx::pg_sys;

@@ -1,7 +1,5 @@
 //! The executor: runs a planned statement that returns no rows, and lets one that has started begin anew.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use super::xact;
@@ -30,7 +28,7 @@ pub unsafe fn run(
             0,
         );
         pg_sys::ExecutorStart(description, 0);
-        super::compat::executor_run(description);
+        crate::pg::compat::executor_run(description);
         let rows = (*(*description).estate).es_processed;
         pg_sys::ExecutorFinish(description);
         pg_sys::ExecutorEnd(description);

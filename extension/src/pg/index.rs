@@ -3,8 +3,6 @@
 //! REINDEX CONCURRENTLY creates a second index on the same columns, and leaves it behind if it is interrupted. Such an index may
 //! be searched only when it is valid, and must receive new entries as soon as it is ready.
 
-#![allow(unsafe_code)]
-
 use pgrx::{PgList, pg_sys};
 
 /// The indexes on exactly these columns, counted from zero, whose state is accepted.

@@ -1,7 +1,5 @@
 //! Latch waits and interrupts of the backend process.
 
-#![allow(unsafe_code)]
-
 use std::{cell::Cell, os::fd::RawFd};
 
 use pgrx::pg_sys;
@@ -67,7 +65,7 @@ pub fn wait_latch(timeout_ms: i64) {
 }
 
 /// Sleeps as [`wait_latch`] does, and shows in `pg_stat_activity` that it is for a turn at a cold table.
-pub fn wait_for_turn(timeout_ms: i64) {
+pub fn wait_for_claim(timeout_ms: i64) {
     thread_local! {
         static EVENT: Cell<u32> = const { Cell::new(0) };
     }
@@ -87,7 +85,7 @@ fn wait_as(name: &std::ffi::CStr, event: &Cell<u32>, timeout_ms: i64) {
     // SAFETY: MyLatch is valid for the life of the process.
     unsafe {
         if event.get() == 0 {
-            event.set(super::compat::wait_event(name));
+            event.set(crate::pg::compat::wait_event(name));
         }
         pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, timeout_ms, event.get());
         pg_sys::ResetLatch(pg_sys::MyLatch);

@@ -1,7 +1,5 @@
 //! Relation cache invalidation, so that cached facts never outlive the catalog rows they came from.
 
-#![allow(unsafe_code)]
-
 use std::{cell::Cell, sync::OnceLock};
 
 use pgrx::{pg_guard, pg_sys};

@@ -1,7 +1,5 @@
 //! PostgreSQL's own input and output of single values.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CStr, CString};
 
 use pgrx::{
@@ -239,7 +237,7 @@ pub unsafe fn output_iso(datum: Datum, type_oid: pg_sys::Oid) -> String {
 ///
 /// # Safety
 /// The arguments have the types the function takes.
-unsafe fn call(function: unsafe fn(pg_sys::FunctionCallInfo) -> Datum, arguments: &[Option<Datum>]) -> Datum {
+pub unsafe fn call(function: unsafe fn(pg_sys::FunctionCallInfo) -> Datum, arguments: &[Option<Datum>]) -> Datum {
     // SAFETY: the caller's promise.
     unsafe { pgrx::direct_function_call_as_datum(function, arguments) }.unwrap_or(Datum::null())
 }
@@ -297,25 +295,4 @@ pub unsafe fn column_of_row(row: Datum, number: i16) -> Option<Datum> {
         pg_sys::GetAttributeByNum(header, number, &raw mut is_null)
     };
     (!is_null).then_some(value)
-}
-
-/// `sum / count` as PostgreSQL's `avg` computes it; NULL where nothing was counted.
-pub fn averages(
-    sums: crate::convert::read::Column,
-    counts: &crate::convert::read::Column,
-) -> crate::convert::read::Column {
-    let mut out = sums.like();
-    for (i, sum) in sums.datums.iter().enumerate() {
-        let count = counts.datums[i];
-        if count.value() == 0 || sums.nulls.get(i).copied().unwrap_or(false) {
-            out.push_null();
-            continue;
-        }
-        // SAFETY: both functions take and return numerics made here.
-        out.push(unsafe {
-            let count = call(pg_sys::int8_numeric, &[Some(count)]);
-            call(pg_sys::numeric_div, &[Some(*sum), Some(count)])
-        });
-    }
-    out
 }

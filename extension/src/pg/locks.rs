@@ -1,8 +1,6 @@
 //! Locks: advisory ones of the whole cluster (the write lock of a cold table on one node, and those of programs), and one
 //! relation's.
 
-#![allow(unsafe_code)]
-
 use pgrx::{IntoDatum, pg_sys};
 
 /// An advisory lock without a database, because the databases of a cluster may share a lake.

@@ -6,6 +6,7 @@ pub mod collation;
 pub mod compat;
 pub mod config;
 pub mod executor;
+pub mod expressions;
 pub mod index;
 pub mod interrupts;
 pub mod inval;

@@ -1,7 +1,5 @@
 //! Making, copying, listing and walking PostgreSQL's parse and plan nodes.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CString, c_char, c_void};
 
 use pgrx::{PgList, is_a, pg_guard, pg_sys};

@@ -1,7 +1,5 @@
 //! PostgreSQL's planner, behind the hooks that came before ours.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 unsafe extern "C-unwind" {
@@ -14,18 +12,34 @@ unsafe extern "C-unwind" {
     ) -> *mut pg_sys::PlannedStmt;
 }
 
-/// Goes on with the hook from before ours, or with PostgreSQL's own planner. No Rust value lives across the call, which may leave
-/// by a long jump.
+/// The planner hook that was installed before ours.
+static mut NEXT: pg_sys::planner_hook_type = None;
+
+/// Records the hook that [`call_next`] calls.
 ///
 /// # Safety
-/// The planner's arguments.
-pub unsafe fn go_on(
-    previous: pg_sys::planner_hook_type,
+/// Libraries are being preloaded.
+pub unsafe fn set_next(hook: pg_sys::planner_hook_type) {
+    // SAFETY: the postmaster has a single thread and plans nothing.
+    unsafe { NEXT = hook };
+}
+
+/// Calls the previously installed planner hook, or PostgreSQL's planner. An error leaves this function by a long jump.
+///
+/// # Safety
+/// The arguments are valid for the planner, and the long jump skips no Rust destructor.
+pub unsafe fn call_next(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
     options: i32,
     params: pg_sys::ParamListInfo,
 ) -> *mut pg_sys::PlannedStmt {
-    // SAFETY: the caller's promise.
-    unsafe { previous.unwrap_or(standard_planner)(query, text, options, params) }
+    // SAFETY: the arguments are valid for the planner, and `NEXT` does not change after the preload.
+    unsafe { NEXT.unwrap_or(standard_planner)(query, text, options, params) }
+}
+
+/// Makes this session plan its prepared statements again.
+pub fn forget_plans() {
+    // SAFETY: marks saved plans, and cannot fail.
+    unsafe { pg_sys::ResetPlanCache() };
 }

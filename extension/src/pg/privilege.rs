@@ -1,7 +1,5 @@
 //! Runs a piece of code with other privileges than the session user's, and always switches back.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 /// Restores the user and security context when it goes out of scope, also by unwinding.

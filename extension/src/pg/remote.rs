@@ -1,8 +1,6 @@
 //! A connection from this backend to a PostgreSQL server, by the client library that logical replication brings along. It
 //! waits on the backend's latch, so that a wait can be cancelled.
 
-#![allow(unsafe_code)]
-
 use std::{
     ffi::{CString, c_char},
     panic::AssertUnwindSafe,

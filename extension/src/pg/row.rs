@@ -1,7 +1,5 @@
 //! Reads a value of the extension's own tables by its key, without SQL.
 
-#![allow(unsafe_code)]
-
 use pgrx::{FromDatum, IntoDatum, pg_sys};
 
 use super::compat;

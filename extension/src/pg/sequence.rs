@@ -1,7 +1,5 @@
 //! Sequences.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 unsafe extern "C-unwind" {

@@ -1,7 +1,5 @@
 //! Runs code that may raise an error which must not abort the statement.
 
-#![allow(unsafe_code)]
-
 use std::panic::AssertUnwindSafe;
 
 use pgrx::{

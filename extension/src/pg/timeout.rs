@@ -1,7 +1,5 @@
 //! The server's own timer of statements, for a part of one.
 
-#![allow(unsafe_code)]
-
 use std::{cell::Cell, ffi::c_int};
 
 use pgrx::pg_sys;

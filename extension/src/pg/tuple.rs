@@ -1,7 +1,5 @@
 //! Headers of heap tuples.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 /// Marks a deleted tuple as moved to another partition, so that PostgreSQL raises a serialization failure in a statement that

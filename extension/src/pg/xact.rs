@@ -1,7 +1,5 @@
 //! Small facts about the running transaction and process.
 
-#![allow(unsafe_code)]
-
 use std::ffi::CStr;
 
 use pgrx::pg_sys;
@@ -16,7 +14,7 @@ pub fn database_name() -> String {
 }
 
 /// Whether the transaction keeps one snapshot (REPEATABLE READ and above).
-pub fn uses_one_snapshot() -> bool {
+pub fn uses_transaction_snapshot() -> bool {
     // SAFETY: a plain read of process-local state.
     unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 }
 }
@@ -24,7 +22,7 @@ pub fn uses_one_snapshot() -> bool {
 /// Whether the transaction keeps one snapshot and has taken it.
 pub fn has_its_snapshot() -> bool {
     // SAFETY: a plain read of process-local state.
-    uses_one_snapshot() && unsafe { pg_sys::FirstSnapshotSet }
+    uses_transaction_snapshot() && unsafe { pg_sys::FirstSnapshotSet }
 }
 
 /// Whether this process may start engine work: a leader, in a transaction that is not aborted.

@@ -1,7 +1,5 @@
 //! Time zones of PostgreSQL, for the engine.
 
-#![allow(unsafe_code)]
-
 use std::{cell::RefCell, ffi::CString};
 
 use coldfront_core::zone::Zone;

@@ -3,8 +3,6 @@
 //!
 //! The cursor is an ordinary one, so its snapshot, its locks and its memory are PostgreSQL's business.
 
-#![allow(unsafe_code)]
-
 use std::{ffi::CString, sync::Arc};
 
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};

@@ -1,7 +1,5 @@
 //! What `coldfront.check()` asks that SQL cannot find out.
 
-#![allow(unsafe_code)]
-
 use std::{ffi::CString, mem::MaybeUninit, os::unix::ffi::OsStrExt, path::Path};
 
 use pgrx::pg_extern;

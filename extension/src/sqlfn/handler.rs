@@ -1,9 +1,10 @@
 //! Handler and validator of the foreign data wrapper.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
-use pgrx::{pg_extern, pg_guard, pg_sys, pg_sys::Datum};
+use pgrx::{
+    pg_extern, pg_guard,
+    pg_sys::{self, Datum},
+};
 
 use crate::{
     error::{Error, OrRaise},
@@ -13,7 +14,7 @@ use crate::{
 /// Calling convention of the handler, which PostgreSQL asks for by this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_fdw_handler() -> &'static pg_sys::Pg_finfo_record {
-    &super::VERSION_1
+    &crate::sqlfn::VERSION_1
 }
 
 /// `fdw_handler`: its result is the pointer itself, which no safe return type of the SQL layer expresses.
@@ -25,7 +26,7 @@ pub unsafe extern "C-unwind" fn coldfront_fdw_handler(_info: pg_sys::FunctionCal
 
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_iceberg_method() -> &'static pg_sys::Pg_finfo_record {
-    &super::VERSION_1
+    &crate::sqlfn::VERSION_1
 }
 
 /// Handler of the access method `iceberg`, which is a name only: CREATE TABLE never gets here with it.
@@ -46,6 +47,6 @@ fn coldfront_fdw_validator(options: Vec<Option<String>>, catalog: pg_sys::Oid) {
     fdw::check_options(&options, catalog).or_raise();
     // pg_upgrade restores the mapping without running the extension's script.
     if catalog == pg_sys::UserMappingRelationId && crate::pg::config::is_binary_upgrade() {
-        super::secrets::_exclude_secrets_from_statistics();
+        crate::sqlfn::secrets::_exclude_secrets_from_statistics();
     }
 }

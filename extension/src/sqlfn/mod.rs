@@ -2,17 +2,16 @@
 
 mod arrow;
 mod check;
+mod delta;
 mod engine;
 mod handler;
 mod references;
 mod row_hash;
-mod rows;
 mod secrets;
 mod tables;
 mod unguarded;
 mod upkeep;
-
-pub use engine::{parse, read_batches, rows_for_write, rows_now};
+mod watermark;
 
 /// The calling convention that functions without a safe form tell PostgreSQL.
 static VERSION_1: pgrx::pg_sys::Pg_finfo_record = pgrx::pg_sys::Pg_finfo_record { api_version: 1 };

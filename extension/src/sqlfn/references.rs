@@ -1,8 +1,6 @@
 //! Foreign keys of cold rows, for `sql/72_tier_references.sql`: each row that is written to the foreign table of a tiered relation
 //! needs its parents, which are looked for and locked as PostgreSQL does it for hot rows.
 
-#![allow(unsafe_code)]
-
 use std::{cell::RefCell, num::NonZeroUsize, rc::Rc};
 
 use coldfront_core::sqlstate;
@@ -40,7 +38,7 @@ thread_local! {
 /// Calling convention of the trigger function.
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_need_parents() -> &'static pg_sys::Pg_finfo_record {
-    &super::VERSION_1
+    &crate::sqlfn::VERSION_1
 }
 
 /// AFTER INSERT OR UPDATE … FOR EACH ROW on a foreign table.

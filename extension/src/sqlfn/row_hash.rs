@@ -1,12 +1,13 @@
 //! The hash of a row, by which the copy of a partition in Iceberg is compared with the heap: of all values as one stream, so
 //! that rows with the same values in other combinations differ. A value counts as the lake stores it.
 
-#![allow(unsafe_code)]
-
 use std::hash::{DefaultHasher, Hasher};
 
 use coldfront_core::{cpu_yield::CpuYield, sqlstate, types::ColumnType};
-use pgrx::{PgMemoryContexts, pg_guard, pg_sys, pg_sys::Datum};
+use pgrx::{
+    PgMemoryContexts, pg_guard,
+    pg_sys::{self, Datum},
+};
 
 use crate::{
     convert,
@@ -20,7 +21,7 @@ const ROWS_AT_ONCE: u32 = 64;
 /// Calling convention of the function, which PostgreSQL asks for by this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_row_hash() -> &'static pg_sys::Pg_finfo_record {
-    &super::VERSION_1
+    &crate::sqlfn::VERSION_1
 }
 
 /// `coldfront._row_hash(record)`, which is strict. Records of any type have no safe form in the SQL layer.

@@ -1,7 +1,5 @@
 //! SQL functions behind the setters of credentials.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::{address, sqlstate};
 use pgrx::{Spi, pg_extern, pg_sys};
 

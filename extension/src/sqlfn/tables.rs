@@ -1,7 +1,5 @@
 //! SQL functions behind `coldfront.create_iceberg_table`: types, names, partition terms.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CStr, CString};
 
 use coldfront_core::{ident::TableRef, partition, quote, sqlstate, types::ColumnType};

@@ -9,7 +9,7 @@ use crate::{
 
 #[pg_extern]
 fn _unguarded(statement: &str) {
-    guard::at_rest(|| Spi::run(statement))
+    guard::while_suspended(|| Spi::run(statement))
         .map_err(|e| Error::value("XX000", format!("coldfront: a statement could not be run: {e}")))
         .or_raise();
 }

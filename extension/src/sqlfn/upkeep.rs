@@ -11,10 +11,12 @@ use coldfront_core::{frame::Kind, sqlstate, upkeep::Upkeep};
 use pgrx::{JsonB, pg_extern};
 
 use crate::{
-    client::{Interrupts, decode},
-    embedded,
+    catalog::{embedded, lake, relocation},
+    engine::{
+        client::{Interrupts, decode},
+        session,
+    },
     error::{Error, OrRaise},
-    lake, session, worker,
 };
 
 #[pg_extern]
@@ -30,7 +32,7 @@ fn _upkeep(request: JsonB) -> JsonB {
 
 #[pg_extern]
 fn _await_relocation() {
-    worker::upkeep::await_relocation();
+    relocation::await_relocation();
 }
 
 /// Writes a part of a file of the default warehouse, unless the file already reaches to the end of that part.

@@ -5,8 +5,6 @@
 //! has no row for the statement. The conditions follow from the clauses, so a clause that is not understood only means
 //! that nothing is known.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_sys};
 
 use crate::pg::node;

@@ -2,13 +2,11 @@
 //!
 //! The error is put into other words while PostgreSQL reports it, so that everything else about it stays.
 
-#![allow(unsafe_code)]
-
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{interleave, merge_conflict, moved, route, view::Tiered};
+use super::{route, view::Tiered};
 use crate::pg::{catalog, node};
 
 /// `executor/execPartition.c`.
@@ -18,10 +16,7 @@ const NO_PARTITION_HINT: &CStr = c"Create a partition of the hot table, which co
 /// ON CONFLICT goes to the hot table alone.
 const COLD_OR_NO_PARTITION: &CStr = c"ON CONFLICT does not work for cold rows: UPDATE, then INSERT … WHERE NOT EXISTS, in one transaction. A hot row needs a partition of the hot table.";
 
-static mut PREVIOUS_RUN: pg_sys::ExecutorRun_hook_type = None;
-static mut PREVIOUS_FINISH: pg_sys::ExecutorFinish_hook_type = None;
-
-/// `executor/executor.h` and `utils/elog.h`, without the guards of the generated bindings: errors only pass through here,
+/// `utils/elog.h`, without the guards of the generated bindings: errors only pass through here,
 /// and the reporting functions run inside PostgreSQL's own error handling.
 mod raw {
     use std::ffi::{c_char, c_int};
@@ -29,13 +24,6 @@ mod raw {
     use pgrx::pg_sys;
 
     unsafe extern "C-unwind" {
-        pub fn standard_ExecutorRun(
-            description: *mut pg_sys::QueryDesc,
-            direction: pg_sys::ScanDirection::Type,
-            count: u64,
-            #[cfg(not(feature = "pg18"))] once: bool,
-        );
-        pub fn standard_ExecutorFinish(description: *mut pg_sys::QueryDesc);
         pub fn errmsg_internal(format: *const c_char, ...) -> c_int;
         pub fn errhint(format: *const c_char, ...) -> c_int;
         pub fn geterrcode() -> c_int;
@@ -45,50 +33,7 @@ mod raw {
     }
 }
 
-/// Called for every statement, so it decides before it does anything. No Rust value lives across the call of the
-/// executor, which may leave by a long jump; the stack of error contexts is put back by whoever catches the error.
-unsafe extern "C-unwind" fn run(
-    description: *mut pg_sys::QueryDesc,
-    direction: pg_sys::ScanDirection::Type,
-    count: u64,
-    #[cfg(not(feature = "pg18"))] once: bool,
-) {
-    // SAFETY: the arguments are those of this call; the callback is taken off the stack before it goes.
-    unsafe {
-        let before = pg_sys::error_context_stack;
-        let mut callback = reword_errors_of(description);
-        if concerns(description) {
-            interleave::connect((*description).estate);
-            moved::arm((*description).estate);
-            merge_conflict::arm_guards((*description).estate);
-            pg_sys::error_context_stack = &raw mut callback;
-        }
-        PREVIOUS_RUN.unwrap_or(raw::standard_ExecutorRun)(
-            description,
-            direction,
-            count,
-            #[cfg(not(feature = "pg18"))]
-            once,
-        );
-        pg_sys::error_context_stack = before;
-    }
-}
-
-/// As [`run`], for what the executor leaves to the end: parts of a statement that nobody reads.
-unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: as in `run`.
-    unsafe {
-        let before = pg_sys::error_context_stack;
-        let mut callback = reword_errors_of(description);
-        if concerns(description) {
-            pg_sys::error_context_stack = &raw mut callback;
-        }
-        PREVIOUS_FINISH.unwrap_or(raw::standard_ExecutorFinish)(description);
-        pg_sys::error_context_stack = before;
-    }
-}
-
-fn reword_errors_of(description: *mut pg_sys::QueryDesc) -> pg_sys::ErrorContextCallback {
+pub fn reword_errors_of(description: *mut pg_sys::QueryDesc) -> pg_sys::ErrorContextCallback {
     pg_sys::ErrorContextCallback {
         // SAFETY: a plain read of process-local state.
         previous: unsafe { pg_sys::error_context_stack },
@@ -98,7 +43,7 @@ fn reword_errors_of(description: *mut pg_sys::QueryDesc) -> pg_sys::ErrorContext
 }
 
 /// Whether the statement writes to a tiered relation, by a look at its range table.
-unsafe fn concerns(description: *mut pg_sys::QueryDesc) -> bool {
+pub unsafe fn writes_tiered_table(description: *mut pg_sys::QueryDesc) -> bool {
     // SAFETY: a description of the executor.
     unsafe {
         let planned = (*description).plannedstmt;
@@ -168,15 +113,5 @@ unsafe fn partitioned_by(error: *mut pg_sys::ErrorData) -> Option<pg_sys::Oid> {
         let relation = Some(pg_sys::Oid::from(relation)).filter(|oid| *oid != pg_sys::InvalidOid)?;
         let ancestors = pgrx::PgList::<pg_sys::Oid>::from_pg(raw::get_partition_ancestors(relation));
         Some(ancestors.iter_oid().last().unwrap_or(relation))
-    }
-}
-
-pub fn init() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
-    unsafe {
-        PREVIOUS_RUN = pg_sys::ExecutorRun_hook;
-        pg_sys::ExecutorRun_hook = Some(run);
-        PREVIOUS_FINISH = pg_sys::ExecutorFinish_hook;
-        pg_sys::ExecutorFinish_hook = Some(finish);
     }
 }

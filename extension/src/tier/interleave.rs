@@ -4,8 +4,6 @@
 //! starts, so a function that computes a row would not see the earlier rows of the other tier. Here a part that rejects a row
 //! lets the other part insert it at once.
 
-#![allow(unsafe_code)]
-
 use pgrx::{
     PgMemoryContexts, pg_guard,
     pg_sys::{self, NodeTag as Tag},

@@ -2,8 +2,6 @@
 //!
 //! PostgreSQL does not carry a row lock into a view that is a union.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use super::{quals, view};

@@ -8,15 +8,13 @@
 //! If the MERGE was written on a view of the relation, the rewriter has put the view's condition into the WHERE clause, or for a
 //! security barrier into the target's range table entry. Rows that fail it do not exist for any action.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
 use pgrx::{IntoDatum, pg_guard, pg_sys};
 
 use super::{
+    evaluate_once,
     merge_conflict::OtherActions,
     merge_when::When,
-    once,
     parts::{Names, Part, Parts},
     quals, split,
     view::Side,
@@ -87,7 +85,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
         }
         let mut parts = match actions.len() {
             1 => Vec::new(),
-            _ => once::items_of_from(query, names, &|what, remedy| {
+            _ => evaluate_once::items_of_from(query, names, &|what, remedy| {
                 let message = format!("coldfront: in a MERGE on {relation}, {what}");
                 Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, remedy)
             })?,

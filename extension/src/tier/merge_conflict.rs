@@ -3,8 +3,6 @@
 //! On a heap table PostgreSQL chooses the action again for such a row. Here the actions are separate statements that cannot pass
 //! rows to each other, so the MERGE fails with a serialization failure if a different action might apply.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,12 @@
 //! MERGE on a tiered relation. PostgreSQL's own MERGE does what there is to do with hot rows, [`merge`] cuts the rest into parts for
 //! cold rows, and rows of the source that neither tier has are inserted where they belong. All of it sees the state before.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use super::{
+    evaluate_once,
     merge::{self, Change},
-    merge_conflict, once,
+    merge_conflict,
     parts::{Names, Part, Parts},
     quals,
     route::{self, Which},
@@ -52,8 +51,9 @@ pub unsafe fn parts(
         if conditions.into_iter().any(|condition| pg_sys::contain_volatile_functions(condition)) {
             return Err(tiered.refused("MERGE with a volatile condition does not work", REMEDY));
         }
-        let mut parts =
-            once::items_of_from(query, names, &|what, remedy| tiered.refused(&format!("in a MERGE, {what}"), remedy))?;
+        let mut parts = evaluate_once::items_of_from(query, names, &|what, remedy| {
+            tiered.refused(&format!("in a MERGE, {what}"), remedy)
+        })?;
         let cold: *mut pg_sys::Query = node::copy(query);
         route::to_cold(cold, tiered);
         parts.extend(on_hot(query, tiered).map(|hot| Part::result(names.make("hot"), hot)));

@@ -3,14 +3,12 @@
 //! PostgreSQL evaluates them in order, and only for joined rows of the action's match kind. In a plain WHERE clause the planner
 //! would reorder them and move them below the join, where they can fail on rows that the action does not apply to.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::{parts, quals, split, values::has_parameters};
-use crate::{
-    fdw::may_raise,
-    pg::node::{self, Step},
+use crate::pg::{
+    expressions::may_raise,
+    node::{self, Step},
 };
 
 /// Conditions that must be evaluated after the join, in this order.

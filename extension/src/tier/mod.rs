@@ -6,25 +6,25 @@
 //! right: [`bounds`] proves that a tier has no row for them, and [`reads`] keeps cold rows where they are.
 
 pub mod bounds;
-mod errors;
-mod in_order;
-mod interleave;
+pub mod errors;
+mod evaluate_once;
+pub mod interleave;
 mod locks;
 mod merge;
-mod merge_conflict;
+pub mod merge_conflict;
 mod merge_tiers;
 mod merge_when;
-pub mod moved;
 mod new_row;
-mod once;
 mod partial;
 mod partitions;
 mod parts;
 mod quals;
 mod reads;
-mod route;
+mod returning_order;
+pub mod route;
+pub mod row_movement;
 mod split;
-mod target;
+pub mod target;
 mod values;
 mod view;
 
@@ -38,11 +38,4 @@ pub use view::Tiered;
 /// Whether a planned query is part of a statement on a tiered relation.
 pub fn is_part(query: *mut pg_sys::Query) -> bool {
     route::names_tiered_view(query)
-}
-
-/// Installs the hooks. Runs once, at load.
-pub fn init() {
-    target::init();
-    route::init();
-    errors::init();
 }

@@ -1,7 +1,5 @@
 //! The row that an UPDATE makes, as expressions over the old one.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_guard, pg_sys};
 
 use super::view::Side;

@@ -1,7 +1,5 @@
 //! Aggregates in two steps: what a tier computes, and how the two results make the whole.
 
-#![allow(unsafe_code)]
-
 use pgrx::{pg_guard, pg_sys};
 
 use super::reads::Descent;

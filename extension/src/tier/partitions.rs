@@ -1,7 +1,5 @@
 //! What the bounds of a hot table's partitions say about its rows.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use super::view::Side;

@@ -1,13 +1,11 @@
 //! The whole of a statement in several parts: entries of a WITH clause, and a SELECT that runs them, sums up their counts
 //! and hands their RETURNING rows on. What the parts do is not decided here.
 
-#![allow(unsafe_code)]
-
 use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::in_order;
+use super::returning_order;
 use crate::pg::{catalog, node};
 
 /// Names for parts: those of a WITH clause are looked up by name, so they differ from the user's own.
@@ -170,7 +168,7 @@ unsafe fn read_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
     // SAFETY: fresh nodes.
     unsafe {
         match parts.iter().any(|part| part.positions.is_some()) {
-            true => in_order::by_last_column(union_all(parts, levels + 2)),
+            true => returning_order::by_last_column(union_all(parts, levels + 2)),
             false => union_all(parts, levels),
         }
     }
@@ -206,7 +204,7 @@ unsafe fn union_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
                     None => read(&part.name, &columns, returned, depth),
                     Some(positions) => {
                         let rows = read(&part.name, &columns, returned, depth + 1);
-                        in_order::with_positions(rows, positions, depth + 1)
+                        returning_order::with_positions(rows, positions, depth + 1)
                     }
                 }
             })

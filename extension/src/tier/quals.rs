@@ -1,7 +1,5 @@
 //! Work on the parts of a query tree: its target, its conditions, its references to a WITH clause.
 
-#![allow(unsafe_code)]
-
 use pgrx::pg_sys;
 
 use super::view::Side;

@@ -4,8 +4,6 @@
 //! on each tier below the whole one. The answers are the same, which is why float sums, whose value depends on the order
 //! of rows, and everything else that is not listed stay above the view.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_guard, pg_sys};
 
 use super::{

@@ -1,7 +1,5 @@
 //! Planning of statements on a tiered relation: to the hot table, to the cold table, or to both.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_guard, pg_sys};
 
 use super::{
@@ -15,42 +13,60 @@ use super::{
 use crate::{
     error::{Error, OrRaise, Result},
     gucs,
-    pg::{catalog, node, planner, xact},
+    pg::{catalog, node, xact},
 };
-
-static mut PREVIOUS: pg_sys::planner_hook_type = None;
 
 /// What makes a generic plan dearer than any plan for known parameters, so that the plan cache does not take it: with
 /// `coldfront.allow_mixed_writes` off, each execution is let pass or refused by its own values.
 const DETERRENT: f64 = 1e20;
 
-/// Called for every statement, so it decides before it does anything. No Rust value lives across the call of the
-/// planner, which may leave by a long jump.
-unsafe extern "C-unwind" fn plan(
-    query: *mut pg_sys::Query,
-    text: *const std::ffi::c_char,
-    options: i32,
-    params: pg_sys::ParamListInfo,
-) -> *mut pg_sys::PlannedStmt {
-    // SAFETY: the arguments are those of this call.
-    unsafe {
-        crate::ddl::identity::override_user_values(query);
-        let mut whole = std::ptr::null_mut();
-        let mut undecided = false;
-        if may_be_tiered(query) {
-            whole = prepare(query, params, &raw mut undecided);
+/// A statement after its reads and writes of tiered tables have been routed to the tiers.
+#[derive(Clone, Copy)]
+pub struct Routed {
+    /// The statement to plan.
+    pub query: *mut pg_sys::Query,
+    /// The user's statement, if `query` replaces it with several parts.
+    original: Option<*mut pg_sys::Query>,
+    /// The routing depends on parameters whose values are not known yet.
+    is_undecided: bool,
+}
+
+impl Routed {
+    /// Routes a statement. One that involves no tiered table stays as it is.
+    ///
+    /// # Safety
+    /// The arguments are those of the planner, which may modify `query`.
+    pub unsafe fn new(query: *mut pg_sys::Query, params: pg_sys::ParamListInfo) -> Self {
+        let mut routed = Self { query, original: None, is_undecided: false };
+        // SAFETY: `query` is a rewritten Query that the planner owns.
+        unsafe {
+            if may_be_tiered(query) {
+                let replacement = prepare(query, params, &raw mut routed.is_undecided);
+                if !replacement.is_null() {
+                    routed.query = replacement;
+                    routed.original = Some(query);
+                }
+            }
         }
-        let statement = if whole.is_null() { query } else { whole };
-        let planned = planner::go_on(PREVIOUS, statement, text, options, params);
-        if !whole.is_null() {
-            // The parts count their rows themselves; for everybody else this is the statement the user wrote.
-            (*planned).commandType = (*query).commandType;
-            (*planned).hasReturning = !(*query).returningList.is_null();
+        routed
+    }
+
+    /// Makes the plan look like that of the user's statement, and keeps an undecided plan from being reused.
+    ///
+    /// # Safety
+    /// `planned` is the plan of `self.query`.
+    pub unsafe fn finish(self, planned: *mut pg_sys::PlannedStmt) {
+        // SAFETY: the plan and the original query live in the planner's memory context.
+        unsafe {
+            if let Some(query) = self.original {
+                // The parts count their rows themselves; for everybody else this is the statement the user wrote.
+                (*planned).commandType = (*query).commandType;
+                (*planned).hasReturning = !(*query).returningList.is_null();
+            }
+            if self.is_undecided {
+                (*(*planned).planTree).total_cost += DETERRENT;
+            }
         }
-        if undecided {
-            (*(*planned).planTree).total_cost += DETERRENT;
-        }
-        planned
     }
 }
 
@@ -525,11 +541,3 @@ unsafe fn earlier(time: *mut pg_sys::Node, days: i32) -> *mut pg_sys::Node {
 const LOCAL_TIME_DAYS: i32 = 14;
 
 const MICROSECONDS_PER_DAY: i64 = 86_400_000_000;
-
-pub fn init() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
-    unsafe {
-        PREVIOUS = pg_sys::planner_hook;
-        pg_sys::planner_hook = Some(plan);
-    }
-}

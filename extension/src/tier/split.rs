@@ -1,19 +1,17 @@
-//! Cutting a statement into parts: each part writes to one tier, and [`parts`](super::parts) makes one statement of them.
+//! Cutting a statement into parts: each part writes to one tier, and [`parts`](crate::tier::parts) makes one statement of them.
 //!
-//! All parts see the state before the statement, and what the statement computes once is computed once ([`once`]). A row
+//! All parts see the state before the statement, and what the statement computes once is computed once ([`evaluate_once`]). A row
 //! whose key is moved across the cutoff is deleted from one tier and inserted into the other.
-
-#![allow(unsafe_code)]
 
 use pgrx::{is_a, pg_sys};
 
 use super::{
-    in_order, interleave, moved,
+    evaluate_once, interleave,
     new_row::{NewRow, Unknown},
-    once,
     parts::{self, Names, Part, Parts, Returned},
-    quals,
+    quals, returning_order,
     route::{self, Which},
+    row_movement,
     view::Tiered,
 };
 use crate::{
@@ -68,7 +66,7 @@ pub(super) unsafe fn constant_one() -> *mut pg_sys::TargetEntry {
 pub unsafe fn both(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Parts> {
     // SAFETY: the caller's promise.
     unsafe {
-        let mut parts = once::of_statement(query, tiered, names)?;
+        let mut parts = evaluate_once::of_statement(query, tiered, names)?;
         parts.push(Part::result(names.make("hot"), on_hot(query, tiered)));
         parts.push(Part::result(names.make("cold"), on_cold(query, tiered)));
         Ok(parts)
@@ -103,7 +101,7 @@ unsafe fn on_cold(query: *mut pg_sys::Query, tiered: &Tiered) -> *mut pg_sys::Qu
 pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Parts> {
     // SAFETY: copies are changed; attribute numbers are the target's.
     unsafe {
-        let mut parts = once::of_returning(query, tiered, names)?;
+        let mut parts = evaluate_once::of_returning(query, tiered, names)?;
         let source = piece(query);
         (*source).commandType = pg_sys::CmdType::CMD_SELECT;
         (*source).resultRelation = 0;
@@ -116,7 +114,7 @@ pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Nam
         let is_returning = !(*query).returningList.is_null();
         if is_returning {
             let numbered = parts::read(&part.name, &columns, &parts::all(&columns), 1);
-            in_order::number(numbered);
+            returning_order::number(numbered);
             part.readers = 1;
             parts.push(part);
             part = Part::source(names.make("numbered source"), numbered);
@@ -276,13 +274,13 @@ pub unsafe fn update_key(
                 "Compute the new values first, in a temporary table or a WITH clause, and update from there.",
             ));
         }
-        let mut parts = once::of_statement(query, tiered, names)?;
+        let mut parts = evaluate_once::of_statement(query, tiered, names)?;
         for (from, possible) in [(Which::Hot, hot), (Which::Cold, cold)] {
             if possible && key.side.is_none_or(|to| to == from) {
-                let stays = on(query, tiered, from);
-                quals::restrict(stays, ends_in(stays, tiered, from, from));
+                let not_shippable = on(query, tiered, from);
+                quals::restrict(not_shippable, ends_in(not_shippable, tiered, from, from));
                 let name = names.make(if from == Which::Hot { "hot" } else { "cold" });
-                parts.push(Part::result(name, stays));
+                parts.push(Part::result(name, not_shippable));
             }
             if possible && key.side.is_none_or(|to| to != from) {
                 add_move(&mut parts, query, tiered, key, from, names)?;
@@ -366,7 +364,7 @@ unsafe fn add_move(
             })?;
             columns.push(pg_sys::makeTargetEntry(expression.cast(), 0, name, false));
         }
-        columns.extend(moved::columns(tiered, from, (*away).resultRelation));
+        columns.extend(row_movement::columns(tiered, from, (*away).resultRelation));
         (*away).commandType = pg_sys::CmdType::CMD_DELETE;
         (*away).targetList = std::ptr::null_mut();
         (*away).returningList = node::list(columns);

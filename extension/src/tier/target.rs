@@ -3,8 +3,6 @@
 //! The view stays in the range table, unreferenced, with the privileges the user needs on it; what is beneath is reached
 //! with the view owner's rights, as through any view.
 
-#![allow(unsafe_code)]
-
 use pgrx::{is_a, pg_guard, pg_sys};
 
 use super::{
@@ -16,28 +14,8 @@ use crate::{
     pg::{catalog, node, xact},
 };
 
-static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
-
-/// Called for every statement, so it decides before it does anything. No Rust value lives across the call of the
-/// previous hook, which may leave by a long jump.
-unsafe extern "C-unwind" fn analyzed(
-    pstate: *mut pg_sys::ParseState,
-    query: *mut pg_sys::Query,
-    jumble: *mut pg_sys::JumbleState,
-) {
-    // SAFETY: the arguments are those of this call.
-    unsafe {
-        if let Some(previous) = PREVIOUS {
-            previous(pstate, query, jumble);
-        }
-        if may_write_to_view(query) {
-            redirect_all(query);
-        }
-    }
-}
-
 /// Whether the statement may write to a view, by a look at its head.
-unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
+pub unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
     // SAFETY: valid nodes; range table indexes count from one.
     unsafe {
         if (*query).hasModifyingCTE {
@@ -62,7 +40,7 @@ unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn redirect_all(query: *mut pg_sys::Query) {
+pub unsafe extern "C-unwind" fn redirect_all(query: *mut pg_sys::Query) {
     if xact::may_work() {
         // SAFETY: the query is the parser's own.
         unsafe { redirect(query) };
@@ -162,13 +140,5 @@ unsafe fn retarget_conflict(query: *mut pg_sys::Query, view: *mut pg_sys::RangeT
         (*entry).perminfoindex = 0;
         (*entry).relid = hot.relation;
         (*(*entry).eref).colnames = quals::attribute_names(hot.relation);
-    }
-}
-
-pub fn init() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
-    unsafe {
-        PREVIOUS = pg_sys::post_parse_analyze_hook;
-        pg_sys::post_parse_analyze_hook = Some(analyzed);
     }
 }

@@ -1,15 +1,10 @@
 //! Expressions at planning, with the parameters that are known.
 
-#![allow(unsafe_code)]
-
 use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use crate::{
-    fdw::may_raise,
-    pg::{node, subxact},
-};
+use crate::pg::{expressions::may_raise, node, subxact};
 
 /// Folds expressions of one statement.
 pub struct Values {

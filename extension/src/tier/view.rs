@@ -2,8 +2,6 @@
 //! FROM cold WHERE key < C`. Its rule in the catalogue is the one source of the cutoff, so whoever holds a lock on the
 //! view reads a cutoff that cannot be out of date.
 
-#![allow(unsafe_code)]
-
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
@@ -133,7 +131,7 @@ impl Tiered {
     /// # Errors
     /// 40001.
     pub fn refuse_missed_restore(&self) -> Result<()> {
-        match xact::uses_one_snapshot() {
+        match xact::uses_transaction_snapshot() {
             true => joint::refuse_missed_restore(&catalog::cold_table(self.cold.relation).table),
             false => Ok(()),
         }

@@ -6,12 +6,11 @@ use coldfront_core::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
 use pgrx::Spi;
 
 use crate::{
-    client::Interrupts,
-    embedded,
+    catalog::embedded,
+    engine::{client::Interrupts, session},
     error::{Error, Result},
     mesh,
     pg::{catalog, privilege, xact},
-    session,
 };
 
 thread_local! {
@@ -56,7 +55,7 @@ fn prepare() -> Result<()> {
     if !is_queued() {
         return Ok(());
     }
-    mesh::assert_turns()?;
+    mesh::assert_claims()?;
     let collect = || Spi::get_one::<String>("SELECT coldfront._prepare_drops()::pg_catalog.text");
     if let Some(requests) = xact::with_snapshot(|| privilege::as_bootstrap_superuser(collect)).map_err(internal)? {
         REQUESTS.set(serde_json::from_str(&requests).map_err(internal)?);

@@ -11,34 +11,15 @@
 //! row stands. Every reader goes by it, until the next drain has settled what the lake has. A third row names the last drain, by
 //! which a copy of the database is known that others have drained since ([`crate::delta::ReadCheck`]).
 
-#![allow(unsafe_code)]
-
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{IntoDatum, pg_sys};
 
 use crate::{
-    embedded,
+    catalog::embedded,
+    engine::{session, version::Version},
     error::{Error, Result},
     pg::{catalog, index},
 };
-
-/// A state of a cold table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
-    /// The newest one.
-    Head,
-    /// An Iceberg snapshot.
-    At(i64),
-    /// Before the first snapshot.
-    Empty,
-}
-
-impl Version {
-    /// The state with this Iceberg snapshot as its newest, or with none.
-    pub fn of_snapshot(snapshot: Option<i64>) -> Self {
-        snapshot.map_or(Self::Empty, Self::At)
-    }
-}
 
 /// What a transaction does to a table that readers have to know of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -242,7 +223,7 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
         }
         if embedded::is_used() {
             refuse_missed_cutover(table, snapshot)?;
-            return embedded::version(table, snapshot);
+            return embedded_version(table, snapshot);
         }
         let mut missed = noted(table)?;
         missed.retain(|row| match row.change {
@@ -260,14 +241,14 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
                 Change::Cutoff { settled_by } => {
                     // Rows of a moved range stand in the lake, or in the heap, as of the cutover.
                     if pg_sys::XidInMVCCSnapshot(pg_sys::TransactionId::from(settled_by as u32), snapshot) {
-                        return Err(out_of_reach("Some of them were archived, or brought back, meanwhile."));
+                        return Err(serialization_failure("Some of them were archived, or brought back, meanwhile."));
                     }
                     cutoff_moved = true;
                 }
             }
         }
         if cutoff_moved && version != Version::Head {
-            return Err(out_of_reach("Its cutoff moved at the same time."));
+            return Err(serialization_failure("Its cutoff moved at the same time."));
         }
         Ok(version)
     }
@@ -285,7 +266,7 @@ pub unsafe fn refuse_missed_cutover(table: &TableRef, snapshot: pg_sys::Snapshot
     unsafe {
         let noted = noted(table)?;
         let is_missed = |row: &Noted| matches!(row.change, Change::Cutoff { .. }) && row.is_missed_by(snapshot);
-        if noted.iter().any(is_missed) { Err(out_of_reach("Its cutoff moved.")) } else { Ok(()) }
+        if noted.iter().any(is_missed) { Err(serialization_failure("Its cutoff moved.")) } else { Ok(()) }
     }
 }
 
@@ -306,14 +287,14 @@ pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
             _ => false,
         };
         match noted.iter().any(|row| came_back(row) && row.is_missed_by(snapshot)) {
-            true => Err(out_of_reach("Some of them were brought back to the heap meanwhile.")),
+            true => Err(serialization_failure("Some of them were brought back to the heap meanwhile.")),
             false => Ok(()),
         }
     }
 }
 
 /// The error of a reader whose state of the lake cannot be read any more.
-pub fn out_of_reach(why: &str) -> Error {
+pub fn serialization_failure(why: &str) -> Error {
     Error::Refused {
         sqlstate: sqlstate::SERIALIZATION_FAILURE,
         message: "could not serialize access due to concurrent update".into(),
@@ -391,5 +372,40 @@ unsafe fn rows(relation: pg_sys::Relation, table: &TableRef) -> Result<Vec<Noted
         }
         pg_sys::systable_endscan(scan);
         Ok(found)
+    }
+}
+
+/// The state of a table that a snapshot sees, as seen from the newest one.
+///
+/// # Safety
+/// `snapshot` is a valid snapshot.
+unsafe fn embedded_version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Version> {
+    // SAFETY: the caller's promise.
+    let seen = unsafe { embedded::read(table, snapshot) }?;
+    let newest = embedded::newest(table)?;
+    if seen == newest {
+        return Ok(Version::Head);
+    }
+    session::ensure_connected()?;
+    let head = |place: Option<String>| match place {
+        Some(place) => session::with(|s| s.stats_at(table, place, None)).map(|stats| stats.snapshot),
+        None => Ok(None),
+    };
+    let (seen, newest) = (head(seen)?, head(newest)?);
+    // Other things than rows may have changed.
+    Ok(if seen == newest { Version::Head } else { Version::of_snapshot(seen) })
+}
+
+/// Refuses a snapshot whose state of a table does not fit a statement of now.
+///
+/// # Safety
+/// `snapshot` is a valid snapshot.
+pub unsafe fn refuse_unreadable(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        match (*snapshot).snapshot_type {
+            pg_sys::SnapshotType::SNAPSHOT_MVCC => refuse_missed_cutover(table, snapshot),
+            _ => Ok(()),
+        }
     }
 }

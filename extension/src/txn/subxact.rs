@@ -1,11 +1,9 @@
-//! Savepoints and EXCEPTION blocks: knows where each open one began, and lets [`super::undo`] go back there.
+//! Savepoints and EXCEPTION blocks: knows where each open one began, and lets [`crate::engine::undo`] go back there.
 
 use std::cell::RefCell;
 
-use pgrx::{pg_guard, pg_sys};
-
-use super::undo::Start;
-use crate::{fdw::pending, session};
+use super::pending;
+use crate::engine::{session, undo::Start};
 
 thread_local! {
     /// Open subtransactions, innermost last.
@@ -19,7 +17,7 @@ pub fn reset() {
 
 /// Whether an open subtransaction inside `outer` has written to the lake.
 pub fn has_writes_inside(outer: u32) -> bool {
-    let writes = session::with(|s| s.txn.writes);
+    let writes = session::with(|s| s.txn.write_count());
     OPEN.with_borrow(|open| open.iter().any(|start| start.id() > outer && start.writes() != writes))
 }
 
@@ -32,13 +30,13 @@ pub fn exclude_writes_inside(outer: u32) {
     });
 }
 
-fn started(id: u32) {
+pub fn started(id: u32) {
     let start = session::with(|s| Start::new(id, s));
     OPEN.with_borrow_mut(|open| open.push(start));
 }
 
 /// Released, its writes are the parent's.
-fn ended(id: u32, aborted: bool) {
+pub fn ended(id: u32, aborted: bool) {
     let start = OPEN.with_borrow_mut(|open| {
         let at = open.iter().rposition(|start| start.id() == id)?;
         open.drain(at..).next()
@@ -46,25 +44,8 @@ fn ended(id: u32, aborted: bool) {
     if aborted && let Some(start) = start {
         pending::discard_from(id);
         session::try_with(|s| {
-            // Everything that began after it began is in it.
-            s.txn.drains.retain(|drain| drain.subxact < id);
-            s.txn.straight = None;
+            s.txn.abort_subxact(id);
             s.undo_to(start);
         });
-    }
-}
-
-#[pg_guard]
-pub unsafe extern "C-unwind" fn on_event(
-    event: pg_sys::SubXactEvent::Type,
-    id: pg_sys::SubTransactionId,
-    _parent: pg_sys::SubTransactionId,
-    _arg: *mut std::ffi::c_void,
-) {
-    match event {
-        pg_sys::SubXactEvent::SUBXACT_EVENT_START_SUB => started(id),
-        pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => ended(id, false),
-        pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => ended(id, true),
-        _ => {}
     }
 }

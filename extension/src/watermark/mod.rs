@@ -6,58 +6,38 @@
 //! * A **number** tells people how far one relation has come: for one that is written to the lake of another catalog at once,
 //!   the sequence number of its Iceberg table; otherwise the position in the WAL.
 
-#![allow(unsafe_code)]
-
-mod sql;
 pub mod standby;
 
 use std::{
     cell::Cell,
-    ffi::c_void,
     time::{Duration, Instant},
 };
 
 use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys;
 
 use crate::{
+    engine::{
+        session,
+        table_context::refresh_heads,
+        version::{Served, Version},
+    },
     error::{Error, Result},
     gucs,
     pg::{interrupts, xact},
-    session,
-    txn::joint::Version,
 };
 
 /// Milliseconds between two looks at how far a standby is.
 const PAUSE_MS: i64 = 2;
 
 thread_local! {
-    /// `coldfront.min_watermark` has a value that nobody has checked yet.
-    static IS_WANTED: Cell<bool> = const { Cell::new(false) };
-    /// The next request must not be served from the engine's cached table metadata.
-    static NEEDS_REFRESH: Cell<bool> = const { Cell::new(false) };
     /// The session has committed rows that were not in the lake by then.
     static IS_AHEAD_OF_LAKE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What a read of a cold table was served.
-#[derive(Debug, Clone)]
-pub struct Served {
-    pub table: TableRef,
-    pub version: Version,
-    position: u64,
-}
-
-/// The setting has got a value, also by a rollback.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn assigned(value: *const std::ffi::c_char, _extra: *mut c_void) {
-    // SAFETY: the server passes null or a C string.
-    IS_WANTED.set(!value.is_null() && unsafe { *value } != 0);
-}
-
 /// Whether [`reach_wanted`] has to be called before a statement.
 pub fn is_wanted() -> bool {
-    IS_WANTED.get() && xact::may_work()
+    gucs::is_min_watermark_pending() && xact::may_work()
 }
 
 /// Waits until the server has the state that `coldfront.min_watermark` names. Returns whether a snapshot that was taken already
@@ -71,9 +51,9 @@ pub fn reach_wanted() -> Result<bool> {
         reach(&wanted)?;
         refresh_heads();
         // At REPEATABLE READ, a table keeps the state in which the transaction first read it.
-        is_too_late |= wanted.server != server() && session::with(|s| !s.txn.heads.is_empty());
+        is_too_late |= wanted.server != server() && session::with(|s| s.txn.has_pinned_heads());
     }
-    IS_WANTED.set(false);
+    gucs::mark_min_watermark_reached();
     if is_too_late {
         return Err(Error::refused(
             sqlstate::SERIALIZATION_FAILURE,
@@ -82,17 +62,6 @@ pub fn reach_wanted() -> Result<bool> {
         ));
     }
     Ok(xact::is_on_standby())
-}
-
-/// Makes the session's next read see everything that the catalog has now, regardless of `coldfront.head_refresh_ms`.
-pub fn refresh_heads() {
-    NEEDS_REFRESH.set(true);
-}
-
-/// Whether the engine must discard its cached table metadata before the next request. On a standby it always must: replay
-/// removes drained and archived rows from the heap, and the standby's engine does not learn of the commits that moved them.
-pub fn take_refresh() -> bool {
-    NEEDS_REFRESH.take() || xact::is_on_standby()
 }
 
 /// Waits until each new snapshot has what a token stands for.
@@ -151,7 +120,7 @@ fn lsn(position: u64) -> String {
 }
 
 /// Refuses a token of a timeline that the present one has left before that position.
-fn refuse_other_past(wanted: &Watermark, timeline: u32) -> Result<()> {
+pub fn refuse_other_past(wanted: &Watermark, timeline: u32) -> Result<()> {
     unsafe extern "C-unwind" {
         /// `access/timeline.h`; not part of the generated bindings.
         fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
@@ -165,13 +134,13 @@ fn refuse_other_past(wanted: &Watermark, timeline: u32) -> Result<()> {
     if owner == wanted.timeline { Ok(()) } else { Err(lost()) }
 }
 
-fn server() -> u64 {
+pub fn server() -> u64 {
     // SAFETY: reads the server's state.
     unsafe { pg_sys::GetSystemIdentifier() }
 }
 
 /// Timeline and position up to which the server has everything.
-fn reached() -> (u32, u64) {
+pub fn reached() -> (u32, u64) {
     let mut timeline = 0;
     // SAFETY: reads the server's state; the out-pointer is valid.
     unsafe {
@@ -185,7 +154,7 @@ fn reached() -> (u32, u64) {
 }
 
 /// A token for all that the session's last committed transaction wrote; None if it has written nothing.
-fn last() -> Option<Watermark> {
+pub fn last() -> Option<Watermark> {
     // SAFETY: a plain read of process-local state.
     let position = unsafe { pg_sys::XactLastCommitEnd };
     // A standby writes nothing.

@@ -5,12 +5,16 @@
 
 use coldfront_core::ident::TableRef;
 
-use crate::{error::Result, pg::xact, session, txn::joint::Version};
+use crate::{
+    engine::{session, version::Version},
+    error::Result,
+    pg::xact,
+};
 
 /// The state to read, where `fitting` tells the one that belongs to the statement's snapshot as far as is known.
 pub fn state(table: &TableRef, fitting: impl Fn() -> Result<Version>) -> Result<Version> {
     let version = fitting()?;
-    if !xact::is_on_standby() || xact::uses_one_snapshot() {
+    if !xact::is_on_standby() || xact::uses_transaction_snapshot() {
         return Ok(version);
     }
     session::ensure_connected()?;

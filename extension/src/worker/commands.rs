@@ -1,7 +1,5 @@
 //! How the supervised programs are started.
 
-#![allow(unsafe_code)]
-
 use std::{
     ffi::CStr,
     fs, io,

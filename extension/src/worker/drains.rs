@@ -5,8 +5,6 @@
 //! would keep DROP DATABASE waiting. However quickly drains fail, visits begin [`PAUSE`] apart, and ever later.
 //! Databases wait in a queue when there are more of them than free worker slots.
 
-#![allow(unsafe_code)]
-
 use std::{
     collections::{HashMap, VecDeque},
     time::{Duration, Instant},
@@ -17,12 +15,13 @@ use pgrx::{
     bgworkers::{
         BackgroundWorker, BackgroundWorkerBuilder, BackgroundWorkerStatus, DynamicBackgroundWorker, SignalWakeFlags,
     },
-    pg_guard, pg_sys,
-    pg_sys::panic::CaughtError,
+    pg_guard,
+    pg_sys::{self, panic::CaughtError},
 };
 
 use crate::{
-    delta::{self, gathered},
+    delta::{self, shmem},
+    engine::transaction,
     gucs,
     pg::catalog,
 };
@@ -60,8 +59,8 @@ impl Visit {
 pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
     BackgroundWorker::connect_worker_to_spi(None, None);
-    gathered::launch_here();
-    if !super::upkeep::after_start(BackgroundWorker::transaction(databases)) {
+    shmem::launch_here();
+    if !crate::worker::upkeep::after_start(BackgroundWorker::transaction(databases)) {
         return;
     }
     let mut visits: HashMap<pg_sys::Oid, Visit> = HashMap::new();
@@ -77,7 +76,7 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         left(last)
     })) {
         follow_settings();
-        let urgent = gathered::urgent();
+        let urgent = shmem::urgent();
         for (_, calm) in visits.iter_mut().filter(|(database, _)| !urgent.contains(database)) {
             calm.pause = PAUSE;
         }
@@ -91,7 +90,7 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
             continue;
         }
         let databases = BackgroundWorker::transaction(databases);
-        gathered::keep(&databases);
+        shmem::keep(&databases);
         queue.retain(|database| databases.contains(database));
         if is_time && !queue.is_empty() && is_stalled {
             pgrx::warning!("coldfront: no process is left for a drain; raise max_worker_processes");
@@ -181,20 +180,20 @@ enum Outcome {
 pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
     BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
-    super::upkeep::run(false);
+    crate::worker::upkeep::run(false);
     loop {
         follow_settings();
-        let had_waiters = gathered::is_wanted();
+        let had_waiters = shmem::is_wanted();
         let outcome = drain_all();
         BackgroundWorker::transaction(delta::forget_empty);
         report_metrics();
         let pause = match outcome {
             Outcome::Done if had_waiters => STAY,
-            Outcome::InUse if gathered::is_wanted() => GIVE_WAY,
+            Outcome::InUse if shmem::is_wanted() => GIVE_WAY,
             _ => return,
         };
         let began = Instant::now();
-        while outcome == Outcome::InUse || !gathered::is_wanted() {
+        while outcome == Outcome::InUse || !shmem::is_wanted() {
             if !BackgroundWorker::wait_latch(Some(LOOK)) {
                 return;
             }
@@ -202,7 +201,7 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
                 break;
             }
         }
-        if !gathered::is_wanted() {
+        if !shmem::is_wanted() {
             return;
         }
     }
@@ -217,11 +216,11 @@ fn drain_all() -> Outcome {
         }
         let name = relation.clone();
         let delta = BackgroundWorker::transaction(|| delta_of(&relation));
-        if gucs::drain_every().is_none() && !gathered::urgent_here().contains(&delta) {
+        if gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta) {
             continue;
         }
         // Whoever begins to wait from here on waits for the next drain.
-        let begun = gathered::begin(delta);
+        let begun = shmem::begin(delta);
         let outcome = PgTryBuilder::new(|| {
             BackgroundWorker::transaction(|| drain(&relation, delta));
             Outcome::Done
@@ -279,7 +278,7 @@ fn delta_of(relation: &str) -> pg_sys::Oid {
 }
 
 fn drain(relation: &str, delta: pg_sys::Oid) {
-    let patience = gathered::patience(delta);
+    let patience = shmem::patience(delta);
     let done = Spi::run(&format!("SET LOCAL lock_timeout = {}", patience.as_millis()))
         .and_then(|()| Spi::run_with_args("SELECT coldfront.drain($1::pg_catalog.regclass)", &[relation.into()]));
     if let Err(error) = done {
@@ -287,7 +286,7 @@ fn drain(relation: &str, delta: pg_sys::Oid) {
     }
 }
 
-fn report(relation: &str, begun: &delta::Drain, error: &CaughtError) -> Outcome {
+fn report(relation: &str, begun: &transaction::Drain, error: &CaughtError) -> Outcome {
     let (CaughtError::PostgresError(report)
     | CaughtError::ErrorReport(report)
     | CaughtError::RustPanic { ereport: report, .. }) = error;
@@ -299,7 +298,7 @@ fn report(relation: &str, begun: &delta::Drain, error: &CaughtError) -> Outcome 
     let detail = report.detail().map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
     let hint = report.hint().map(|hint| format!(". {hint}")).unwrap_or_default();
     let cause = format!("{relation} could not be drained: {}{detail}{hint}", report.message());
-    if gathered::fail(begun, &cause, may_pass(code)) {
+    if shmem::fail(begun, &cause, may_pass(code)) {
         pgrx::warning!("coldfront: {cause}");
     }
     Outcome::Failed

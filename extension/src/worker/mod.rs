@@ -10,9 +10,7 @@
 mod commands;
 mod drains;
 mod supervisor;
-pub mod upkeep;
-
-pub use supervisor::starts_engine;
+mod upkeep;
 
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
 //! Main loop of the supervisor: starts the services that the settings want, restarts them when they end, and stops them
 //! with the server.
 
-#![allow(unsafe_code)]
-
 use std::{
     io,
     os::unix::process::ExitStatusExt,
@@ -16,7 +14,7 @@ use pgrx::{
 };
 
 use super::commands;
-use crate::gucs;
+use crate::gucs::{starts_engine, supervises};
 
 /// A service that lived this long is not failing to start.
 const HEALTHY_AFTER: Duration = Duration::from_secs(1);
@@ -78,19 +76,10 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
     services.iter_mut().rev().for_each(Service::stop);
 }
 
-/// Whether the settings want the engine to be started.
-pub fn starts_engine() -> bool {
-    gucs::engine_autostart() && supervises("engine")
-}
-
 /// A standby has the settings of its primary, which is at work already. After a promotion its programs start within a tick.
 fn maintains(name: &str) -> bool {
     // SAFETY: reads shared memory, to which the worker is attached.
     supervises(name) && !unsafe { pg_sys::RecoveryInProgress() }
-}
-
-fn supervises(name: &str) -> bool {
-    gucs::supervise().split(',').any(|word| word.trim() == name)
 }
 
 impl Service {

@@ -1,31 +1,15 @@
 //! Runs the statements of `coldfront._upkeep_tasks()`: in every database after a start or a promotion, and with each visit for drains.
 
-#![allow(unsafe_code)]
-
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
 use pgrx::{
     PgTryBuilder, Spi,
-    bgworkers::{
-        BackgroundWorker, BackgroundWorkerBuilder, BackgroundWorkerStatus, DynamicBackgroundWorker, SignalWakeFlags,
-    },
-    pg_guard, pg_sys,
-    pg_sys::panic::CaughtError,
+    bgworkers::{BackgroundWorker, SignalWakeFlags},
+    pg_guard,
+    pg_sys::{self, panic::CaughtError},
 };
 
-use crate::{
-    embedded,
-    pg::{catalog, interrupts, privilege, xact},
-    version,
-};
-
-/// The end of a worker sets the latch, so this interval is only a safeguard.
-const POLL_MS: u16 = 200;
-
-thread_local! {
-    /// Whether this process has no need to wait for a relocation any more.
-    static CHECKED: Cell<bool> = const { Cell::new(false) };
-}
+use crate::catalog::relocation::{self, POLL_MS, is_installed, is_running, launch};
 
 /// Visits the databases one at a time, because few worker slots may be free. Returns false if the server is shutting down.
 pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
@@ -37,56 +21,6 @@ pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
         }
     }
     true
-}
-
-pub fn may_need_relocation() -> bool {
-    !CHECKED.get()
-}
-
-/// Before a session first uses a cold table, waits until the tables of a moved warehouse have been relocated. A worker does the
-/// work, because the session's transaction may be read-only or may roll back.
-pub fn await_relocation() {
-    // SAFETY: `creating_extension` and `MyDatabaseId` are process-local variables of a connected backend.
-    let (is_updating, database) = unsafe { (pg_sys::creating_extension, pg_sys::MyDatabaseId) };
-    if CHECKED.get() || is_updating || !xact::may_work() || xact::is_on_standby() {
-        return;
-    }
-    let query = "SELECT coldfront._needs_relocation()";
-    let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
-    if embedded::is_used()
-        && privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))))
-        && let Some(worker) = launch(database)
-    {
-        while is_running(&worker) {
-            interrupts::wait_latch(POLL_MS.into());
-            interrupts::serve();
-        }
-    }
-    CHECKED.set(true);
-}
-
-fn launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
-    let worker = BackgroundWorkerBuilder::new("coldfront upkeep")
-        .set_library("coldfront")
-        .set_function("coldfront_upkeep_main")
-        .set_type("coldfront upkeep")
-        .enable_spi_access()
-        .set_argument(Some(pg_sys::Datum::from(database)))
-        // SAFETY: `MyProcPid` is set when the process starts and never changes.
-        .set_notify_pid(unsafe { pg_sys::MyProcPid })
-        .load_dynamic();
-    if worker.is_err() {
-        pgrx::warning!("coldfront: could not start a worker for the upkeep of the lake; increase max_worker_processes");
-    }
-    worker.ok()
-}
-
-fn is_running(worker: &DynamicBackgroundWorker) -> bool {
-    matches!(worker.pid(), Ok(_) | Err(BackgroundWorkerStatus::NotYetStarted))
-}
-
-fn is_installed() -> bool {
-    catalog::relation_oid("coldfront", "pending_drop") != 0 && version::check().is_ok()
 }
 
 #[pg_guard]
@@ -101,7 +35,7 @@ pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
 
 /// Runs each task in its own transaction, so that a failure for one table does not affect the others.
 pub fn run(relocates: bool) {
-    CHECKED.set(true);
+    relocation::skip_wait();
     let tasks = attempt(|| match is_installed() {
         true => Spi::connect(|client| {
             let rows = client.select("SELECT coldfront._upkeep_tasks($1)", None, &[relocates.into()])?;

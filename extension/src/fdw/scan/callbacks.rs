@@ -1,16 +1,21 @@
 //! What PostgreSQL's executor calls for a scan.
 
-#![allow(unsafe_code)]
-
 use arrow_ipc::reader::StreamDecoder;
 use pgrx::{PgList, PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{Delivered, Scan, batch_context, plan_of, state};
+use super::{Scan, plan_of, state};
 use crate::{
     delta,
+    engine::session,
     error::OrRaise,
-    fdw::{expressions::comes_from_nodes, kept::Keeper, keys, pending, shared},
-    session, txn,
+    pg::expressions::comes_from_nodes,
+    scan::{
+        keys,
+        rescan_cache::RescanCache,
+        shared,
+        stream::{ScanStats, batch_context},
+    },
+    txn::{self, pending},
 };
 
 #[pg_guard]
@@ -31,7 +36,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             false => delta::of(plan.foreign_table.into()),
         };
         let changes_before = pending::visible_changes(&plan.table, (*(*estate).es_snapshot).curcid).or_raise();
-        let keeper = Keeper::of(&plan);
+        let keeper = RescanCache::of(&plan);
         shared::join(estate as usize);
         let state = Scan {
             plan,
@@ -47,7 +52,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             fresh: delta.filter(|_| (*scan_plan).scan.scanrelid > 0).map(delta::Rows::new),
             locker: None,
             gone: None,
-            delivered: Delivered::default(),
+            delivered: ScanStats::default(),
             keeper,
             batch_context: batch_context(estate),
         };
@@ -58,7 +63,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let comes_late = comes_from_nodes((*scan_plan).fdw_exprs.cast());
         scan.gone = match delta {
             Some(delta) if scan.plan.asks_what_is_gone && scan.fresh.is_some() => {
-                Some(context.switch_to(|_| delta::Gone::open(delta, (*estate).es_snapshot)))
+                Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)))
             }
             _ => None,
         };
@@ -66,7 +71,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let is_second = !(*estate).es_epq_active.is_null();
         if let Some(delta) = delta.filter(|_| (scan.plan.is_target || scan.plan.locks) && !is_second) {
             txn::lock_rows(&scan.plan.table, &scan.plan.relation).or_raise();
-            if scan.plan.locks && !session::with(|s| s.txn.shared_rows.contains(&scan.plan.table)) {
+            if scan.plan.locks && !session::with(|s| s.txn.shared_tables().contains(&scan.plan.table)) {
                 scan.locker = Some(context.switch_to(|_| delta::Locker::open(node, delta)));
             }
         }

@@ -1,0 +1,11 @@
+//! The extension's metadata: registered tables, the lake's configuration and the embedded catalog.
+//!
+//! Nothing here talks to the engine. Lookups in PostgreSQL's system catalogs are in [`crate::pg::catalog`].
+
+pub mod embedded;
+pub mod extension_version;
+pub mod lake;
+pub mod registry;
+pub mod relocation;
+pub mod server_identity;
+pub mod table_uuid;

@@ -1,0 +1,209 @@
+//! Dispatches a utility statement to the handlers that run before and after it.
+
+use std::ffi::CStr;
+
+use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
+
+use super::{
+    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, guard, late_locks, like, rename,
+    table_only, triggers, types, using_iceberg,
+};
+use crate::{
+    engine::session,
+    error::OrRaise,
+    pg::{node, xact},
+    watermark,
+};
+
+/// What a handler wants done with the statement.
+pub struct Plan {
+    /// The statement to run, possibly another one.
+    pub statement: *mut pg_sys::PlannedStmt,
+    /// An ANALYZE of foreign tables to run afterwards.
+    pub analyze: Option<*mut pg_sys::VacuumStmt>,
+    /// Temporary tables that LIKE reads, to be dropped afterwards.
+    pub like_sources: Vec<String>,
+    /// A domain whose new constraints cold rows must satisfy.
+    domain: Option<types::AlteredDomain>,
+    /// A COPY into a decoupled table that is run in place of the statement.
+    pub copy_cold: Option<CopyCold>,
+    /// A COPY into a tiered table that is run here, in place of the statement.
+    pub rows: Option<CopyRows>,
+    /// Changes of columns to follow up once it ran.
+    pub mirror: Option<columns::Mirror>,
+    /// Changes of a relation whose rows all live in Iceberg, to follow up once it ran.
+    pub shape: Option<decoupled::Pending>,
+    /// There is nothing left to run of the statement itself.
+    pub is_done: bool,
+    /// Renames to follow up once it ran.
+    pub renamed: Option<rename::Pending>,
+    /// A table that becomes one with its rows in Iceberg once it was made.
+    pub becomes_iceberg: Option<using_iceberg::Pending>,
+    /// Relations whose rows all live in Iceberg, to be dropped.
+    pub drops: using_iceberg::Drops,
+    /// It may change how new the state has to be that the session sees.
+    sets_watermark: bool,
+    /// It may leave a transaction behind that cannot commit.
+    is_block: bool,
+    /// A snapshot was made for it.
+    has_snapshot: bool,
+}
+
+/// Asks the handlers; null where none of them has anything to do with the statement.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut Plan {
+    // SAFETY: a valid PlannedStmt.
+    let plan = unsafe { prepare(statement) };
+    let does_nothing = plan.statement == statement
+        && plan.analyze.is_none()
+        && plan.domain.is_none()
+        && plan.rows.is_none()
+        && plan.mirror.is_none()
+        && plan.shape.is_none()
+        && plan.renamed.is_none()
+        && plan.drops.entries.is_empty()
+        && !plan.is_block
+        && !plan.sets_watermark
+        && !plan.has_snapshot;
+    if does_nothing {
+        return std::ptr::null_mut();
+    }
+    PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(plan)
+}
+
+/// Runs a COPY in place of the statement.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn run_rows(plan: *mut Plan, query_string: *const std::ffi::c_char) -> u64 {
+    // SAFETY: `before` made the plan, in a context that outlives the statement.
+    unsafe { (*plan).rows.as_ref().map_or(0, |rows| rows.run(query_string)) }
+}
+
+/// What follows a statement that ran. (COMMIT and the like in a procedure may have freed the plan of a block.)
+#[pg_guard]
+pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
+    // SAFETY: `before` made the plan, in a context that outlives the statement.
+    unsafe {
+        if (*plan).has_snapshot {
+            pg_sys::PopActiveSnapshot();
+        }
+        if let Some(statement) = (*plan).analyze {
+            analyze::run(statement);
+        }
+        if let Some(domain) = &(*plan).domain {
+            domain.validate();
+        }
+        like::drop_sources(&(*plan).like_sources);
+        if let Some(mirror) = &(*plan).mirror {
+            mirror.follow();
+        }
+        if let Some(shape) = &(*plan).shape {
+            shape.follow();
+        }
+        if let Some(renamed) = &(*plan).renamed {
+            rename::follow(renamed);
+        }
+        if let Some(pending) = &(*plan).becomes_iceberg {
+            using_iceberg::follow(pending);
+        }
+        using_iceberg::drop(&(*plan).drops);
+        if (*plan).sets_watermark && watermark::is_wanted() {
+            watermark::reach_wanted().or_raise();
+        }
+        if (*plan).is_block {
+            // A block that caught an error may have left a transaction that cannot commit: say so where it happened.
+            session::with(|s| s.refuse_doomed()).or_raise();
+        }
+    }
+}
+
+/// Asks the handlers. Each looks at the statement's tag first.
+unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
+    let mut plan = Plan {
+        statement,
+        analyze: None,
+        like_sources: Vec::new(),
+        domain: None,
+        copy_cold: None,
+        rows: None,
+        mirror: None,
+        shape: None,
+        is_done: false,
+        renamed: None,
+        becomes_iceberg: None,
+        drops: using_iceberg::Drops::default(),
+        sets_watermark: false,
+        is_block: false,
+        has_snapshot: false,
+    };
+    if !xact::may_work() || guard::is_suspended() {
+        return plan;
+    }
+    // SAFETY: casts follow tag checks.
+    unsafe {
+        let node = (*statement).utilityStmt;
+        if is_a(node, pg_sys::NodeTag::T_DoStmt) || is_a(node, pg_sys::NodeTag::T_CallStmt) {
+            plan.is_block = true;
+        } else if let Some(set) = node::cast::<pg_sys::VariableSetStmt, _>(node, pg_sys::NodeTag::T_VariableSetStmt) {
+            let name = (*set).name;
+            plan.sets_watermark = !name.is_null() && CStr::from_ptr(name) == c"coldfront.min_watermark";
+        } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt, _>(node, pg_sys::NodeTag::T_TransactionStmt) {
+            use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
+            // The transaction may keep the snapshot of its first query.
+            if watermark::is_wanted() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {
+                watermark::reach_wanted().or_raise();
+            }
+        } else if is_a(node, pg_sys::NodeTag::T_CopyStmt) {
+            copy::handle(&mut plan);
+            plan.has_snapshot = late_locks::lock_first((*plan.statement).utilityStmt);
+        } else if is_a(node, pg_sys::NodeTag::T_ExecuteStmt)
+            || is_a(node, pg_sys::NodeTag::T_ExplainStmt)
+            || is_a(node, pg_sys::NodeTag::T_CreateTableAsStmt)
+        {
+            plan.has_snapshot = late_locks::lock_first(node);
+            using_iceberg::handle(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_CreateStmt) || is_a(node, pg_sys::NodeTag::T_CreateForeignTableStmt) {
+            like::handle(&mut plan);
+            using_iceberg::handle(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
+            guard::refuse_drop_of_hot_table(node.cast());
+            using_iceberg::before_drop(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_AlterEnumStmt) {
+            types::refuse_renamed_value(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
+            plan.domain = types::AlteredDomain::new(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_TruncateStmt) {
+            decoupled::before_truncate(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {
+            guard::refuse_alter(node.cast());
+            columns::before_alter(&mut plan);
+            table_only::redirect(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_IndexStmt)
+            || is_a(node, pg_sys::NodeTag::T_CreateStatsStmt)
+            || is_a(node, pg_sys::NodeTag::T_VacuumStmt)
+            || is_a(node, pg_sys::NodeTag::T_ReindexStmt)
+        {
+            table_only::redirect(&mut plan);
+            if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
+                analyze::handle(&mut plan);
+            }
+        } else if is_a(node, pg_sys::NodeTag::T_CommentStmt) {
+            table_only::comment(&mut plan);
+        } else if is_a(node, pg_sys::NodeTag::T_RenameStmt) {
+            if !columns::before_rename(&mut plan) && !decoupled::before_rename(&mut plan) {
+                plan.renamed = rename::before_rename(node.cast());
+            }
+        } else if is_a(node, pg_sys::NodeTag::T_AlterObjectSchemaStmt) {
+            plan.renamed = rename::before_move(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_ViewStmt) {
+            guard::refuse_replace(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_CreateTrigStmt) {
+            guard::refuse_attached("trigger", (*node.cast::<pg_sys::CreateTrigStmt>()).relation);
+            triggers::refuse_inert(node.cast());
+        } else if is_a(node, pg_sys::NodeTag::T_CreatePolicyStmt) {
+            guard::refuse_attached("policy", (*node.cast::<pg_sys::CreatePolicyStmt>()).table);
+        } else if is_a(node, pg_sys::NodeTag::T_RuleStmt) {
+            guard::refuse_attached("rule", (*node.cast::<pg_sys::RuleStmt>()).relation);
+        }
+    }
+    plan
+}

@@ -1,0 +1,75 @@
+//! Which rows of the files a snapshot sees changed or gone, asked one by one: for a scan that knows where its rows stand, and that
+//! need not tell the engine all of them for the few that it looks for.
+
+use pgrx::{IntoDatum, pg_sys};
+
+use super::{FILE, INDEX_COLUMNS, POSITION, overlay};
+use crate::{engine::rowid, pg::index};
+
+/// Belongs to one statement, whose end closes the delta, also after an error.
+pub struct Tombstones {
+    delta: pg_sys::Relation,
+    index: Option<pg_sys::Oid>,
+    snapshot: pg_sys::Snapshot,
+    /// The delta names no row of the files, so that none has to be looked for.
+    is_empty: bool,
+}
+
+impl Tombstones {
+    /// # Safety
+    /// `snapshot` is registered for as long as this lives.
+    pub unsafe fn open(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Self {
+        // SAFETY: the relation stays open until `close`.
+        unsafe {
+            let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
+            let index = index::valid_unique(delta, &INDEX_COLUMNS);
+            let is_empty = !overlay::names_rows_of_files(delta);
+            Self { delta, index, snapshot, is_empty }
+        }
+    }
+
+    pub fn close(self) {
+        // SAFETY: `open` opened it; the lock stays until the transaction ends.
+        unsafe { pg_sys::table_close(self.delta, pg_sys::NoLock as i32) };
+    }
+
+    /// Whether the delta has something about this row of the files. Leaves some bytes behind in the current memory context.
+    pub fn has(&self, id: u64) -> bool {
+        if self.is_empty {
+            return false;
+        }
+        // SAFETY: the delta is open and the snapshot is registered until `close`.
+        rowid::resolve(id, |file, position| unsafe { is_named(self.delta, self.index, self.snapshot, file, position) })
+    }
+}
+
+/// Whether a snapshot sees a row of the delta that names this row of the files.
+///
+/// # Safety
+/// The delta is open, `index` is its unique index, and the snapshot is valid.
+pub unsafe fn is_named(
+    delta: pg_sys::Relation,
+    index: Option<pg_sys::Oid>,
+    snapshot: pg_sys::Snapshot,
+    file: &str,
+    position: i64,
+) -> bool {
+    // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
+    unsafe {
+        let mut keys: [pg_sys::ScanKeyData; 2] = std::mem::zeroed();
+        // In the order of the index.
+        let values = [(POSITION, pg_sys::F_INT8EQ, position.into_datum()), (FILE, pg_sys::F_TEXTEQ, file.into_datum())];
+        for (key, (column, equals, value)) in keys.iter_mut().zip(values) {
+            let (column, equals) = (column as i16 + 1, pg_sys::Oid::from(equals));
+            let is_equal = pg_sys::BTEqualStrategyNumber as u16;
+            pg_sys::ScanKeyInit(key, column, is_equal, equals, value.unwrap_or(pg_sys::Datum::null()));
+        }
+        // `ScanKeyInit` assumes the C collation, but the index is ordered by that of the database.
+        keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
+        let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
+        let scan = pg_sys::systable_beginscan(delta, index, has_index, snapshot, 2, keys.as_mut_ptr());
+        let is_there = !pg_sys::systable_getnext(scan).is_null();
+        pg_sys::systable_endscan(scan);
+        is_there
+    }
+}

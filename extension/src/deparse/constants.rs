@@ -1,0 +1,178 @@
+//! Expressions that have the same value for all rows. PostgreSQL evaluates them, and the engine receives a literal.
+
+use coldfront_core::{quote, types::ColumnType};
+use pgrx::{pg_guard, pg_sys};
+
+use super::{
+    expression::{Expr, Origin, Shippable, not_shippable},
+    literal, number,
+    statement::{Statement, type_name, value_type},
+    template::{Piece, Template},
+};
+use crate::{
+    convert,
+    pg::{
+        expressions::may_raise,
+        io,
+        node::{self, Step},
+        subxact,
+    },
+};
+
+/// An expression for which [`is_known`] holds. Only [`Known::check`] constructs one, because the scan evaluates it without an
+/// input row, and a column reference would crash the backend.
+#[derive(Clone, Copy)]
+pub struct Known(*mut pg_sys::Node);
+
+impl Known {
+    /// # Safety
+    /// `expression` is a valid expression tree that outlives the result.
+    pub unsafe fn check(expression: *mut pg_sys::Node) -> Option<Self> {
+        // SAFETY: the tree is valid, and it is only read.
+        unsafe { is_known(expression) }.then_some(Self(expression))
+    }
+
+    pub fn node(self) -> *mut pg_sys::Node {
+        self.0
+    }
+}
+
+impl Statement {
+    /// A literal, or a value that PostgreSQL supplies when the statement runs.
+    pub fn known(&mut self, expression: Known) -> Shippable<Expr> {
+        let value = self.known_to_compare(expression)?;
+        match value.origin {
+            Origin::Constant(text, datum) if !literal::is_exact(value.ty, datum) => {
+                return not_shippable(format!("the value {text} outside a comparison"));
+            }
+            Origin::Value(n) => self.exact_values.push((n, value.ty)),
+            _ => {}
+        }
+        Ok(value)
+    }
+
+    /// Like [`Statement::known`], for a value that is only compared with stored values of its own type. Infinity is replaced
+    /// by a value that compares in the same way.
+    pub fn known_to_compare(&mut self, expression: Known) -> Shippable<Expr> {
+        let folded = self.fold(expression)?;
+        // SAFETY: a `Known` holds a valid expression, and the cast follows a check of the tag.
+        let type_oid = unsafe {
+            if let Some(constant) = node::cast::<pg_sys::Const, _>(folded.0, pg_sys::NodeTag::T_Const) {
+                return self.constant(constant);
+            }
+            pg_sys::exprType(expression.0)
+        };
+        let Some(ty) = value_type(type_oid) else {
+            return not_shippable(format!(
+                "a value of type {}, which is known when the statement runs",
+                type_name(type_oid)
+            ));
+        };
+        let n = self.run_time_value(expression)?;
+        Ok(Expr { origin: Origin::Value(n), ..Expr::computed(Template(vec![Piece::Value(n, ty)]), ty).loose() })
+    }
+
+    /// Registers an expression that the scan evaluates when it starts, and returns its number.
+    pub fn run_time_value(&mut self, expression: Known) -> Shippable<usize> {
+        // SAFETY: a `Known` holds a valid expression.
+        unsafe {
+            if pg_sys::contain_volatile_functions(expression.0) {
+                return not_shippable("a volatile function");
+            }
+            self.values.push(node::copy(expression.0));
+        }
+        Ok(self.values.len() - 1)
+    }
+
+    /// Folds the constants of an expression. An error is left for PostgreSQL's own plan to raise, because OR or CASE may guard
+    /// the expression.
+    ///
+    /// An expression that calls a user-defined function is returned unchanged, so that the planner records the dependency.
+    pub fn fold(&self, expression: Known) -> Shippable<Known> {
+        // SAFETY: a `Known` holds a valid expression. A copy is folded, and folding adds no column reference.
+        unsafe {
+            let fold = || pg_sys::eval_const_expressions(self.root, node::copy(expression.0));
+            let folded = if may_raise(expression.0) { subxact::attempt(fold) } else { Some(fold()) };
+            let Some(folded) = folded else { return not_shippable("a constant expression that raises an error") };
+            let calls_user_function = node::walk(expression.0, &mut |found, _| match pg_sys::check_functions_in_node(
+                found,
+                Some(is_users),
+                std::ptr::null_mut(),
+            ) {
+                true => Step::Found,
+                false => Step::Into,
+            });
+            Ok(if calls_user_function { expression } else { Known(folded) })
+        }
+    }
+
+    unsafe fn constant(&self, constant: *mut pg_sys::Const) -> Shippable<Expr> {
+        // SAFETY: a constant, whose value has its type.
+        unsafe {
+            let type_oid = (*constant).consttype;
+            if type_oid == pg_sys::NUMERICOID {
+                if (*constant).constisnull {
+                    let ty = ColumnType::Numeric { precision: 1, scale: 0 };
+                    return Ok(null(ty));
+                }
+                return number::constant(&io::output((*constant).constvalue, type_oid), (*constant).constvalue);
+            }
+            let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok().or_else(|| convert::enumeration(type_oid));
+            let Some(ty) = ty else { return not_shippable(format!("a constant of type {}", type_name(type_oid))) };
+            if (*constant).constisnull {
+                return Ok(null(ty));
+            }
+            let sql = match ty {
+                // As the lake has it.
+                ColumnType::Interval => Some(quote::literal(&io::interval_to_text((*constant).constvalue))),
+                _ => literal::render(ty, (*constant).constvalue),
+            };
+            let Some(sql) = sql else {
+                return not_shippable(format!("a constant of type {}", type_name(type_oid)));
+            };
+            let origin = Origin::Constant(io::output((*constant).constvalue, type_oid), (*constant).constvalue);
+            Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).loose() })
+        }
+    }
+}
+
+fn null(ty: ColumnType) -> Expr {
+    let sql = Template::text(&format!("CAST(NULL AS {})", ty.storage_type()));
+    Expr { origin: Origin::Null, ..Expr::computed(sql, ty) }
+}
+
+/// Whether an expression is the same for all rows of a query: it has no columns, aggregates, window functions or
+/// sub-selects.
+///
+/// # Safety
+/// An expression.
+pub unsafe fn is_known(expression: *mut pg_sys::Node) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: the caller's promise; a node begins with its tag.
+    unsafe {
+        !node::walk(expression, &mut |found, _| match (*found).type_ {
+            Tag::T_Var
+            | Tag::T_Aggref
+            | Tag::T_WindowFunc
+            | Tag::T_GroupingFunc
+            | Tag::T_SubLink
+            | Tag::T_CaseTestExpr => Step::Found,
+            // The conversion of its elements has a place for them, which is a CaseTestExpr.
+            Tag::T_ArrayCoerceExpr => match is_known((*found.cast::<pg_sys::ArrayCoerceExpr>()).arg.cast()) {
+                true => Step::Past,
+                false => Step::Found,
+            },
+            Tag::T_Param => match (*found.cast::<pg_sys::Param>()).paramkind {
+                pg_sys::ParamKind::PARAM_EXTERN => Step::Into,
+                _ => Step::Found,
+            },
+            _ => Step::Into,
+        })
+    }
+}
+
+/// Whether a function is not PostgreSQL's own.
+#[pg_guard]
+unsafe extern "C-unwind" fn is_users(function: pg_sys::Oid, _context: *mut std::ffi::c_void) -> bool {
+    function.to_u32() >= pg_sys::FirstNormalObjectId
+}

@@ -1,0 +1,283 @@
+//! The whitelist of functions, and of operators that compute.
+//!
+//! An entry is here because the engine's answer was proven equal to PostgreSQL's on edge values (`tests/twin/whole-*.sql`).
+
+use coldfront_core::{case_mapping::Case, types::ColumnType};
+use pgrx::pg_sys;
+
+use super::{
+    compare, datetime,
+    expression::{Decimals, Expr, Origin, Shippable, TOO_LONG, not_shippable},
+    number, quotient,
+    statement::Statement,
+    template::Template,
+    text,
+};
+use crate::{convert, pg::node};
+
+/// What an operator computes, and its name in the engine.
+enum Arithmetic {
+    Int4(&'static str),
+    Int8(&'static str),
+    /// `+` and `-` of numerics.
+    Sum(&'static str),
+    Product,
+    /// A numeric divided by a constant.
+    Quotient,
+    /// A date and a number of days.
+    Days(&'static str),
+    /// Days between two dates.
+    Between,
+    Negative,
+    Joined,
+    /// Of integers, by a constant.
+    Divided(&'static str, ColumnType),
+}
+
+fn arithmetic(function: pg_sys::Oid) -> Option<Arithmetic> {
+    use Arithmetic::*;
+    Some(match function.to_u32() {
+        // Sums of two smallints overflow at 16 bits, which the engine's columns do not have.
+        pg_sys::F_INT4PL | pg_sys::F_INT24PL | pg_sys::F_INT42PL => Int4("+"),
+        pg_sys::F_INT4MI | pg_sys::F_INT24MI | pg_sys::F_INT42MI => Int4("-"),
+        pg_sys::F_INT4MUL | pg_sys::F_INT24MUL | pg_sys::F_INT42MUL => Int4("*"),
+        pg_sys::F_INT8PL | pg_sys::F_INT48PL | pg_sys::F_INT84PL | pg_sys::F_INT28PL | pg_sys::F_INT82PL => Int8("+"),
+        pg_sys::F_INT8MI | pg_sys::F_INT48MI | pg_sys::F_INT84MI | pg_sys::F_INT28MI | pg_sys::F_INT82MI => Int8("-"),
+        pg_sys::F_INT8MUL | pg_sys::F_INT48MUL | pg_sys::F_INT84MUL | pg_sys::F_INT28MUL | pg_sys::F_INT82MUL => {
+            Int8("*")
+        }
+        pg_sys::F_NUMERIC_ADD => Sum("+"),
+        pg_sys::F_NUMERIC_SUB => Sum("-"),
+        pg_sys::F_NUMERIC_MUL => Product,
+        pg_sys::F_NUMERIC_DIV => Quotient,
+        pg_sys::F_DATE_PLI => Days("+"),
+        pg_sys::F_DATE_MII => Days("-"),
+        pg_sys::F_DATE_MI => Between,
+        pg_sys::F_TEXTCAT => Joined,
+        pg_sys::F_INT4DIV | pg_sys::F_INT42DIV | pg_sys::F_INT24DIV => Divided("//", ColumnType::Int4),
+        pg_sys::F_INT4MOD => Divided("%", ColumnType::Int4),
+        pg_sys::F_INT8DIV | pg_sys::F_INT84DIV | pg_sys::F_INT82DIV => Divided("//", ColumnType::Int8),
+        pg_sys::F_INT8MOD => Divided("%", ColumnType::Int8),
+        pg_sys::F_INT4UM | pg_sys::F_INT8UM | pg_sys::F_NUMERIC_UMINUS => Negative,
+        _ => return None,
+    })
+}
+
+impl Statement {
+    /// What an operator computes; `None` if it is not one of those.
+    ///
+    /// # Safety
+    /// Arguments of an operator of the query at `at`.
+    pub unsafe fn arithmetic(
+        &mut self,
+        function: pg_sys::Oid,
+        arguments: &[*mut pg_sys::Node],
+        at: usize,
+    ) -> Option<Shippable<Expr>> {
+        let kind = arithmetic(function)?;
+        // SAFETY: the caller's promise.
+        let operands: Shippable<Vec<Expr>> =
+            arguments.iter().map(|argument| unsafe { self.expression(*argument, at) }).collect();
+        let is_alternative = self.results > 0;
+        Some(operands.and_then(|operands| match (&kind, &operands[..]) {
+            (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
+                quotient::in_case(left, right)
+            }
+            _ if operands.iter().all(Expr::is_close) => compute(kind, operands),
+            // As texts.
+            (Arithmetic::Sum(_) | Arithmetic::Product, _)
+                if operands.iter().all(|operand| number::as_text(operand).is_some()) =>
+            {
+                compute(kind, operands)
+            }
+            _ => not_shippable(TOO_LONG),
+        }))
+    }
+
+    /// A function call, casts among them.
+    ///
+    /// # Safety
+    /// An expression of the query at `at`.
+    pub unsafe fn function(&mut self, call: *mut pg_sys::FuncExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        let (function, arguments, collation) = unsafe {
+            if (*call).funcid == pg_sys::Oid::from(pg_sys::F_CONCAT) {
+                return self.concatenation(call, at);
+            }
+            let mut arguments = Vec::new();
+            for argument in node::members::<pg_sys::Node>((*call).args) {
+                arguments.push(self.expression(argument, at)?);
+            }
+            ((*call).funcid, arguments, (*call).inputcollid)
+        };
+        if !arguments.iter().all(Expr::is_close) {
+            return not_shippable(TOO_LONG);
+        }
+        let of_texts = || text::function(function, &arguments, collation);
+        if let Some(result) = datetime::function(function, &arguments).or_else(of_texts) {
+            return result;
+        }
+        let sqls: Vec<&Template> = arguments.iter().map(|argument| &argument.sql).collect();
+        let computed = |pattern: &str, ty| Ok(Expr::computed(Template::format(pattern, &sqls), ty));
+        match function.to_u32() {
+            pg_sys::F_INT4_INT2 => computed("{}", ColumnType::Int4),
+            pg_sys::F_INT8_INT4 | pg_sys::F_INT8_INT2 => computed("CAST({} AS BIGINT)", ColumnType::Int8),
+            pg_sys::F_INT4_INT8 => computed("CAST({} AS INTEGER)", ColumnType::Int4),
+            // Both sides round halves away from zero.
+            pg_sys::F_INT4_NUMERIC => computed("CAST({} AS INTEGER)", ColumnType::Int4),
+            pg_sys::F_INT8_NUMERIC => computed("CAST({} AS BIGINT)", ColumnType::Int8),
+            pg_sys::F_NUMERIC_INT2 | pg_sys::F_NUMERIC_INT4 | pg_sys::F_NUMERIC_INT8 => {
+                Ok(number::of_integer(&arguments[0]))
+            }
+            pg_sys::F_NUMERIC_NUMERIC_INT4 => to_typmod(&arguments),
+            pg_sys::F_ROUND_NUMERIC_INT4 => number::rounded(&arguments[0], &arguments[1]),
+            pg_sys::F_ROUND_NUMERIC => {
+                let none = Origin::Constant("0".into(), pg_sys::Datum::from(0));
+                number::rounded(&arguments[0], &Expr { origin: none, ..arguments[0].clone() })
+            }
+            pg_sys::F_TEXT_BPCHAR => computed("{}", ColumnType::Text),
+            pg_sys::F_LENGTH_TEXT | pg_sys::F_CHAR_LENGTH_TEXT => {
+                computed("CAST(length({}) AS INTEGER)", ColumnType::Int4)
+            }
+            pg_sys::F_SUBSTRING_TEXT_INT4_INT4 | pg_sys::F_SUBSTR_TEXT_INT4_INT4
+                if is_at_least(&arguments[1], 1) && is_at_least(&arguments[2], 0) =>
+            {
+                computed("substring({}, {}, {})", ColumnType::Text)
+            }
+            pg_sys::F_UPPER_TEXT => text::in_case(&arguments[0], Case::Upper, collation),
+            pg_sys::F_LOWER_TEXT => text::in_case(&arguments[0], Case::Lower, collation),
+            pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT | pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT_TEXT => {
+                text::replaced(&arguments, collation)
+            }
+            pg_sys::F_FLOOR_NUMERIC => number::whole("floor", &arguments[0]),
+            pg_sys::F_CEIL_NUMERIC | pg_sys::F_CEILING_NUMERIC => number::whole("ceil", &arguments[0]),
+            pg_sys::F_ABS_INT4 | pg_sys::F_ABS_INT8 | pg_sys::F_ABS_NUMERIC => {
+                let [argument] = &arguments[..] else { return not_shippable("abs") };
+                let decimals = match &argument.decimals {
+                    Decimals::Written { text, is_close } => {
+                        Decimals::Written { text: Template::format("ltrim({}, '-')", &[text]), is_close: *is_close }
+                    }
+                    other => other.clone(),
+                };
+                let sql = Template::format("abs({})", &sqls);
+                Ok(Expr { sql, origin: Origin::Computed, decimals, ..argument.clone() })
+            }
+            _ => not_shippable(format!("the function {}", compare::function_name(function))),
+        }
+    }
+}
+
+fn is_at_least(argument: &Expr, least: i32) -> bool {
+    matches!(argument.origin, Origin::Constant(_, value) if value.value() as i32 >= least)
+}
+
+/// `numeric(precision, scale)` of a numeric.
+fn to_typmod(arguments: &[Expr]) -> Shippable<Expr> {
+    let typmod = match arguments[1].origin {
+        Origin::Constant(_, value) => value.value() as i32,
+        _ => -1,
+    };
+    match ColumnType::from_postgres(pg_sys::NUMERICOID.to_u32(), typmod) {
+        Ok(ty) => {
+            let sql = Template::format(&format!("CAST({{}} AS {})", ty.storage_type()), &[&arguments[0].sql]);
+            Ok(Expr::computed(sql, ty))
+        }
+        Err(why) => not_shippable(why.to_string()),
+    }
+}
+
+fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
+    if let Arithmetic::Negative = kind {
+        let Some(operand) = operands.into_iter().next() else { return not_shippable("a sign") };
+        let sql = Template::format("(-{})", &[&operand.sql]);
+        let decimals = match operand.decimals {
+            Decimals::Written { text, is_close } => {
+                Decimals::Written { text: Template::format("coldfront_difference('0', {})", &[&text]), is_close }
+            }
+            other => other,
+        };
+        return Ok(Expr { sql, origin: Origin::Computed, decimals, ..operand });
+    }
+    let Ok([left, right]) = <[Expr; 2]>::try_from(operands) else { return not_shippable("a sign") };
+    let binary = |operator: &str, left: &Expr, right: &Expr| {
+        // The engine rewrites a comparison of `x * -1` with the smallest integer to false.
+        if operator == "*" && (left.is_known() || right.is_known()) && !is_positive(left) && !is_positive(right) {
+            return Template::format("coalesce({} * {}, NULL)", &[&left.sql, &right.sql]);
+        }
+        Template::format(&format!("({{}} {operator} {{}})"), &[&left.sql, &right.sql])
+    };
+    Ok(match kind {
+        Arithmetic::Int4(operator) => {
+            let origin = if is_shift(operator, &left, &right) { Origin::Shifted } else { Origin::Computed };
+            Expr { origin, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ColumnType::Int4) }
+        }
+        Arithmetic::Int8(operator) => Expr::computed(binary(operator, &long(left), &long(right)), ColumnType::Int8),
+        Arithmetic::Sum(operator) => number::sum(left, operator, right),
+        Arithmetic::Product => number::product(left, right)?,
+        Arithmetic::Quotient => quotient::by_constant(left, &right)?,
+        Arithmetic::Days(operator) => Expr::computed(binary(operator, &left, &right.firm()), ColumnType::Date),
+        Arithmetic::Between => Expr::computed(binary("-", &left, &right), ColumnType::Int4).loose(),
+        Arithmetic::Divided(operator, ty) => match right.origin {
+            // By 0 and -1 it may fail, in a row that PostgreSQL passes over.
+            Origin::Constant(_, by) if !matches!(by.value() as i32, 0 | -1) => {
+                Expr { ty, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ty).loose() }
+            }
+            _ => not_shippable("a division by something that is not constant")?,
+        },
+        Arithmetic::Joined => Expr::computed(binary("||", &left, &right), ColumnType::Text),
+        Arithmetic::Negative => not_shippable("a sign")?,
+    })
+}
+
+fn is_positive(number: &Expr) -> bool {
+    matches!(&number.origin, Origin::Constant(text, _) if !text.starts_with('-'))
+}
+
+fn is_shift(operator: &str, column: &Expr, constant: &Expr) -> bool {
+    let is_small = |value: pg_sys::Datum| (value.value() as i32).unsigned_abs() < 1 << 30;
+    let adds =
+        matches!(operator, "+" | "-") && matches!((&column.origin, column.ty), (Origin::Column, ColumnType::Int2));
+    adds && matches!(constant.origin, Origin::Constant(_, value) if is_small(value))
+}
+
+/// An integer of 64 bits.
+fn long(integer: Expr) -> Expr {
+    Expr { ty: ColumnType::Int8, is_loose: integer.is_loose || integer.ty != ColumnType::Int8, ..integer }.firm()
+}
+
+/// Types whose values both sides take for equal in the same cases, so that they can be grouped.
+pub fn is_groupable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
+    use ColumnType::*;
+    match ty {
+        Bool | Int2 | Int4 | Int8 | Numeric { .. } | Uuid | Bytea | Date | Timestamp | Timestamptz => true,
+        Text | Bpchar => crate::pg::collation::is_deterministic(collation),
+        AsText { type_oid } => convert::enumeration(type_oid.into()).is_some(),
+        _ => false,
+    }
+}
+
+/// Types that both sides order alike.
+pub fn is_orderable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
+    use ColumnType::*;
+    match ty {
+        Bool
+        | Int2
+        | Int4
+        | Int8
+        | Numeric { .. }
+        | Float4
+        | Float8
+        | Date
+        | Time
+        | Timestamp
+        | Timestamptz
+        | Bytea => true,
+        Text | Bpchar => crate::pg::collation::is_bytewise(collation),
+        _ => false,
+    }
+}
+
+/// Whether a numeric may be shown as the engine sends it.
+pub fn is_uniform(value: &Expr) -> bool {
+    matches!(value.decimals, Decimals::Fixed)
+}

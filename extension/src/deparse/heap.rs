@@ -1,0 +1,291 @@
+//! Heap tables in a query that the engine answers: their rows travel to it, with the statement's snapshot, so that it joins them
+//! with the lake's. Otherwise all rows of the lake would travel to them. So do the hot rows of tiered relations.
+//!
+//! If there are many rows, PostgreSQL's own plan may be preferred ([`crate::pushdown::fallback_plan`]). A value that the engine cannot
+//! represent causes a [`crate::pushdown::fallback`].
+
+use coldfront_core::types::ColumnType;
+use pgrx::pg_sys;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    expression::{Decimals, Expr, Shippable, not_shippable},
+    statement::{Source, Statement},
+    template::{Piece, Template},
+};
+use crate::{
+    convert::target::targets,
+    engine::row_batches::RowBatches,
+    error::{Error, Result},
+    pg::{catalog, compat, interrupts},
+};
+
+/// Pages of all tables whose rows travel with any query; 1 MiB. All rows do, whatever the query wants of them.
+pub const PAGES_OF_FEW: u32 = 128;
+/// The same where PostgreSQL alone would take longer; 64 MiB.
+pub const PAGES_MAX: u32 = 8192;
+
+/// A heap table of the statement.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Heap {
+    relation: u32,
+    /// Numbers of the columns that the statement reads.
+    attributes: Vec<i16>,
+    /// The engine has each value of their types.
+    always_fits: bool,
+}
+
+impl Statement {
+    /// A heap table in FROM.
+    ///
+    /// # Safety
+    /// An entry of the planner's for a relation.
+    pub unsafe fn heap(&mut self, entry: *mut pg_sys::RangeTblEntry, alias: String) -> Shippable<(Template, Source)> {
+        // SAFETY: the caller's promise.
+        let name = catalog::qualified_name(unsafe { (*entry).relid });
+        if !self.may_send_heaps {
+            return not_shippable(format!("{name}, which is in PostgreSQL"));
+        }
+        // SAFETY: the caller's promise; the relation is open while it is looked at, and locked as long as the statement runs.
+        let (relation, found) = unsafe {
+            let relation = (*entry).relid;
+            let is_own = relation.to_u32() >= pg_sys::FirstNormalObjectId;
+            let found = if is_own && self.may_read_tiers { Tables::of(entry) } else { None };
+            (relation, found)
+        };
+        let Some(Tables { pages, columns, .. }) = found else {
+            return not_shippable(format!("{name}, which is not in Iceberg"));
+        };
+        let read = |number| {
+            let sql = Template(vec![Piece::Heap { number, name: name.clone(), alias: alias.clone() }]);
+            (sql, Source::Heap { alias: alias.clone(), number })
+        };
+        // Its rows travel once.
+        if let Some(number) = self.heaps.iter().position(|heap| heap.relation == relation.to_u32()) {
+            return Ok(read(number));
+        }
+        self.heap_pages = self.heap_pages.saturating_add(pages);
+        if self.heap_pages > PAGES_MAX {
+            return not_shippable(format!("{name}, which is in PostgreSQL and large"));
+        }
+        let columns = || (1..=columns).filter_map(|attribute| Some((attribute, sent_type(relation, attribute)?)));
+        let first = columns().find(|(_, ty)| always_fits(*ty)).or_else(|| columns().next());
+        let Some((first, ty)) = first else { return not_shippable(format!("{name}, which has no column to send")) };
+        let always_fits = always_fits(ty);
+        self.heaps.push(Heap { relation: relation.to_u32(), attributes: vec![first], always_fits });
+        Ok(read(self.heaps.len() - 1))
+    }
+
+    /// A column of it.
+    pub fn heap_column(&mut self, alias: &str, number: usize, attribute: i16) -> Shippable<Expr> {
+        let heap = &mut self.heaps[number];
+        let relation = pg_sys::Oid::from(heap.relation);
+        let name = catalog::column_name(relation, attribute);
+        let Some(ty) = sent_type(relation, attribute) else {
+            return not_shippable(format!("the type of column {name} of {}", catalog::qualified_name(relation)));
+        };
+        if !heap.attributes.contains(&attribute) {
+            heap.attributes.push(attribute);
+        }
+        heap.always_fits &= always_fits(ty);
+        Ok(Expr::column(Template::text(&format!("{alias}.{}", sent_name(attribute))), ty, Decimals::Fixed))
+    }
+}
+
+/// What a relation's rows stand in: itself, or its partitions.
+#[derive(Default)]
+struct Tables {
+    tables: Vec<pg_sys::Oid>,
+    pages: u32,
+    columns: i16,
+}
+
+impl Tables {
+    /// None for what is no heap table, or has children by inheritance or partitions elsewhere.
+    unsafe fn of(entry: *mut pg_sys::RangeTblEntry) -> Option<Self> {
+        // SAFETY: an entry of the planner's, whose relation is locked.
+        unsafe {
+            let mut found = Self::default();
+            // ONLY leaves a partitioned table without rows.
+            let has_all = match (*entry).relkind as u8 {
+                b'p' => (*entry).inh,
+                _ => !(*entry).inh || !has_children((*entry).relid),
+            };
+            (has_all && found.add((*entry).relid)).then_some(found)
+        }
+    }
+
+    /// False where rows are elsewhere. A partition is locked like the planner does.
+    unsafe fn add(&mut self, relation: pg_sys::Oid) -> bool {
+        // SAFETY: the relation is open while it is looked at; what a descriptor names is copied before.
+        unsafe {
+            let opened = pg_sys::table_open(relation, pg_sys::AccessShareLock as i32);
+            let kind = (*(*opened).rd_rel).relkind as u8;
+            self.columns = (*(*opened).rd_att).natts as i16;
+            let partitions = if kind == b'p' {
+                let descriptor = &*pg_sys::RelationGetPartitionDesc(opened, true);
+                (0..descriptor.nparts as usize).map(|at| *descriptor.oids.add(at)).collect()
+            } else {
+                Vec::new()
+            };
+            if kind == b'r' {
+                self.tables.push(relation);
+                self.pages = self.pages.saturating_add(pages(opened));
+            }
+            let columns = self.columns;
+            pg_sys::table_close(opened, pg_sys::NoLock as i32);
+            let are_heaps = partitions.into_iter().all(|partition| self.add(partition));
+            self.columns = columns;
+            are_heaps && matches!(kind, b'r' | b'p')
+        }
+    }
+}
+
+unsafe fn has_children(relation: pg_sys::Oid) -> bool {
+    // SAFETY: the relation is locked, and open while it is looked at.
+    unsafe {
+        let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
+        let has_children = (*(*opened).rd_rel).relhassubclass;
+        pg_sys::table_close(opened, pg_sys::NoLock as i32);
+        has_children
+    }
+}
+
+/// Pages of a table, with those of its long values.
+unsafe fn pages(relation: pg_sys::Relation) -> u32 {
+    // SAFETY: the relation is open.
+    unsafe {
+        let own = pg_sys::RelationGetNumberOfBlocksInFork(relation, pg_sys::ForkNumber::MAIN_FORKNUM);
+        let toast = (*(*relation).rd_rel).reltoastrelid;
+        if toast == pg_sys::InvalidOid {
+            return own;
+        }
+        let toast = pg_sys::table_open(toast, pg_sys::AccessShareLock as i32);
+        let long = pg_sys::RelationGetNumberOfBlocksInFork(toast, pg_sys::ForkNumber::MAIN_FORKNUM);
+        pg_sys::table_close(toast, pg_sys::AccessShareLock as i32);
+        own.saturating_add(long)
+    }
+}
+
+/// A column is named by its number, because the engine compares names without regard to case.
+fn sent_name(attribute: i16) -> String {
+    format!("a{attribute}")
+}
+
+/// Type of a column whose values travel.
+fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
+    use ColumnType::*;
+    // SAFETY: the relation is locked, and open while its descriptor is read.
+    let (type_oid, typmod) = unsafe {
+        let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
+        let column = *compat::attribute((*opened).rd_att, i32::from(attribute) - 1);
+        pg_sys::table_close(opened, pg_sys::NoLock as i32);
+        // A virtual column is not in the row.
+        if column.attisdropped || column.attgenerated as u8 == b'v' {
+            return None;
+        }
+        (column.atttypid, column.atttypmod)
+    };
+    let ty = ColumnType::from_postgres(type_oid.to_u32(), typmod).ok()?;
+    let may_fit = matches!(ty, Numeric { .. } | Date | Time | Timestamp | Timestamptz | Float4 | Float8);
+    (may_fit || always_fits(ty)).then_some(ty)
+}
+
+/// Whether the engine has each value of a type. It has no infinite dates and numerics, and no negative zero.
+fn always_fits(ty: ColumnType) -> bool {
+    use ColumnType::*;
+    matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bpchar | Bytea)
+}
+
+/// Whether a column may have a negative zero in this row, which the engine would take for zero.
+unsafe fn has_negative_zero(rows: &RowBatches, slot: *mut pg_sys::TupleTableSlot) -> bool {
+    rows.targets().iter().any(|target| {
+        let at = target.attribute as usize - 1;
+        // SAFETY: the row's attributes are deformed, and the column has the type.
+        let (value, is_null) = unsafe { ((*(*slot).tts_values.add(at)).value(), *(*slot).tts_isnull.add(at)) };
+        match target.ty {
+            _ if is_null => false,
+            ColumnType::Float4 => value as u32 == (-0.0_f32).to_bits(),
+            ColumnType::Float8 => value as u64 == (-0.0_f64).to_bits(),
+            _ => false,
+        }
+    })
+}
+
+impl Heap {
+    /// What it has in pages at the moment.
+    pub fn pages(&self) -> u32 {
+        let mut found = Tables::default();
+        // SAFETY: the executor has locked the table.
+        unsafe { found.add(self.relation.into()) };
+        found.pages
+    }
+
+    /// Sends the rows that a snapshot sees. Returns what to read in place of the table.
+    ///
+    /// # Errors
+    /// Of class 22 where a value does not fit.
+    ///
+    /// # Safety
+    /// `snapshot` is registered, and the executor has locked the table.
+    pub unsafe fn send(&self, snapshot: pg_sys::Snapshot) -> Result<String> {
+        // SAFETY: the caller's promise; the relation is open as long as it is read, and an error ends that too.
+        unsafe {
+            let relation = pg_sys::table_open(pg_sys::Oid::from(self.relation), pg_sys::NoLock as i32);
+            let is_read = |attribute: i32| self.attributes.iter().any(|read| i32::from(*read) == attribute);
+            let mut columns = targets(relation, is_read)?;
+            columns.iter_mut().for_each(|column| column.name = sent_name(column.attribute));
+            let mut rows = RowBatches::new(columns, false);
+            let mut found = Tables::default();
+            found.add((*relation).rd_id);
+            let sent =
+                found.tables.into_iter().try_for_each(|table| self.send_table(relation, table, snapshot, &mut rows));
+            pg_sys::table_close(relation, pg_sys::NoLock as i32);
+            if sent.is_err() && rows.is_open() {
+                rows.end()?;
+            }
+            sent?;
+            Ok(format!("({})", rows.into_query()?))
+        }
+    }
+
+    /// Adds the rows of one table, which is the relation or a partition of it with its columns in another order.
+    unsafe fn send_table(
+        &self,
+        relation: pg_sys::Relation,
+        table: pg_sys::Oid,
+        snapshot: pg_sys::Snapshot,
+        rows: &mut RowBatches,
+    ) -> Result<()> {
+        // SAFETY: both relations are open as long as rows are read; slots are of their kinds. An error ends all of that.
+        unsafe {
+            let table = pg_sys::table_open(table, pg_sys::NoLock as i32);
+            let own = pg_sys::table_slot_create(table, std::ptr::null_mut());
+            let map = pg_sys::convert_tuples_by_name((*table).rd_att, (*relation).rd_att);
+            let mapped = match map.is_null() {
+                true => std::ptr::null_mut(),
+                false => pg_sys::MakeSingleTupleTableSlot((*relation).rd_att, &raw const pg_sys::TTSOpsVirtual),
+            };
+            let scan = pg_sys::table_beginscan(table, snapshot, 0, std::ptr::null_mut());
+            let mut outcome = Ok(());
+            while outcome.is_ok()
+                && pg_sys::table_scan_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, own)
+            {
+                interrupts::serve();
+                let row = if map.is_null() { own } else { pg_sys::execute_attr_map_slot((*map).attrMap, own, mapped) };
+                pg_sys::slot_getallattrs(row);
+                outcome = match !self.always_fits && has_negative_zero(rows, row) {
+                    true => Err(Error::value("22003", "coldfront: a negative zero")),
+                    false => rows.add(row),
+                };
+            }
+            if !mapped.is_null() {
+                pg_sys::ExecDropSingleTupleTableSlot(mapped);
+            }
+            pg_sys::ExecDropSingleTupleTableSlot(own);
+            pg_sys::table_endscan(scan);
+            pg_sys::table_close(table, pg_sys::NoLock as i32);
+            outcome
+        }
+    }
+}

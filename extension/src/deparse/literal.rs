@@ -1,0 +1,156 @@
+//! Values as engine SQL literals.
+
+use coldfront_core::{
+    epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
+    numeric, quote,
+    types::ColumnType,
+};
+use pgrx::pg_sys::Datum;
+
+use crate::{
+    error::{Error, Result},
+    pg::io,
+};
+
+// The lake holds no infinities, and the engine cannot look for one in a table that is partitioned by time, so they are
+// sent as moments beyond all that it holds. PostgreSQL's dates and times begin 4714 BC.
+const DAYS_BEFORE_ALL: i64 = -3_000_000;
+const DAYS_AFTER_ALL: i64 = i32::MAX as i64 - 1;
+const MICROS_BEFORE_ALL: i64 = -300_000_000_000_000_000;
+const MICROS_AFTER_ALL: i64 = i64::MAX - 1;
+
+/// The engine rejects a larger LIMIT, and no table has so many rows.
+pub const LIMIT_MAX: i64 = 1 << 62;
+
+/// A longer list is sent as one literal, because the engine binds and optimizes each element of a list separately.
+pub const LIST_MAX: usize = 1000;
+
+/// Renders a value so that the engine sees exactly the value PostgreSQL has; `None` where it cannot.
+///
+/// # Safety
+/// `datum` is a valid, non-null value of the PostgreSQL type that `ty` stands for.
+pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
+    // SAFETY: the caller's promise, arm by arm.
+    unsafe {
+        Some(match ty {
+            ColumnType::Bool => if datum.value() & 0xff != 0 { "TRUE" } else { "FALSE" }.to_owned(),
+            ColumnType::Int2 => integer(i64::from(datum.value() as i16)),
+            ColumnType::Int4 => integer(i64::from(datum.value() as i32)),
+            ColumnType::Int8 => integer(datum.value() as i64),
+            ColumnType::Float4 => {
+                // The lake has no negative zero, and a Bloom filter would tell it from the other.
+                let value = f32::from_bits(datum.value() as u32) + 0.0;
+                (!value.is_nan()).then(|| format!("CAST({} AS FLOAT)", quote::literal(&format!("{value:e}"))))?
+            }
+            ColumnType::Float8 => {
+                let value = f64::from_bits(datum.value() as u64) + 0.0;
+                (!value.is_nan()).then(|| format!("CAST({} AS DOUBLE)", quote::literal(&format!("{value:e}"))))?
+            }
+            ColumnType::Numeric { precision, scale } => {
+                let value = io::with_varlena(datum, |body| numeric::decode(body, scale as u8)).ok()?;
+                format!(
+                    "CAST({} AS DECIMAL({precision},{scale}))",
+                    quote::literal(&numeric::to_text(value, scale as u8))
+                )
+            }
+            ColumnType::Text => io::with_text(datum, quote::literal),
+            ColumnType::Bpchar => io::with_text(datum, |text| quote::literal(text.trim_end_matches(' '))),
+            ColumnType::Uuid => format!("CAST({} AS UUID)", quote::literal(&uuid(datum))),
+            ColumnType::Bytea => io::with_varlena(datum, quote::blob),
+            ColumnType::Date => format!("(DATE '1970-01-01' + ({}))", unix_days(datum)),
+            ColumnType::Timestamp => format!("make_timestamp(CAST({} AS BIGINT))", unix_micros(datum)),
+            ColumnType::Timestamptz => format!("make_timestamptz(CAST({} AS BIGINT))", unix_micros(datum)),
+            ColumnType::Time
+            | ColumnType::Json
+            | ColumnType::Jsonb
+            | ColumnType::Nested
+            | ColumnType::Interval
+            | ColumnType::Float4Array
+            | ColumnType::Vector { .. } => return None,
+            ColumnType::AsText { type_oid } => quote::literal(&io::output_stored(datum, type_oid.into())),
+        })
+    }
+}
+
+/// A query with one row for each value, which holds all values in one literal. Returns `None` for other types.
+///
+/// # Safety
+/// Each datum is a valid value of the PostgreSQL type that `ty` stands for.
+pub unsafe fn as_rows(ty: ColumnType, values: &[Option<Datum>]) -> Option<String> {
+    // SAFETY: each arm reads the datum as the type that it matches.
+    let (element, value, encode): (_, _, fn(Datum) -> serde_json::Value) = unsafe {
+        match ty {
+            ColumnType::Int2 => ("INTEGER", "v", |datum| (datum.value() as i16).into()),
+            ColumnType::Int4 => ("INTEGER", "v", |datum| (datum.value() as i32).into()),
+            ColumnType::Int8 => ("BIGINT", "v", |datum| (datum.value() as i64).into()),
+            ColumnType::Text => ("VARCHAR", "v", |datum| io::with_text(datum, |text| text.into())),
+            ColumnType::Bpchar => {
+                ("VARCHAR", "v", |datum| io::with_text(datum, |text| text.trim_end_matches(' ').into()))
+            }
+            ColumnType::Uuid => ("VARCHAR", "CAST(v AS UUID)", |datum| uuid(datum).into()),
+            ColumnType::Date => ("INTEGER", "DATE '1970-01-01' + v", |datum| unix_days(datum).into()),
+            ColumnType::Timestamp => ("BIGINT", "make_timestamp(v)", |datum| unix_micros(datum).into()),
+            ColumnType::Timestamptz => ("BIGINT", "make_timestamptz(v)", |datum| unix_micros(datum).into()),
+            _ => return None,
+        }
+    };
+    let json: serde_json::Value = values.iter().map(|value| value.map(encode)).collect();
+    let json = quote::literal(&json.to_string());
+    Some(format!("SELECT {value} FROM (SELECT unnest(from_json_strict({json}, '[\"{element}\"]')) AS v)"))
+}
+
+/// Whether [`render`] gives a date or moment itself, and not one that compares like it.
+pub fn is_exact(ty: ColumnType, value: Datum) -> bool {
+    match ty {
+        ColumnType::Date => !matches!(value.value() as i32, i32::MIN | i32::MAX),
+        ColumnType::Timestamp | ColumnType::Timestamptz => {
+            let micros = value.value() as i64;
+            micros != i64::MIN && micros.checked_add(EPOCH_MICROS).is_some()
+        }
+        _ => true,
+    }
+}
+
+/// Whether the engine prunes partitions wrongly by a `timestamp` or `timestamptz`. Before 1970 it rounds months and days
+/// towards that year, where partitions go by the month or day that a moment is in; and hours that do not fit 32 bits,
+/// infinity's too, are before all others (DuckDB's iceberg extension 45163a28).
+pub fn is_misjudged(moment: Datum) -> bool {
+    let unix = (moment.value() as i64).saturating_add(EPOCH_MICROS);
+    !(0..=LAST_HOUR_MICROS).contains(&unix)
+}
+
+fn integer(value: i64) -> String {
+    if value < 0 { format!("({value})") } else { value.to_string() }
+}
+
+unsafe fn uuid(datum: Datum) -> String {
+    // SAFETY: both callers pass a value of type uuid.
+    unsafe { io::uuid_bytes(datum) }.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unix_days(date: Datum) -> i64 {
+    match date.value() as i32 {
+        i32::MAX => DAYS_AFTER_ALL,
+        i32::MIN => DAYS_BEFORE_ALL,
+        days => i64::from(days) + i64::from(EPOCH_DAYS),
+    }
+}
+
+/// A timestamp after the last one that the lake can hold compares like infinity.
+fn unix_micros(timestamp: Datum) -> i64 {
+    match timestamp.value() as i64 {
+        i64::MIN => MICROS_BEFORE_ALL,
+        i64::MAX => MICROS_AFTER_ALL,
+        micros => micros.checked_add(EPOCH_MICROS).unwrap_or(MICROS_AFTER_ALL),
+    }
+}
+
+/// The LIMIT clause that returns the rows of a LIMIT together with those that its OFFSET skips.
+pub fn limit(count: Option<i64>, offset: Option<i64>) -> Result<String> {
+    match (count, offset.unwrap_or(0)) {
+        (_, ..0) => Err(Error::value("2201X", "OFFSET must not be negative")),
+        (Some(..0), _) => Err(Error::value("2201W", "LIMIT must not be negative")),
+        (Some(count), offset) if count.saturating_add(offset) < LIMIT_MAX => Ok(format!(" LIMIT {}", count + offset)),
+        _ => Ok(String::new()),
+    }
+}

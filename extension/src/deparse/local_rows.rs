@@ -1,0 +1,239 @@
+//! Rows that a statement brings with it: functions in FROM, VALUES, and sub-queries that read no table. PostgreSQL computes them
+//! as an array of rows when the engine is about to begin, and they travel there.
+
+use coldfront_core::types::ColumnType;
+use pgrx::pg_sys::{self, NodeTag as Tag};
+
+use super::{
+    expression::{Shippable, not_shippable},
+    statement::{Column, Shown, Statement},
+    template::{Piece, Template},
+};
+use crate::{
+    convert::target::Target,
+    engine::row_batches::RowBatches,
+    error::Result,
+    pg::{
+        compat,
+        expressions::may_raise,
+        io,
+        node::{self, Step},
+    },
+};
+
+/// More rows are better where they are.
+const ROWS_MAX: f64 = 1_000_000.0;
+
+impl Statement {
+    /// A function or VALUES in FROM: the entry with this number in the query at `at`.
+    ///
+    /// # Safety
+    /// The planner's entry.
+    pub unsafe fn given_entry(
+        &mut self,
+        entry: *mut pg_sys::RangeTblEntry,
+        index: i32,
+        at: usize,
+    ) -> Shippable<(Template, Vec<Column>)> {
+        // SAFETY: the caller's promise; what is walked belongs to the entry or its query.
+        unsafe {
+            let content: *mut pg_sys::List = match (*entry).rtekind {
+                pg_sys::RTEKind::RTE_VALUES => (*entry).values_lists,
+                _ => (*entry).functions,
+            };
+            let mut used = Vec::new();
+            node::walk(self.levels[at].query.cast(), &mut |found, queries| {
+                if let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
+                    && (*var).varno == index
+                    && (*var).varlevelsup + 1 == queries
+                {
+                    used.push((*var).varattno);
+                }
+                Step::Into
+            });
+            self.given(self.levels[at].query, entry, content.cast(), Some(&used))
+        }
+    }
+
+    /// A sub-query that reads no table.
+    ///
+    /// # Safety
+    /// A query of the planner.
+    pub unsafe fn given_query(&mut self, query: *mut pg_sys::Query) -> Shippable<(Template, Vec<Column>)> {
+        // SAFETY: a fresh entry for the caller's query.
+        unsafe { self.given(query, subquery_entry(query), query.cast(), None) }
+    }
+
+    /// `used` has the numbers of the columns that are read, or else all are.
+    unsafe fn given(
+        &mut self,
+        query: *mut pg_sys::Query,
+        entry: *mut pg_sys::RangeTblEntry,
+        content: *mut pg_sys::Node,
+        used: Option<&[i16]>,
+    ) -> Shippable<(Template, Vec<Column>)> {
+        // SAFETY: the caller's promise; fresh nodes around a copy.
+        unsafe {
+            if reads_anything(content) || pg_sys::contain_volatile_functions(content) {
+                return not_shippable("rows that depend on others, or on a volatile function");
+            }
+            if self.shape.is_guarded(query) && may_raise(content) {
+                return not_shippable("a function in a subquery that OR or CASE may skip");
+            }
+            if self.rows_given(entry, content) > ROWS_MAX {
+                return not_shippable("a function that returns many rows");
+            }
+            let (_, vars) = compat::expand(entry, 1);
+            let (mut sent, mut values, mut columns) = (Vec::new(), Vec::new(), Vec::new());
+            for var in node::members::<pg_sys::Var>(vars) {
+                let ty = ColumnType::from_postgres((*var).vartype.to_u32(), (*var).vartypmod);
+                let is_used = used.is_none_or(|used| used.contains(&(*var).varattno));
+                if is_used {
+                    let ty = ty.ok().filter(|ty| is_exact(*ty));
+                    let Some(ty) = ty else {
+                        return not_shippable("a type that the engine does not take from rows of the statement");
+                    };
+                    sent.push((format!("c{}", (*var).varattno), ty));
+                    values.push(node::copy(var).cast::<pg_sys::Node>());
+                }
+                // Nobody asks for the others.
+                columns.push(Column { ty: ty.unwrap_or(ColumnType::Int4), shows: Shown::Same });
+            }
+            if sent.is_empty() {
+                sent.push(("c0".to_owned(), ColumnType::Bool));
+                values.push(pg_sys::makeBoolConst(true, false));
+            }
+            self.values.push(rows_as_array(entry, values));
+            self.has_new_sub_selects = true;
+            Ok((Template(vec![Piece::Rows { value: self.values.len() - 1, columns: sent }]), columns))
+        }
+    }
+
+    /// Rows that are to be expected of it.
+    unsafe fn rows_given(&self, entry: *mut pg_sys::RangeTblEntry, content: *mut pg_sys::Node) -> f64 {
+        // SAFETY: the caller's entry and what it consists of; tags are checked before the casts.
+        unsafe {
+            if (*entry).rtekind == pg_sys::RTEKind::RTE_VALUES {
+                return node::members::<pg_sys::List>((*entry).values_lists).len() as f64;
+            }
+            let mut rows = 1.0_f64;
+            node::walk(content, &mut |found, _| {
+                if let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr)
+                    && (*call).funcretset
+                {
+                    rows = rows.max(self.rows_returned(found));
+                }
+                Step::Into
+            });
+            rows
+        }
+    }
+}
+
+/// Sends the rows of an array, and returns a query that has them.
+///
+/// # Safety
+/// An array of rows with these columns.
+pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Result<String> {
+    let target =
+        |(attribute, (name, ty)): (i16, &(String, ColumnType))| Target { attribute, ty: *ty, name: name.clone() };
+    let mut batches = RowBatches::new((1..).zip(columns).map(target).collect(), false);
+    // SAFETY: the caller's promise.
+    unsafe {
+        for row in io::array_elements(rows).into_iter().flatten() {
+            batches.add_values(|attribute| io::column_of_row(row, attribute))?;
+        }
+    }
+    batches.into_query()
+}
+
+/// Whether the engine receives each value of a type unchanged. An infinite date or timestamp causes a fallback.
+fn is_exact(ty: ColumnType) -> bool {
+    use ColumnType::*;
+    matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bytea | Date | Timestamp | Timestamptz)
+}
+
+/// Whether something in it comes from elsewhere: a table, a query around it, or another node of the plan.
+unsafe fn reads_anything(content: *mut pg_sys::Node) -> bool {
+    // SAFETY: the caller's nodes; tags are checked before the casts.
+    unsafe {
+        node::walk(content, &mut |found, queries| {
+            let is_outside = match (*found).type_ {
+                Tag::T_Var => (*found.cast::<pg_sys::Var>()).varlevelsup >= queries,
+                Tag::T_Aggref => (*found.cast::<pg_sys::Aggref>()).agglevelsup >= queries,
+                Tag::T_GroupingFunc => (*found.cast::<pg_sys::GroupingFunc>()).agglevelsup >= queries,
+                Tag::T_Param => (*found.cast::<pg_sys::Param>()).paramkind != pg_sys::ParamKind::PARAM_EXTERN,
+                Tag::T_Query => {
+                    let query = found.cast::<pg_sys::Query>();
+                    let reads = |entry: *mut pg_sys::RangeTblEntry| match (*entry).rtekind {
+                        pg_sys::RTEKind::RTE_RELATION | pg_sys::RTEKind::RTE_NAMEDTUPLESTORE => true,
+                        pg_sys::RTEKind::RTE_CTE => (*entry).ctelevelsup > queries,
+                        _ => (*entry).relid != pg_sys::InvalidOid,
+                    };
+                    (*query).commandType != pg_sys::CmdType::CMD_SELECT
+                        || node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().any(reads)
+                }
+                _ => false,
+            };
+            if is_outside { Step::Found } else { Step::Into }
+        })
+    }
+}
+
+/// `ARRAY(SELECT ROW(columns) FROM entry)`
+unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
+    // SAFETY: fresh nodes around a copy of the planner's entry.
+    unsafe {
+        let entry = node::copy(entry);
+        (*entry).lateral = false;
+        let row: *mut pg_sys::RowExpr = node::make(Tag::T_RowExpr);
+        (*row).colnames = node::list((1..=columns.len()).map(|n| pg_sys::makeString(node::c_string(&format!("f{n}")))));
+        (*row).args = node::list(columns);
+        (*row).row_typeid = pg_sys::RECORDOID;
+        (*row).row_format = pg_sys::CoercionForm::COERCE_EXPLICIT_CALL;
+        (*row).location = -1;
+        let query = select_from(entry);
+        (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
+        let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+        (*link).subLinkType = pg_sys::SubLinkType::ARRAY_SUBLINK;
+        (*link).subselect = query.cast();
+        (*link).location = -1;
+        link.cast()
+    }
+}
+
+/// A range table entry for a subquery.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn subquery_entry(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTblEntry {
+    // SAFETY: the entry is new, and it gets one name for each column of the query.
+    unsafe {
+        let entry: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
+        (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
+        (*entry).subquery = query;
+        (*entry).inFromCl = true;
+        let shown = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().filter(|t| !(**t).resjunk);
+        let names = shown.map(|_| pg_sys::makeString(node::c_string("c")));
+        (*entry).eref = pg_sys::makeAlias(c"given".as_ptr(), node::list(names));
+        entry
+    }
+}
+
+/// `SELECT FROM entry`, without a target list.
+///
+/// # Safety
+/// `entry` is a valid range table entry that no other query holds.
+pub unsafe fn select_from(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Query {
+    // SAFETY: the nodes are new, and the join tree refers to the only entry.
+    unsafe {
+        let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
+        (*from).fromlist = node::list([node::table_ref(1)]);
+        let query: *mut pg_sys::Query = node::make(Tag::T_Query);
+        (*query).commandType = pg_sys::CmdType::CMD_SELECT;
+        (*query).canSetTag = true;
+        (*query).rtable = node::list([entry]);
+        (*query).jointree = from;
+        query
+    }
+}

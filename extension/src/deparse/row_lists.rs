@@ -1,0 +1,93 @@
+//! Long lists of value pairs: `(a, b) IN ((1, 2), …)`, which is an OR of as many ANDs.
+//!
+//! The engine needs time with the square of their number to plan them. So it gets one list for each column, which lets a few
+//! rows too many pass, and PostgreSQL looks at the pairs.
+
+use pgrx::pg_sys;
+
+use crate::pg::node;
+
+/// Pairs that the engine gets as they are.
+const PAIRS_MAX: usize = 50;
+
+/// What a long list of pairs says about each column; None for any other condition.
+///
+/// # Safety
+/// A condition of the planner.
+pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Node>> {
+    // SAFETY: tags are checked before the casts.
+    unsafe {
+        let either: *mut pg_sys::BoolExpr = node::cast(condition, pg_sys::NodeTag::T_BoolExpr)?;
+        let arms = (*either).args;
+        if (*either).boolop != pg_sys::BoolExprType::OR_EXPR || (*arms).length as usize <= PAIRS_MAX {
+            return None;
+        }
+        let arms: Vec<_> = node::members::<pg_sys::Node>(arms).into_iter().map(|arm| equalities(arm)).collect();
+        let lists: Vec<_> = arms[0].iter().filter_map(|first| list(*first, &arms)).collect();
+        (!lists.is_empty()).then_some(lists)
+    }
+}
+
+/// `column = constant` in an AND: the comparison and its two sides.
+type Equality = (*mut pg_sys::OpExpr, *mut pg_sys::Node, *mut pg_sys::Const);
+
+unsafe fn equalities(arm: *mut pg_sys::Node) -> Vec<Equality> {
+    // SAFETY: tags are checked before the casts.
+    unsafe {
+        let equality = |part: *mut pg_sys::Node| {
+            let comparison: *mut pg_sys::OpExpr = node::cast(part, pg_sys::NodeTag::T_OpExpr)?;
+            let [left, right] = node::members::<pg_sys::Node>((*comparison).args)[..] else { return None };
+            let value: *mut pg_sys::Const = node::cast(right, pg_sys::NodeTag::T_Const)?;
+            let is_equality = pg_sys::get_oprrest((*comparison).opno) == pg_sys::Oid::from(pg_sys::F_EQSEL);
+            (is_equality && !(*value).constisnull).then_some((comparison, left, value))
+        };
+        node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(arm.cast())).into_iter().filter_map(equality).collect()
+    }
+}
+
+/// `column = ANY (constants of all arms)`, if each arm compares the column in the same way.
+unsafe fn list(first: Equality, arms: &[Vec<Equality>]) -> Option<*mut pg_sys::Node> {
+    // SAFETY: the parts of valid nodes; the array has the constants' type.
+    unsafe {
+        let (comparison, column, like) = first;
+        let same = |other: &&Equality| {
+            (*other.0).opno == (*comparison).opno
+                && (*other.0).inputcollid == (*comparison).inputcollid
+                && (*other.2).consttype == (*like).consttype
+                && pg_sys::equal(other.1.cast(), column.cast())
+        };
+        let values: Option<Vec<pg_sys::Datum>> =
+            arms.iter().map(|arm| arm.iter().find(same).map(|found| (*found.2).constvalue)).collect();
+        let mut values = values?;
+        let element = (*like).consttype;
+        if pg_sys::get_array_type(element) == pg_sys::InvalidOid {
+            return None;
+        }
+        let (mut length, mut by_value, mut align) = (0i16, false, 0 as std::ffi::c_char);
+        pg_sys::get_typlenbyvalalign(element, &raw mut length, &raw mut by_value, &raw mut align);
+        let array = pg_sys::construct_array(
+            values.as_mut_ptr(),
+            values.len() as i32,
+            element,
+            i32::from(length),
+            by_value,
+            align,
+        );
+        let constant = pg_sys::makeConst(
+            pg_sys::get_array_type(element),
+            -1,
+            (*like).constcollid,
+            -1,
+            pg_sys::Datum::from(array),
+            false,
+            false,
+        );
+        let any: *mut pg_sys::ScalarArrayOpExpr = node::make(pg_sys::NodeTag::T_ScalarArrayOpExpr);
+        (*any).opno = (*comparison).opno;
+        (*any).opfuncid = (*comparison).opfuncid;
+        (*any).useOr = true;
+        (*any).inputcollid = (*comparison).inputcollid;
+        (*any).args = node::list([column, constant.cast()]);
+        Some(any.cast())
+    }
+}

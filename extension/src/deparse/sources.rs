@@ -1,0 +1,250 @@
+//! FROM: tables, joins, sub-queries and sub-selects.
+
+use pgrx::{is_a, pg_sys};
+
+use super::{
+    compare,
+    expression::{Decimals, Expr, Shippable, not_shippable},
+    joins, number,
+    query::refuse_query,
+    statement::{Shown, Source, Statement},
+    table_scan,
+    template::{Piece, Template},
+};
+use crate::{
+    engine::alone,
+    pg::{catalog, node},
+    tier::{LOOK_AT_HOT, Tiered},
+};
+
+impl Statement {
+    /// A member of FROM.
+    ///
+    /// # Safety
+    /// It belongs to the query at `at`.
+    pub unsafe fn source_of(&mut self, item: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
+        // SAFETY: the tag is checked before the casts; a join tree has joins and references.
+        unsafe {
+            if is_a(item, pg_sys::NodeTag::T_RangeTblRef) {
+                return self.source((*item.cast::<pg_sys::RangeTblRef>()).rtindex, at);
+            }
+            let join = item.cast::<pg_sys::JoinExpr>();
+            let left = self.source_of((*join).larg, at)?;
+            let right = self.source_of((*join).rarg, at)?;
+            let word = match (*join).jointype {
+                pg_sys::JoinType::JOIN_INNER => "JOIN",
+                pg_sys::JoinType::JOIN_LEFT => "LEFT JOIN",
+                pg_sys::JoinType::JOIN_RIGHT => "RIGHT JOIN",
+                pg_sys::JoinType::JOIN_FULL => "FULL JOIN",
+                _ => return not_shippable("a join of a rare kind"),
+            };
+            self.has_outer_join |= (*join).jointype != pg_sys::JoinType::JOIN_INNER;
+            if !(*join).quals.is_null() && joins::has_odd_sub_select(join) {
+                return not_shippable("a sub-select in the condition of an outer join");
+            }
+            let condition = match (*join).quals.is_null() {
+                true => Template::text("TRUE"),
+                false => self.condition(joins::condition(join), at)?,
+            };
+            Ok(Template::format(&format!("({{}} {word} {{}} ON {{}})"), &[&left, &right, &condition]))
+        }
+    }
+
+    unsafe fn source(&mut self, index: i32, at: usize) -> Shippable<Template> {
+        // SAFETY: range table indexes count from one.
+        unsafe {
+            let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index - 1).cast::<pg_sys::RangeTblEntry>();
+            refuse_entry(entry)?;
+            let alias = self.alias('r');
+            let (sql, source) = match (*entry).rtekind {
+                // Decoupled relations are read through their views, and what is not is a tier of another relation.
+                pg_sys::RTEKind::RTE_RELATION if (*entry).relkind as u8 == b'f' => {
+                    if !self.may_read_tiers {
+                        return not_shippable("a tiered relation");
+                    }
+                    self.reads_tier = true;
+                    let columns = (*(*(*entry).eref).colnames).length as i16;
+                    self.table((*entry).relid, alias, (1..=columns).collect())?
+                }
+                pg_sys::RTEKind::RTE_RELATION => self.heap(entry, alias)?,
+                pg_sys::RTEKind::RTE_SUBQUERY => {
+                    match plain_view((*entry).subquery).filter(|(of, _)| is_foreign(*of)) {
+                        Some((table, attributes)) => {
+                            refuse_entry(table)?;
+                            self.table((*table).relid, alias, attributes)?
+                        }
+                        None => {
+                            let is_tiered = (*entry).relkind as u8 == b'v' && Tiered::of_view((*entry).relid).is_some();
+                            if is_tiered && !self.may_read_tiers {
+                                return not_shippable("a tiered relation");
+                            }
+                            let (before, reads_tier) = (self.sources(), self.reads_tier);
+                            let (sql, columns) = self.sub_query((*entry).subquery, Some(at), true)?;
+                            if is_tiered {
+                                // One source, and not half of one.
+                                self.in_tiered += self.sources() - before;
+                                self.reads_tier = reads_tier;
+                                self.has_halves |= Tiered::of_query((*entry).relid, (*entry).subquery).is_none();
+                            }
+                            let lateral = if (*entry).lateral { "LATERAL " } else { "" };
+                            let sql = Template::format(&format!("{lateral}({{}}) AS {alias}"), &[&sql]);
+                            (sql, Source::Query { alias, columns })
+                        }
+                    }
+                }
+                pg_sys::RTEKind::RTE_CTE => {
+                    let above = self.above(at, (*entry).ctelevelsup)?;
+                    let name = catalog::text((*entry).ctename);
+                    let Some((_, known_as, columns)) = self.levels[above].with.iter().find(|(with, ..)| *with == name)
+                    else {
+                        return not_shippable("a query that refers to itself");
+                    };
+                    (
+                        Template::text(&format!("{known_as} AS {alias}")),
+                        Source::Query { alias, columns: columns.clone() },
+                    )
+                }
+                pg_sys::RTEKind::RTE_VALUES | pg_sys::RTEKind::RTE_FUNCTION => {
+                    let (sql, columns) = self.given_entry(entry, index, at)?;
+                    (Template::format(&format!("({{}}) AS {alias}"), &[&sql]), Source::Query { alias, columns })
+                }
+                _ => return not_shippable("something in FROM that is no table"),
+            };
+            self.levels[at].sources[index as usize - 1] = Some(source);
+            Ok(sql)
+        }
+    }
+
+    fn table(&mut self, relation: pg_sys::Oid, alias: String, attributes: Vec<i16>) -> Shippable<(Template, Source)> {
+        if catalog::relation_kind(relation) != b'f' || !catalog::is_cold_schema(relation) {
+            return not_shippable(format!("{}, which is not in Iceberg", catalog::qualified_name(relation)));
+        }
+        let cold = catalog::cold_table(relation);
+        if !alone::can_push_down(&cold.table) {
+            return not_shippable(format!("what the transaction has changed in {}", cold.relation));
+        }
+        let sql = Template(vec![Piece::Source { table: cold.table.to_string(), alias: alias.clone() }]);
+        if !self.tables.contains(&cold.table) {
+            self.tables.push(cold.table);
+            self.relations.push(cold.relation);
+            self.foreign_tables.push(relation.to_u32());
+        }
+        Ok((sql, Source::Table { alias, relation, attributes }))
+    }
+
+    /// EXISTS, IN, NOT IN, and a sub-select that is one value.
+    ///
+    /// # Safety
+    /// An expression of the query at `at`.
+    pub unsafe fn sub_select(&mut self, link: *mut pg_sys::SubLink, at: usize) -> Shippable<Expr> {
+        // SAFETY: valid nodes; tags are checked before the casts.
+        unsafe {
+            let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query) else {
+                return not_shippable("a sub-select");
+            };
+            if (*link).subLinkId == LOOK_AT_HOT {
+                return not_shippable("a look at the hot rows, which may be enough");
+            }
+            self.sub_selects += 1;
+            let (sql, columns) = self.sub_query(query, Some(at), false)?;
+            match (*link).subLinkType {
+                pg_sys::SubLinkType::EXISTS_SUBLINK => Ok(Expr::boolean(Template::format("EXISTS ({})", &[&sql]))),
+                pg_sys::SubLinkType::EXPR_SUBLINK => {
+                    let is_same = columns[0].shows == Shown::Same;
+                    let decimals = if is_same { Decimals::Fixed } else { Decimals::Unknown };
+                    Ok(Expr { decimals, ..Expr::computed(Template::format("({})", &[&sql]), columns[0].ty) })
+                }
+                pg_sys::SubLinkType::ANY_SUBLINK => {
+                    let [column] = &columns[..] else { return not_shippable("IN of several columns") };
+                    let Some(test) = node::cast::<pg_sys::OpExpr, _>((*link).testexpr, pg_sys::NodeTag::T_OpExpr)
+                    else {
+                        return not_shippable("a comparison with a sub-select");
+                    };
+                    let function = pg_sys::get_opcode((*test).opno);
+                    let arguments = node::members::<pg_sys::Node>((*test).args);
+                    let is_equality =
+                        crate::deparse::operators::operator(function).is_some_and(|found| found.symbol == "=");
+                    let mut right = arguments[1];
+                    while let Some(relabel) =
+                        node::cast::<pg_sys::RelabelType, _>(right, pg_sys::NodeTag::T_RelabelType)
+                    {
+                        right = (*relabel).arg.cast();
+                    }
+                    if !is_equality || !is_a(right, pg_sys::NodeTag::T_Param) {
+                        return not_shippable("a comparison with a sub-select");
+                    }
+                    let left = self.expression(arguments[0], at)?;
+                    let right = Expr::column(Template::text("x.c1"), column.ty, Decimals::Fixed);
+                    if !number::have_common_type(&left, &right) {
+                        return not_shippable("IN of numbers with more than 38 digits");
+                    }
+                    // The conditions are those of a comparison, which is not needed itself.
+                    compare::comparison(function, (*test).inputcollid, left.clone(), right.clone())?;
+                    if !table_scan::has_wrong_bounds(column.ty) && !table_scan::is_moment(column.ty) {
+                        return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql])));
+                    }
+                    let pattern = "({} IN (SELECT {} FROM ({}) AS x))";
+                    Ok(Expr::boolean(Template::format(pattern, &[&left.masked().sql, &right.masked().sql, &sql])))
+                }
+                _ => not_shippable("a sub-select that is an array or a row"),
+            }
+        }
+    }
+}
+
+/// Entries of a range table that never go to the engine.
+///
+/// # Safety
+/// An entry of the planner's.
+pub unsafe fn refuse_entry(entry: *mut pg_sys::RangeTblEntry) -> Shippable<()> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if (*entry).security_barrier || !(*entry).securityQuals.is_null() {
+            return not_shippable("a view with security_barrier, or row security");
+        }
+        if !(*entry).tablesample.is_null() {
+            return not_shippable("TABLESAMPLE");
+        }
+        Ok(())
+    }
+}
+
+unsafe fn is_foreign(entry: *mut pg_sys::RangeTblEntry) -> bool {
+    // SAFETY: an entry of the planner's.
+    unsafe { (*entry).relkind as u8 == b'f' }
+}
+
+/// The one table of a view that names its columns and nothing else, and the attributes behind the view's columns.
+///
+/// # Safety
+/// A query of the planner.
+pub unsafe fn plain_view(query: *mut pg_sys::Query) -> Option<(*mut pg_sys::RangeTblEntry, Vec<i16>)> {
+    // SAFETY: the caller's promise; tags are checked before the casts.
+    unsafe {
+        refuse_query(query).ok()?;
+        let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
+        let from: *mut pg_sys::RangeTblRef = node::cast(from, pg_sys::NodeTag::T_RangeTblRef)?;
+        let entry = pg_sys::list_nth((*query).rtable, (*from).rtindex - 1).cast::<pg_sys::RangeTblEntry>();
+        let is_plain = (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION
+            && (*(*query).jointree).quals.is_null()
+            && !(*query).hasAggs
+            && (*query).groupClause.is_null()
+            && (*query).groupingSets.is_null()
+            && (*query).havingQual.is_null()
+            && (*query).distinctClause.is_null()
+            && (*query).sortClause.is_null()
+            && (*query).limitCount.is_null()
+            && (*query).limitOffset.is_null()
+            && (*query).setOperations.is_null()
+            && (*query).cteList.is_null();
+        if !is_plain {
+            return None;
+        }
+        let attributes = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().map(|target| {
+            let var: *mut pg_sys::Var = node::cast((*target).expr, pg_sys::NodeTag::T_Var)?;
+            ((*var).varno == (*from).rtindex && (*var).varlevelsup == 0 && (*var).varattno > 0 && !(*target).resjunk)
+                .then_some((*var).varattno)
+        });
+        Some((entry, attributes.collect::<Option<Vec<i16>>>()?))
+    }
+}

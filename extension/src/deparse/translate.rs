@@ -1,0 +1,352 @@
+//! PostgreSQL's expressions as the engine's. What is not named here, or in `functions.rs` and `aggregate.rs`, stays in
+//! PostgreSQL.
+
+use coldfront_core::types::ColumnType;
+use pgrx::pg_sys::{self, NodeTag as Tag};
+
+use super::{
+    compare,
+    constants::Known,
+    datetime,
+    expression::{Decimals, Expr, Origin, Shippable, not_shippable},
+    functions, json, number, operators,
+    statement::{self, Statement},
+    table_scan,
+    template::Template,
+    text,
+};
+use crate::pg::node;
+
+impl Statement {
+    /// An expression of the query at `at`.
+    ///
+    /// # Safety
+    /// The caller tells the truth about the query.
+    pub unsafe fn expression(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
+        // SAFETY: each cast follows a check of the node's tag.
+        unsafe {
+            if let Some(known) = Known::check(expression) {
+                return self.known(known);
+            }
+            match (*expression).type_ {
+                Tag::T_Var => self.column(expression.cast(), at),
+                Tag::T_RelabelType => self.relabelled(expression.cast(), at),
+                // Who compares says by which collation.
+                Tag::T_CollateExpr => self.expression((*expression.cast::<pg_sys::CollateExpr>()).arg.cast(), at),
+                Tag::T_OpExpr => self.operator(expression.cast(), at),
+                Tag::T_FuncExpr => self.function(expression.cast(), at),
+                Tag::T_DistinctExpr => {
+                    let (operator, left, right) = self.operands(expression.cast(), at)?;
+                    compare::distinct(operator, (*expression.cast::<pg_sys::OpExpr>()).inputcollid, left, right)
+                }
+                Tag::T_ScalarArrayOpExpr => self.any_of(expression.cast(), at),
+                Tag::T_BoolExpr => self.connective(expression.cast(), at),
+                Tag::T_NullTest => self.null_test(expression.cast(), at),
+                Tag::T_BooleanTest => self.boolean_test(expression.cast(), at),
+                Tag::T_CaseExpr => self.case(expression.cast(), at),
+                Tag::T_CaseTestExpr => match self.cases.last() {
+                    Some(compared) => Ok(compared.clone()),
+                    None => not_shippable("an assignment"),
+                },
+                Tag::T_CoalesceExpr => self.coalesce(expression.cast(), at),
+                Tag::T_MinMaxExpr => self.extreme(expression.cast(), at),
+                Tag::T_Aggref => self.aggregate(expression.cast(), at),
+                Tag::T_SubLink => self.sub_select(expression.cast(), at),
+                Tag::T_WindowFunc => self.window_function(expression.cast(), at),
+                Tag::T_GroupingFunc => self.grouping(expression.cast(), at),
+                tag => not_shippable(format!("an expression of kind {}", format!("{tag:?}").trim_start_matches("T_"))),
+            }
+        }
+    }
+
+    /// A condition.
+    ///
+    /// # Safety
+    /// As for [`Statement::expression`].
+    pub unsafe fn condition(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
+        // SAFETY: the caller's promise; WHERE may be an implicit AND.
+        unsafe {
+            if let Some(list) = node::cast::<pg_sys::List, _>(expression, Tag::T_List) {
+                return self.joined(list, " AND ", at);
+            }
+            Ok(self.expression(expression, at)?.sql)
+        }
+    }
+
+    /// Another name for the same type of text.
+    unsafe fn relabelled(&mut self, relabel: *mut pg_sys::RelabelType, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let inner = self.expression((*relabel).arg.cast(), at)?;
+            match ((*relabel).resulttype, inner.ty) {
+                (pg_sys::TEXTOID | pg_sys::VARCHAROID, ColumnType::Text) => Ok(inner),
+                (pg_sys::BPCHAROID, ColumnType::Bpchar) => Ok(inner),
+                // The type below a domain.
+                (to, ty) if ColumnType::from_postgres(to.to_u32(), -1).is_ok_and(|below| below == ty) => Ok(inner),
+                (to, _) => not_shippable(format!("a conversion to {}", statement::type_name(to))),
+            }
+        }
+    }
+
+    /// The operands of a comparison within one type.
+    ///
+    /// # Safety
+    /// Both are expressions of the query at `at`.
+    pub unsafe fn comparands(
+        &mut self,
+        left: *mut pg_sys::Node,
+        right: *mut pg_sys::Node,
+        at: usize,
+    ) -> Shippable<(Expr, Expr)> {
+        // SAFETY: the operand belongs to the query at `at`.
+        let mut operand = |operand| unsafe {
+            match Known::check(operand) {
+                Some(known) => self.known_to_compare(known),
+                None => self.expression(operand, at),
+            }
+        };
+        Ok((operand(left)?, operand(right)?))
+    }
+
+    unsafe fn operands(&mut self, expression: *mut pg_sys::OpExpr, at: usize) -> Shippable<(pg_sys::Oid, Expr, Expr)> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let function = pg_sys::get_opcode((*expression).opno);
+            match node::members::<pg_sys::Node>((*expression).args)[..] {
+                [left, right] if operators::operator(function).is_some() => {
+                    self.comparands(left, right, at).map(|(left, right)| (function, left, right))
+                }
+                [left, right] => Ok((function, self.expression(left, at)?, self.expression(right, at)?)),
+                _ => not_shippable(format!("the operator behind {}", compare::function_name(function))),
+            }
+        }
+    }
+
+    unsafe fn operator(&mut self, expression: *mut pg_sys::OpExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let function = pg_sys::get_opcode((*expression).opno);
+            let arguments = node::members::<pg_sys::Node>((*expression).args);
+            if let Some(result) = self.arithmetic(function, &arguments, at) {
+                return result;
+            }
+            if let [left, right] = arguments[..]
+                && let Some(result) = self.compared_quotients(function, left, right, at)
+            {
+                return result;
+            }
+            if let Some(result) = self.compare_datetimes(function, &arguments, at) {
+                return result;
+            }
+            let (function, left, right) = self.operands(expression, at)?;
+            let others =
+                || json::member(function, &left, &right).or_else(|| text::alike(function, expression, &left, &right));
+            if let Some(result) = datetime::function(function, &[left.clone(), right.clone()]).or_else(others) {
+                return result;
+            }
+            match text::matched(function, (*expression).inputcollid, &left, &right) {
+                Some(result) => result,
+                None => compare::comparison(function, (*expression).inputcollid, left, right),
+            }
+        }
+    }
+
+    unsafe fn connective(&mut self, expression: *mut pg_sys::BoolExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let sql = match (*expression).boolop {
+                pg_sys::BoolExprType::NOT_EXPR => {
+                    let inner = self.condition(node::members((*expression).args)[0], at)?;
+                    Template::format("(NOT {})", &[&inner])
+                }
+                pg_sys::BoolExprType::AND_EXPR => self.joined((*expression).args, " AND ", at)?,
+                _ => self.joined((*expression).args, " OR ", at)?,
+            };
+            Ok(Expr::boolean(sql))
+        }
+    }
+
+    unsafe fn joined(&mut self, conditions: *mut pg_sys::List, word: &str, at: usize) -> Shippable<Template> {
+        // SAFETY: a list of conditions.
+        unsafe {
+            let mut sql = Template::text("(");
+            for (i, condition) in node::members::<pg_sys::Node>(conditions).into_iter().enumerate() {
+                sql.push(if i == 0 { "" } else { word });
+                let operand = self.condition(condition, at)?;
+                // As in PostgreSQL, the operands after a decisive constant are not evaluated. Aggregates stay, because the
+                // engine would otherwise not know that the query is grouped.
+                let is_decisive = operand == Template::text(if word == " OR " { "TRUE" } else { "FALSE" });
+                sql.append(operand);
+                if is_decisive && !pg_sys::contain_aggs_of_level(conditions.cast(), 0) {
+                    break;
+                }
+            }
+            sql.push(")");
+            Ok(sql)
+        }
+    }
+
+    unsafe fn null_test(&mut self, test: *mut pg_sys::NullTest, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            if (*test).argisrow {
+                return not_shippable("IS NULL of a row");
+            }
+            let tested = self.as_it_is((*test).arg.cast(), at)?.pruning_rightly();
+            let word = if (*test).nulltesttype == pg_sys::NullTestType::IS_NULL { "IS NULL" } else { "IS NOT NULL" };
+            Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[&tested.sql])))
+        }
+    }
+
+    unsafe fn boolean_test(&mut self, test: *mut pg_sys::BooleanTest, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let tested = self.condition((*test).arg.cast(), at)?;
+            Ok(Expr::boolean(table_scan::boolean_test((*test).booltesttype, &tested)))
+        }
+    }
+
+    unsafe fn case(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            if !(*case).arg.is_null() {
+                let compared = self.expression((*case).arg.cast(), at)?;
+                self.cases.push(compared);
+            }
+            let outcome = self.branches(case, at);
+            if !(*case).arg.is_null() {
+                self.cases.pop();
+            }
+            let (conditions, results) = outcome?;
+            let text = |results: &[Template]| {
+                let mut sql = Template::text("CASE");
+                for (condition, result) in conditions.iter().zip(results) {
+                    sql.append(Template::format(" WHEN {} THEN {}", &[condition, result]));
+                }
+                if let Some(otherwise) = results.get(conditions.len()) {
+                    sql.append(Template::format(" ELSE {}", &[otherwise]));
+                }
+                sql.push(" END");
+                sql
+            };
+            one_of(results, text, text)
+        }
+    }
+
+    /// Conditions, and their results with that of ELSE.
+    unsafe fn branches(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<(Vec<Template>, Vec<Expr>)> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let (mut conditions, mut results) = (Vec::new(), Vec::new());
+            for branch in node::members::<pg_sys::CaseWhen>((*case).args) {
+                conditions.push(self.condition((*branch).expr.cast(), at)?);
+                results.push((*branch).result);
+            }
+            if !(*case).defresult.is_null() {
+                results.push((*case).defresult);
+            }
+            self.results += 1;
+            let results: Shippable<Vec<Expr>> =
+                results.into_iter().map(|result| self.expression(result.cast(), at)).collect();
+            self.results -= 1;
+            Ok((conditions, results?))
+        }
+    }
+
+    /// `greatest` and `least`, for which NULL is nothing on both sides.
+    unsafe fn extreme(&mut self, extreme: *mut pg_sys::MinMaxExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let mut values = Vec::new();
+            for argument in node::members::<pg_sys::Node>((*extreme).args) {
+                values.push(self.expression(argument, at)?.firm());
+            }
+            let ty = values[0].ty;
+            let is_alike = values.iter().all(|value| value.ty == ty && functions::is_uniform(value));
+            let is_float = matches!(ty, ColumnType::Float4 | ColumnType::Float8);
+            if !is_alike || is_float || !functions::is_orderable(ty, (*extreme).inputcollid) {
+                return not_shippable("greatest or least of this type");
+            }
+            let is_greatest = (*extreme).op == pg_sys::MinMaxOp::IS_GREATEST;
+            let mut sql = Template::text(if is_greatest { "greatest(" } else { "least(" });
+            for (i, value) in values.into_iter().enumerate() {
+                sql.push(if i == 0 { "" } else { ", " });
+                sql.append(value.sql);
+            }
+            sql.push(")");
+            Ok(Expr::computed(sql, ty))
+        }
+    }
+
+    unsafe fn coalesce(&mut self, coalesce: *mut pg_sys::CoalesceExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: a node of the query.
+        unsafe {
+            let mut results = Vec::new();
+            for argument in node::members::<pg_sys::Node>((*coalesce).args) {
+                results.push(self.expression(argument, at)?);
+            }
+            let values: Vec<Template> = results.iter().map(|result| result.sql.clone()).collect();
+            let call = |arguments: &[Template]| {
+                let mut sql = Template::text("coalesce(");
+                for (i, argument) in arguments.iter().enumerate() {
+                    sql.push(if i == 0 { "" } else { ", " });
+                    sql.append(argument.clone());
+                }
+                sql.push(")");
+                sql
+            };
+            let decimals = |scales: &[Template]| {
+                let mut sql = Template::text("CASE");
+                for (value, scale) in values.iter().zip(scales) {
+                    sql.append(Template::format(" WHEN {} IS NOT NULL THEN {}", &[value, scale]));
+                }
+                sql.push(" END");
+                sql
+            };
+            one_of(results, call, decimals)
+        }
+    }
+}
+
+/// One of several values: `text` says which, and `decimals` how many decimals it has.
+fn one_of(
+    results: Vec<Expr>,
+    text: impl Fn(&[Template]) -> Template,
+    decimals: impl Fn(&[Template]) -> Template,
+) -> Shippable<Expr> {
+    let is_null = |result: &Expr| matches!(result.origin, Origin::Null);
+    let Some(ty) = results.iter().find(|result| !is_null(result)).map(|result| result.ty) else {
+        return not_shippable("a value that is always NULL");
+    };
+    if !matches!(ty, ColumnType::Numeric { .. }) {
+        if results.iter().any(|result| result.ty != ty && !is_null(result)) {
+            return not_shippable("alternatives of different types");
+        }
+        let values: Vec<Template> = results.into_iter().map(|result| result.sql).collect();
+        return Ok(Expr::computed(text(&values), ty).loose());
+    }
+    if results.iter().any(|result| matches!(result.decimals, Decimals::Written { .. })) {
+        return one_as_text(&results, text);
+    }
+    let results = number::aligned(results.into_iter().map(Expr::firm).collect());
+    let (ty, is_uniform) = number::common(&results);
+    let values: Vec<Template> = results.iter().map(|result| result.sql.clone()).collect();
+    let scales: Option<Vec<Template>> = results.iter().map(number::decimals).collect();
+    let decimals = match scales {
+        _ if is_uniform => Decimals::Fixed,
+        Some(scales) => Decimals::ByRow(decimals(&scales)),
+        None => Decimals::Unknown,
+    };
+    Ok(Expr { decimals, ..Expr::computed(text(&values), ty) })
+}
+
+fn one_as_text(results: &[Expr], text: impl Fn(&[Template]) -> Template) -> Shippable<Expr> {
+    let as_text = |result: &Expr| match result.origin {
+        Origin::Null => Some(Template::text("NULL")),
+        _ => number::as_text(result),
+    };
+    match results.iter().map(as_text).collect::<Option<Vec<_>>>() {
+        Some(texts) => Ok(Expr::written(text(&texts), results.iter().all(Expr::is_close))),
+        None => not_shippable("alternatives whose decimals depend on the row"),
+    }
+}

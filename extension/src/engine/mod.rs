@@ -1,0 +1,12 @@
+//! The backend's connection to the engine process, and the state of its session and transaction there.
+
+pub mod alone;
+pub mod client;
+pub mod query;
+pub mod row_batches;
+pub mod rowid;
+pub mod session;
+pub mod table_context;
+pub mod transaction;
+pub mod undo;
+pub mod version;

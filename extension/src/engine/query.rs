@@ -1,0 +1,112 @@
+//! Runs a statement in the engine outside of a plan and collects its rows.
+
+use arrow_array::RecordBatch;
+use arrow_buffer::Buffer;
+use arrow_ipc::reader::StreamDecoder;
+use coldfront_core::frame::{Kind, Query, Scope};
+
+use super::{client::Interrupts, session};
+use crate::{
+    convert::text_rows,
+    error::{Error, Result},
+};
+
+/// Rows of a query, as text, in the state that the transaction writes to.
+pub fn rows_for_write(sql: &str) -> Result<Vec<Vec<String>>> {
+    rows_as_text(sql, Scope::Write)
+}
+
+/// The same in the newest state.
+pub fn rows_now(sql: &str) -> Result<Vec<Vec<String>>> {
+    rows_as_text(sql, Scope::Read(0))
+}
+
+fn rows_as_text(sql: &str, scope: Scope) -> Result<Vec<Vec<String>>> {
+    let rows = collect(sql, scope, usize::MAX, text_rows::rows)?.unwrap_or_default();
+    Ok(rows.into_iter().map(|row| row.into_iter().map(text_rows::Value::text).collect()).collect())
+}
+
+/// Whether a statement only reads, by its first word.
+fn is_query(sql: &str) -> bool {
+    let first = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    ["SELECT", "FROM", "VALUES", "DESCRIBE", "SHOW", "SUMMARIZE"].iter().any(|word| word.eq_ignore_ascii_case(first))
+}
+
+/// Runs a statement and collects about `limit` rows as `convert` makes them; None for a query with types that are not known here.
+pub fn collect<T>(
+    sql: &str,
+    scope: Scope,
+    limit: usize,
+    convert: impl Fn(&RecordBatch) -> Result<Vec<T>>,
+) -> Result<Option<Vec<T>>> {
+    let mut out = Vec::new();
+    let mut take = |batch: &RecordBatch| {
+        out.extend(convert(batch)?);
+        Ok(out.len() < limit)
+    };
+    let is_known = read_batches(sql, scope, text_rows::are_known, &mut take)?;
+    Ok(is_known.then_some(out))
+}
+
+/// Runs a statement and hands its rows to `take`, as long as that wants more; false for a query with a schema that is not accepted.
+pub fn read_batches(
+    sql: &str,
+    scope: Scope,
+    accepts: impl Fn(&arrow_schema::Schema) -> bool,
+    take: &mut dyn FnMut(&RecordBatch) -> Result<bool>,
+) -> Result<bool> {
+    session::ensure_connected()?;
+    let unreadable =
+        |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("The engine's rows could not be read: {e}.") };
+    let mut decoder = StreamDecoder::new();
+    let stream = session::with(|s| {
+        s.refuse_doomed()?;
+        s.txn.used = true;
+        // Snapshot 0 stands for "a fresh one".
+        let scope = match scope {
+            Scope::Read(_) => Scope::Read(s.new_snapshot()),
+            Scope::Write => Scope::Write,
+        };
+        let stream = s.new_stream();
+        s.send_context(scope, sql)?;
+        let release = s.take_released();
+        let request = Query {
+            stream,
+            scope,
+            sql: sql.to_owned(),
+            shortcut: None,
+            pick: None,
+            tracked: Vec::new(),
+            delivery: Default::default(),
+            release,
+        };
+        let call =
+            |c: &mut crate::engine::client::Connection| c.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve);
+        let frame = if scope == Scope::Write { s.write_call(call)? } else { call(s.connection()?)? };
+        if let Scope::Read(snapshot) = scope {
+            s.release_snapshot(snapshot);
+        } else if !is_query(sql) {
+            // Which tables it wrote to is the engine's knowledge.
+            s.txn.raw_writes += 1;
+            s.wrote(None);
+        }
+        decoder.decode(&mut Buffer::from_vec(frame.payload)).map_err(unreadable)?;
+        Ok(stream)
+    })?;
+    if is_query(sql) && decoder.schema().is_some_and(|schema| !accepts(&schema)) {
+        session::with(|s| s.close_stream(stream));
+        return Ok(false);
+    }
+    loop {
+        let frame = session::with(|s| s.fetch(stream))?;
+        if frame.kind == Kind::End {
+            return Ok(true);
+        }
+        if let Some(batch) = decoder.decode(&mut Buffer::from_vec(frame.payload)).map_err(unreadable)?
+            && !take(&batch)?
+        {
+            session::with(|s| s.close_stream(stream));
+            return Ok(true);
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! The backend's session with the engine and what the current transaction did through it.
+//!
+//! One session per backend, opened by the first cold access and kept across transactions. The state of a
+//! transaction lives here and is reset by [`Session::end_transaction`]; nothing else may reset it.
+
+use std::cell::RefCell;
+
+use coldfront_core::{
+    frame::{self, Done, Kind, Scope},
+    ident::TableRef,
+    repeat::Statement,
+    sqlstate,
+};
+
+use super::{
+    client::{Connection, Interrupts, decode},
+    rowid,
+    transaction::{Dirty, Doom, Transaction, Write},
+    version::{Served, Version},
+};
+use crate::{
+    catalog::{embedded, lake, table_uuid},
+    error::{Error, Result},
+    gucs,
+    pg::{planner, xact},
+};
+
+/// The session and its counters; numbers start at 1 and are not reused.
+#[derive(Default)]
+pub struct Session {
+    connection: Option<Connection>,
+    /// What the connection said hello with; a changed lake needs a new session.
+    lake: Option<frame::Lake>,
+    next_snapshot: u64,
+    next_stream: u32,
+    next_input: u64,
+    /// What reads of cold tables were served last.
+    pub served: Vec<Served>,
+    /// Tables at which the engine failed, since bounds of their texts are cut inside characters.
+    cut_bounds: Vec<TableRef>,
+    pub txn: Transaction,
+}
+
+/// SQLSTATEs of failures that leave the engine's transaction usable.
+const BENIGN: [&str; 5] = ["42601", "42703", "42883", sqlstate::UNDEFINED_TABLE, sqlstate::DUPLICATE_TABLE];
+
+thread_local! {
+    static SESSION: RefCell<Session> = RefCell::new(Session::default());
+}
+
+/// Runs `f` with the session. Not re-entrant: `f` may not run SQL.
+pub fn with<T>(f: impl FnOnce(&mut Session) -> T) -> T {
+    SESSION.with(|session| f(&mut session.borrow_mut()))
+}
+
+/// [`with`] for the ends of transactions and executors. A FATAL error ends the process from inside a wait, with the
+/// session still in use and nothing unwound: then there is nothing left to do here, because the engine rolls back when
+/// the socket closes with the process, and the callback must not fail.
+pub fn try_with<T>(f: impl FnOnce(&mut Session) -> T) -> Option<T> {
+    SESSION.with(|session| session.try_borrow_mut().ok().map(|mut s| f(&mut s)))
+}
+
+/// Makes sure that a connection with the present lake configuration exists, and that the engine has what the transaction
+/// wrote. May run SQL (reads the secrets).
+pub fn ensure_connected() -> Result<()> {
+    ensure_connected_within(gucs::engine_wait_ms())?;
+    with(Session::catch_up)
+}
+
+/// [`ensure_connected`], waiting at most so long for an engine that is starting.
+pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
+    let in_use = with(|s| s.txn.used);
+    let fresh = with(|s| match &mut s.connection {
+        // An engine that ended while nothing depended on it is no reason to fail.
+        Some(connection) if !in_use => connection.is_alive(),
+        Some(connection) => connection.is_healthy(),
+        None => false,
+    });
+    if fresh && (in_use || !lake::changed()) {
+        return Ok(());
+    }
+    let lake = lake::current()?;
+    if fresh && with(|s| s.lake.as_ref() == Some(&lake)) {
+        lake::settled();
+        return Ok(());
+    }
+    with(|s| {
+        s.drop_connection();
+        match s.txn.doomed {
+            Some(doom) => Err(doom.error()),
+            None => Ok(()),
+        }
+    })?;
+    let hello = frame::Hello {
+        version: frame::PROTOCOL_VERSION,
+        database: xact::database_name(),
+        pid: i32::try_from(std::process::id()).unwrap_or(0),
+        lake: lake.clone(),
+    };
+    let connection = Connection::open(&gucs::engine_socket(), &hello, wait_ms)?;
+    with(|s| {
+        s.connection = Some(connection);
+        s.lake = Some(lake);
+    });
+    lake::settled();
+    Ok(())
+}
+
+/// Runs a statement to its end in the write transaction and returns the rows it changed.
+pub fn exec(sql: &str, changes: &TableRef, write: Write) -> Result<u64> {
+    ensure_connected()?;
+    with(|s| {
+        s.refuse_doomed()?;
+        s.send_context(Scope::Write, sql)?;
+        let request = frame::Exec { scope: Scope::Write, sql: sql.to_owned(), input: None };
+        let answer = s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
+        // What else it reads may have changed by the time it is repeated, unless it is a definition.
+        s.wrote((write == Write::Unseen).then(|| Statement::new(sql, "").of(changes)));
+        s.mark_dirty(changes, write, xact::writing_command());
+        Ok(decode::<Done>(&answer)?.rows)
+    })
+}
+
+/// Whether a query of one table has a row in the state that the catalog has now. The engine remembers for each state which
+/// ones have none.
+pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
+    with(|s| {
+        s.refuse_doomed()?;
+        s.txn.used = true;
+        s.send_latest_context(std::slice::from_ref(table))?;
+        let (snapshot, stream) = (s.new_snapshot(), s.new_stream());
+        let unless = format!("SELECT 1 FROM ({sql}) LIMIT 1");
+        let shortcut = frame::Shortcut { table: table.clone(), unless, sql: "SELECT 1 LIMIT 0".into() };
+        let request = frame::Query {
+            stream,
+            scope: Scope::Read(snapshot),
+            sql: "SELECT 1".into(),
+            shortcut: Some(shortcut),
+            pick: None,
+            tracked: Vec::new(),
+            delivery: frame::Delivery::Streamed,
+            release: s.take_released(),
+        };
+        s.connection()?.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)?;
+        let has_row = s.fetch(stream)?.kind != Kind::End;
+        if has_row {
+            s.close_stream(stream);
+        }
+        s.release_snapshot(snapshot);
+        Ok(has_row)
+    })
+}
+
+/// Creates a namespace. The catalog only knows it once the engine's transaction has committed, and an empty namespace
+/// does no harm, so it is committed at once, unless the transaction has written already and must stay open.
+pub fn create_namespace(quoted: &str) -> Result<()> {
+    ensure_connected()?;
+    with(|s| {
+        s.refuse_doomed()?;
+        let sql = format!("CREATE SCHEMA IF NOT EXISTS ice.{quoted}");
+        let request = frame::Exec { scope: Scope::Write, sql, input: None };
+        s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
+        if s.txn.writes == 0 {
+            s.write_call(|c| c.call(Kind::Commit, Kind::Done, &(), Interrupts::Hold))?;
+        } else {
+            s.wrote(Some(Statement::new(&request.sql, "")));
+        }
+        Ok(())
+    })
+}
+
+impl Session {
+    /// The connection; [`ensure_connected`] came before.
+    pub fn connection(&mut self) -> Result<&mut Connection> {
+        self.connection
+            .as_mut()
+            .ok_or_else(|| Error::EngineLost { cause: "There is no session with the engine.".into() })
+    }
+
+    /// Runs a request on the write scope and keeps the books when it fails: the engine's transaction is gone then.
+    pub fn write_call<T>(&mut self, f: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        self.txn.used = true;
+        let outcome = f(self.connection()?);
+        match &outcome {
+            // The engine's transaction survives what its parser, binder and catalog refuse.
+            Err(error) if BENIGN.contains(&error.sqlstate()) => {}
+            Err(_) => self.write_failed(),
+            Ok(_) => {}
+        }
+        outcome
+    }
+
+    /// Books a failure on the write scope.
+    pub fn write_failed(&mut self) {
+        self.txn.streaming = None;
+        let healthy = self.connection.as_ref().is_some_and(Connection::is_healthy);
+        if self.txn.writes > 0 {
+            self.txn.doomed.get_or_insert(if healthy { Doom::Failed } else { Doom::Lost });
+        } else if healthy {
+            // Nothing was written yet, so a fresh engine transaction loses nothing but the state it reads. It begins where the
+            // error is caught; otherwise there is none.
+            self.txn.doomed.get_or_insert(Doom::Failed);
+        }
+    }
+
+    /// In a transaction with one snapshot: what has been read is read in the same state by the engine's next transaction.
+    fn keep_versions(&mut self) {
+        let kept =
+            self.txn.versions.iter().map(|(table, version)| {
+                (table.clone(), self.txn.head_of(table).map_or(*version, Version::of_snapshot))
+            });
+        self.txn.versions = kept.collect();
+    }
+
+    pub fn refuse_doomed(&self) -> Result<()> {
+        match self.txn.doomed {
+            Some(doom) => Err(doom.error()),
+            None => Ok(()),
+        }
+    }
+
+    pub fn mark_dirty(&mut self, table: &TableRef, write: Write, command: u32) {
+        let write = if write == Write::Rows && self.txn.unseen.contains(table) { Write::Unseen } else { write };
+        // As in PostgreSQL, a change of the definition also applies to older snapshots.
+        let visible_from = if write == Write::Unseen { 0 } else { command + 1 };
+        match self.txn.dirty.iter_mut().find(|dirty| dirty.table == *table) {
+            Some(dirty) => {
+                dirty.write = write.max(dirty.write);
+                dirty.visible_from.push(visible_from);
+            }
+            None => {
+                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from: vec![visible_from] });
+                planner::forget_plans();
+            }
+        }
+    }
+
+    /// Counts a statement that wrote; None where it cannot be repeated.
+    pub fn wrote(&mut self, statement: Option<Statement>) {
+        self.txn.writes += 1;
+        self.txn.log.push(statement);
+    }
+
+    /// The next stream and the next input.
+    pub fn next_numbers(&self) -> frame::Undo {
+        frame::Undo { streams_from: self.next_stream.wrapping_add(1), inputs_from: self.next_input + 1 }
+    }
+
+    pub fn has_cut_bounds(&self, tables: &[TableRef]) -> bool {
+        tables.iter().any(|table| self.cut_bounds.contains(table))
+    }
+
+    /// Notes that one of the tables has them.
+    pub fn note_cut_bounds(&mut self, tables: &[TableRef]) {
+        self.cut_bounds.extend_from_slice(tables);
+    }
+
+    pub fn new_snapshot(&mut self) -> u64 {
+        self.next_snapshot += 1;
+        self.next_snapshot
+    }
+
+    pub fn new_stream(&mut self) -> u32 {
+        self.next_stream = self.next_stream.wrapping_add(1);
+        self.next_stream
+    }
+
+    pub fn new_input(&mut self) -> u64 {
+        self.next_input += 1;
+        self.next_input
+    }
+
+    /// Notes that no executor needs the snapshot any more; the engine hears of it with the next query.
+    pub fn release_snapshot(&mut self, snapshot: u64) {
+        if self.txn.used {
+            self.txn.released.push(snapshot);
+        }
+    }
+
+    pub fn take_released(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.txn.released)
+    }
+
+    /// Size and head of a table; `fresh` means as the catalog has them now.
+    pub fn table_stats(&mut self, table: &TableRef, fresh: bool) -> Result<frame::TableStats> {
+        self.ask_stats(table, fresh, None)
+    }
+
+    /// Whether the catalog knows a snapshot of a table.
+    pub fn has_snapshot(&mut self, table: &TableRef, snapshot: i64) -> Result<bool> {
+        Ok(self.snapshot_stats(table, snapshot)?.has)
+    }
+
+    /// Whether the catalog knows a snapshot of a table, and its number, or that of a later one if it has expired.
+    pub fn snapshot_stats(&mut self, table: &TableRef, snapshot: i64) -> Result<frame::TableStats> {
+        self.ask_stats(table, true, Some(snapshot))
+    }
+
+    /// The state of a table that the session's last read was served.
+    pub fn served_version(&self, table: &TableRef) -> Option<Version> {
+        self.served.iter().find(|served| served.table == *table).map(|served| served.version)
+    }
+
+    /// Number of the state of a table that the session's last read saw at least.
+    pub fn served_sequence(&mut self, table: &TableRef) -> Result<i64> {
+        Ok(self.request_stats(table, frame::Stats { served: true, ..frame::Stats::default() })?.sequence)
+    }
+
+    /// The newest snapshot of a table as seen by the last query that tracked it.
+    pub fn served_snapshot(&mut self, table: &TableRef) -> Result<Option<i64>> {
+        Ok(self.request_stats(table, frame::Stats { served: true, ..frame::Stats::default() })?.snapshot)
+    }
+
+    fn ask_stats(&mut self, table: &TableRef, fresh: bool, has: Option<i64>) -> Result<frame::TableStats> {
+        // The catalog learns of a new table at COMMIT. Until then its committed state is empty, which is no estimate of its size.
+        if fresh && self.txn.log.has_made(table) {
+            return Ok(frame::TableStats::default());
+        }
+        if embedded::is_used() {
+            let missing =
+                || Error::value(sqlstate::UNDEFINED_TABLE, format!("coldfront: the lake has no table {table}"));
+            return self.stats_at(table, embedded::newest(table)?.ok_or_else(missing)?, has);
+        }
+        self.request_stats(table, frame::Stats { fresh, has, ..frame::Stats::default() })
+    }
+
+    /// Size and head of a table of the embedded lake, in the state of a metadata file.
+    pub fn stats_at(&mut self, table: &TableRef, place: String, has: Option<i64>) -> Result<frame::TableStats> {
+        self.request_stats(table, frame::Stats { metadata: Some(place), has, ..frame::Stats::default() })
+    }
+
+    /// What the engine shows of relations on the write path `wal`.
+    pub fn tell_deltas(&mut self, deltas: &frame::Deltas) -> Result<()> {
+        self.connection()?.call(Kind::Deltas, Kind::Done, deltas, Interrupts::Serve)?;
+        Ok(())
+    }
+
+    fn request_stats(&mut self, table: &TableRef, asked: frame::Stats) -> Result<frame::TableStats> {
+        let uuid = table_uuid::uuid(table);
+        let request = frame::Stats { namespace: table.namespace.clone(), table: table.name.clone(), uuid, ..asked };
+        let answer = self.connection()?.call(Kind::Stats, Kind::TableStats, &request, Interrupts::Serve)?;
+        decode(&answer)
+    }
+
+    /// In a transaction with one snapshot: remembers in which state a table is read first.
+    pub fn note_head(&mut self, table: &TableRef, version: Version) -> Result<()> {
+        let known = self.txn.heads.iter().position(|(known, _)| known == table);
+        let head = match (version, known) {
+            (Version::Head, Some(_)) => return Ok(()),
+            (Version::Head, None) => self.seen_stats(table)?.snapshot,
+            (Version::At(id), _) => Some(id),
+            (Version::Empty, _) => None,
+        };
+        match known {
+            Some(at) => self.txn.heads[at].1 = head,
+            None => self.txn.heads.push((table.clone(), head)),
+        }
+        Ok(())
+    }
+
+    /// Before the first write to a table that the transaction has read already: another writer must not have come
+    /// between, because the engine would apply this transaction's old view to the new state.
+    pub fn check_head(&mut self, table: &TableRef) -> Result<()> {
+        let Some(read) = self.txn.head_of(table) else { return Ok(()) };
+        if self.table_stats(table, true)?.snapshot == read {
+            return Ok(());
+        }
+        Err(Error::refused(
+            sqlstate::SERIALIZATION_FAILURE,
+            "could not serialize access due to concurrent update",
+            "Another transaction changed the table after this one had read it. Retry the transaction.",
+        ))
+    }
+
+    /// Fetches the next batch of a stream, or its end.
+    pub fn fetch(&mut self, stream: u32) -> Result<frame::Frame> {
+        let connection = self.connection()?;
+        let seq = connection.send(Kind::Fetch, &frame::StreamId { stream })?;
+        connection.wait_either(seq, Kind::Batch, Kind::End, Interrupts::Serve)
+    }
+
+    /// Closes a stream early, without waiting and without failing.
+    pub fn close_stream(&mut self, stream: u32) {
+        if self.txn.used
+            && let Some(connection) = &mut self.connection
+        {
+            connection.post_json(Kind::CloseStream, &frame::StreamId { stream });
+        }
+    }
+
+    /// Resets the transaction state, and tells the engine the outcome if it holds a part of the transaction. Cannot fail.
+    pub fn end_transaction(&mut self, committed: bool) {
+        if !self.txn.is_touched() {
+            return;
+        }
+        if self.txn.used {
+            self.end_engine_transaction();
+        }
+        if !self.txn.dirty.is_empty() {
+            planner::forget_plans();
+        }
+        if self.txn.prepared {
+            self.settle(committed);
+        }
+        self.txn = Transaction::default();
+        rowid::reset();
+    }
+
+    /// Tells the engine that the transaction is over, without waiting and without failing.
+    pub fn end_engine_transaction(&mut self) {
+        if let Some(connection) = &mut self.connection
+            && !connection.post(Kind::Rollback, &[])
+        {
+            // The engine rolls back and cleans up when it sees the end of the stream.
+            self.connection = None;
+        }
+    }
+
+    /// Tells the engine whether PostgreSQL has committed, without waiting and without failing.
+    fn settle(&mut self, committed: bool) {
+        if let Some(connection) = &mut self.connection {
+            connection.post_json(Kind::Settle, &frame::Settle { committed });
+        }
+    }
+
+    /// Lets the engine begin its write transaction anew, without waiting and without failing. What older statements still read
+    /// in it stays.
+    pub fn undo_engine_transaction(&mut self, later: &frame::Undo) {
+        self.keep_versions();
+        if let Some(connection) = &mut self.connection
+            && !connection.post_json(Kind::Undo, later)
+        {
+            self.drop_connection();
+        }
+    }
+
+    /// Forgets a connection that cannot be used. Writes in it are lost, and so is the one snapshot of a transaction.
+    fn drop_connection(&mut self) {
+        let held = self.txn.writes > 0 || (self.txn.used && xact::uses_transaction_snapshot());
+        if self.connection.take().is_some() && held {
+            self.txn.doomed.get_or_insert(Doom::Lost);
+        }
+    }
+}

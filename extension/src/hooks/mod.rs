@@ -1,0 +1,29 @@
+//! The hooks and transaction callbacks through which PostgreSQL calls the extension. Each is installed once, here.
+//!
+//! Hooks run for every statement, so each begins with a cheap test of whether a cold table may be involved.
+//!
+//! Most hook functions have no `#[pg_guard]`, so that PostgreSQL's errors pass through them unchanged. An error leaves
+//! them by a long jump, so they must not hold a value with a destructor. They do their work in guarded functions.
+
+mod executor_run;
+mod executor_start;
+mod log_mask;
+mod object_access;
+mod parse_analysis;
+mod permissions;
+mod planner;
+mod transaction;
+mod utility;
+
+/// Installs all hooks. Runs once, while libraries are preloaded.
+pub fn install() {
+    parse_analysis::install();
+    planner::install();
+    permissions::install();
+    executor_start::install();
+    executor_run::install();
+    utility::install();
+    object_access::install();
+    transaction::install();
+    log_mask::install();
+}

@@ -1,0 +1,35 @@
+//! The object access hook, which sees every dropped relation, including those of CASCADE and DROP OWNED.
+
+use pgrx::pg_sys;
+
+use crate::ddl::guard;
+
+static mut PREVIOUS: pg_sys::object_access_hook_type = None;
+
+/// Called for every look at every object, functions in expressions included, so it decides before it does anything.
+/// No Rust value lives across the call of the previous hook, which may leave by a long jump.
+unsafe extern "C-unwind" fn object_access(
+    access: pg_sys::ObjectAccessType::Type,
+    class: pg_sys::Oid,
+    object: pg_sys::Oid,
+    sub_object: i32,
+    argument: *mut std::ffi::c_void,
+) {
+    // SAFETY: the arguments are those of this call.
+    unsafe {
+        if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
+            guard::relation_dropped(object, argument);
+        }
+        if let Some(previous) = PREVIOUS {
+            previous(access, class, object, sub_object, argument);
+        }
+    }
+}
+
+pub fn install() {
+    // SAFETY: runs once, while libraries are preloaded, before any statement.
+    unsafe {
+        PREVIOUS = pg_sys::object_access_hook;
+        pg_sys::object_access_hook = Some(object_access);
+    }
+}

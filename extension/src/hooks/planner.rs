@@ -1,0 +1,74 @@
+//! The planner hooks. [`plan`] lists the steps that the extension adds to planning.
+
+use pgrx::pg_sys;
+
+use crate::{
+    ddl::identity,
+    pg::planner,
+    pushdown::{self, Candidates, cursor, custom_path},
+    tier::route::Routed,
+};
+
+static mut PREVIOUS_PATHS: pg_sys::set_rel_pathlist_hook_type = None;
+
+unsafe extern "C-unwind" fn plan(
+    query: *mut pg_sys::Query,
+    text: *const std::ffi::c_char,
+    options: i32,
+    params: pg_sys::ParamListInfo,
+) -> *mut pg_sys::PlannedStmt {
+    // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
+    unsafe {
+        // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
+        identity::override_user_values(query);
+        // 2. Route reads and writes of tiered tables. This creates subqueries on the cold tier for the next step.
+        let routed = Routed::new(query, params);
+        let planned = if pushdown::may_read_cold(routed.query) {
+            // This has to look at the statement before pushdown and planning modify it.
+            let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(routed.query);
+            // 3. Replace the queries that the engine can run with custom scans.
+            let candidates = Candidates::new(routed.query, params);
+            // 4. Let PostgreSQL plan the rest. It reads the remaining cold tables through the foreign data wrapper.
+            let planned = candidates.plan(text, options);
+            // 5. Make a cursor scrollable if it would be on heap tables.
+            if may_scroll {
+                cursor::allow_scrolling(planned);
+            }
+            planned
+        } else {
+            planner::call_next(routed.query, text, options, params)
+        };
+        // 6. Restore the command type of a statement that step 2 has split.
+        routed.finish(planned);
+        planned
+    }
+}
+
+/// Called for every relation of every statement, so it decides before it does anything.
+unsafe extern "C-unwind" fn paths(
+    root: *mut pg_sys::PlannerInfo,
+    rel: *mut pg_sys::RelOptInfo,
+    index: pg_sys::Index,
+    entry: *mut pg_sys::RangeTblEntry,
+) {
+    // SAFETY: the arguments are those of this call.
+    unsafe {
+        if let Some(previous) = PREVIOUS_PATHS {
+            previous(root, rel, index, entry);
+        }
+        if custom_path::is_pushed_query(&*entry) {
+            custom_path::replace_paths(root, rel, entry);
+        }
+    }
+}
+
+pub fn install() {
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    unsafe {
+        pg_sys::RegisterCustomScanMethods(custom_path::scan_methods());
+        planner::set_next(pg_sys::planner_hook);
+        pg_sys::planner_hook = Some(plan);
+        PREVIOUS_PATHS = pg_sys::set_rel_pathlist_hook;
+        pg_sys::set_rel_pathlist_hook = Some(paths);
+    }
+}

@@ -1,0 +1,84 @@
+//! Transaction callbacks.
+//!
+//! Everything that can fail runs at PRE_COMMIT, because an error during COMMIT or ABORT would terminate the backend.
+
+use pgrx::{pg_guard, pg_sys};
+
+use crate::{
+    delta::{self, commit_wait},
+    engine::session,
+    error::{OrRaise, Result},
+    mesh,
+    pg::interrupts,
+    txn::{commit, drops, subxact},
+};
+
+#[pg_guard]
+unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: *mut std::ffi::c_void) {
+    match event {
+        pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => drops::prepare_with(pre_commit).or_raise(),
+        pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => commit::pre_prepare().or_raise(),
+        pg_sys::XactEvent::XACT_EVENT_COMMIT
+        | pg_sys::XactEvent::XACT_EVENT_ABORT
+        | pg_sys::XactEvent::XACT_EVENT_PREPARE => {
+            let committed = event == pg_sys::XactEvent::XACT_EVENT_COMMIT;
+            interrupts::end_of_transaction(committed);
+            end(committed);
+        }
+        _ => {}
+    }
+}
+
+fn pre_commit() -> Result<()> {
+    delta::drain_shared()?;
+    commit::pre_commit()
+}
+
+/// Releases everything that the transaction holds. Cannot fail.
+fn end(committed: bool) {
+    drops::finish(committed);
+    mesh::release();
+    session::try_with(|s| {
+        if committed {
+            delta::committed(&s.txn);
+        }
+        s.end_transaction(committed);
+    });
+    subxact::reset();
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn on_subxact_event(
+    event: pg_sys::SubXactEvent::Type,
+    id: pg_sys::SubTransactionId,
+    _parent: pg_sys::SubTransactionId,
+    _arg: *mut std::ffi::c_void,
+) {
+    match event {
+        pg_sys::SubXactEvent::SUBXACT_EVENT_START_SUB => subxact::started(id),
+        pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => subxact::ended(id, false),
+        pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => subxact::ended(id, true),
+        _ => {}
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn on_release(
+    phase: pg_sys::ResourceReleasePhase::Type,
+    is_commit: bool,
+    is_top_level: bool,
+    _arg: *mut std::ffi::c_void,
+) {
+    if is_top_level && is_commit && phase == pg_sys::ResourceReleasePhase::RESOURCE_RELEASE_AFTER_LOCKS {
+        commit_wait::after_locks_released();
+    }
+}
+
+pub fn install() {
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    unsafe {
+        pg_sys::RegisterXactCallback(Some(on_xact_event), std::ptr::null_mut());
+        pg_sys::RegisterSubXactCallback(Some(on_subxact_event), std::ptr::null_mut());
+        pg_sys::RegisterResourceReleaseCallback(Some(on_release), std::ptr::null_mut());
+    }
+}

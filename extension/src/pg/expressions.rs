@@ -1,0 +1,123 @@
+//! Expressions of a plan while it runs: their values, and whether a row meets conditions.
+
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, Datum},
+};
+
+use super::{
+    node::{self, Step},
+    subxact,
+};
+
+/// The value of an expression and whether it is NULL.
+///
+/// # Safety
+/// `state` was initialised for a node whose context is given.
+pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprContext) -> (Datum, bool) {
+    let mut is_null = false;
+    // SAFETY: the state was made by ExecInitExpr for this context; results live in its per-tuple memory until the reset
+    // that comes with the next row, after the SQL text was made.
+    unsafe {
+        let evaluate = (*state).evalfunc.expect("an initialised expression has an evaluator");
+        let datum = pg_sys::ffi::pg_guard_ffi_boundary(|| evaluate(state, econtext, &raw mut is_null));
+        (datum, is_null)
+    }
+}
+
+/// Whether the evaluation of an expression without columns raises an error now. The error is discarded.
+///
+/// # Safety
+/// As for [`evaluate`].
+pub unsafe fn raises(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprContext) -> bool {
+    // SAFETY: an initialized state points to its expression, and the context belongs to the same node.
+    unsafe { may_raise((*state).expr.cast()) && subxact::attempt(|| evaluate(state, econtext)).is_none() }
+}
+
+/// Whether a row that did not come from the engine meets the conditions that the engine checks.
+///
+/// # Safety
+/// `node` is a running base scan, and `row` has its type.
+pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg_sys::TupleTableSlot) -> bool {
+    // SAFETY: the conditions were initialised with the node; what they leave behind goes with the next row.
+    unsafe {
+        let conditions = (*node).fdw_recheck_quals;
+        if conditions.is_null() {
+            return true;
+        }
+        let econtext = (*node).ss.ps.ps_ExprContext;
+        (*econtext).ecxt_scantuple = row;
+        let mut memory = PgMemoryContexts::For((*econtext).ecxt_per_tuple_memory);
+        memory.reset();
+        let (holds, is_null) = memory.switch_to(|_| evaluate(conditions, econtext));
+        !is_null && holds.value() != 0
+    }
+}
+
+/// Whether a value in a list of expressions comes from another node of the plan, which has not begun.
+///
+/// # Safety
+/// A list of a plan's expressions, or null.
+pub unsafe fn comes_from_nodes(expression: *mut pg_sys::Node) -> bool {
+    // SAFETY: expressions of a plan; the tag is checked before the cast.
+    unsafe {
+        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {
+            Some(param) if (*param).paramkind == pg_sys::ParamKind::PARAM_EXEC => Step::Found,
+            _ => Step::Into,
+        })
+    }
+}
+
+/// Whether the evaluation of an expression without columns can raise an error. The value of such an expression must not be
+/// required in advance if OR or CASE could keep PostgreSQL from evaluating it.
+///
+/// # Safety
+/// `expression` is a valid expression tree.
+pub unsafe fn may_raise(expression: *mut pg_sys::Node) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: each cast follows a check of the node's tag.
+    unsafe {
+        node::walk(expression, &mut |found, _| {
+            let is_safe = match (*found).type_ {
+                Tag::T_Const | Tag::T_Param | Tag::T_RelabelType | Tag::T_SQLValueFunction => true,
+                Tag::T_List | Tag::T_RangeTblFunction | Tag::T_ArrayExpr | Tag::T_NullTest | Tag::T_CoalesceExpr => {
+                    true
+                }
+                Tag::T_FuncExpr => matches!(
+                    (*found.cast::<pg_sys::FuncExpr>()).funcid.to_u32(),
+                    pg_sys::F_NOW
+                        | pg_sys::F_INT4_INT2
+                        | pg_sys::F_INT8_INT2
+                        | pg_sys::F_INT8_INT4
+                        | pg_sys::F_NUMERIC_INT4
+                        | pg_sys::F_UNNEST_ANYARRAY
+                ),
+                Tag::T_OpExpr => is_relative_to_now(found.cast()),
+                _ => false,
+            };
+            if is_safe { Step::Into } else { Step::Found }
+        })
+    }
+}
+
+/// Whether an operator adds a constant to the current time or subtracts one, as in `now() - interval '1 day'`.
+unsafe fn is_relative_to_now(operator: *mut pg_sys::OpExpr) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: the arguments of an operator are expressions, and the cast follows a check of the tag.
+    unsafe {
+        let [left, right] = node::members::<pg_sys::Node>((*operator).args)[..] else { return false };
+        let is_now = (*left).type_ == Tag::T_SQLValueFunction
+            || node::cast::<pg_sys::FuncExpr, _>(left, Tag::T_FuncExpr)
+                .is_some_and(|call| (*call).funcid.to_u32() == pg_sys::F_NOW);
+        let is_sum = matches!(
+            pg_sys::get_opcode((*operator).opno).to_u32(),
+            pg_sys::F_TIMESTAMPTZ_MI_INTERVAL
+                | pg_sys::F_TIMESTAMPTZ_PL_INTERVAL
+                | pg_sys::F_TIMESTAMP_MI_INTERVAL
+                | pg_sys::F_TIMESTAMP_PL_INTERVAL
+                | pg_sys::F_DATE_MII
+                | pg_sys::F_DATE_PLI
+        );
+        is_now && is_sum && (*right).type_ == Tag::T_Const
+    }
+}

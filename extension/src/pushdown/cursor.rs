@@ -1,0 +1,53 @@
+//! Cursors that are declared with neither SCROLL nor NO SCROLL.
+//!
+//! PostgreSQL lets such a cursor move backward if its plan can, as a scan or a sort of a heap table does. The engine's
+//! streams only move forward, so the rows that were fetched have to be stored.
+
+use pgrx::{pg_guard, pg_sys};
+
+use crate::pg::node;
+
+/// A result that is estimated to be larger is not stored, because the export of a large table would fill the disk.
+const STORED_BYTES_MAX: f64 = 256.0 * 1024.0 * 1024.0;
+
+/// Whether the planner's options are those of a cursor whose plan decides if it can scroll.
+pub fn is_undecided(options: i32) -> bool {
+    let relevant = pg_sys::CURSOR_OPT_FAST_PLAN | pg_sys::CURSOR_OPT_SCROLL | pg_sys::CURSOR_OPT_NO_SCROLL;
+    options as u32 & relevant == pg_sys::CURSOR_OPT_FAST_PLAN
+}
+
+/// Whether a query reads a cold table, and its plan for a heap table would be a scan or a sort.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn would_scroll_on_heap(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: the planner's query is valid, and it is only read.
+    unsafe {
+        let from = node::members::<pg_sys::Node>((*(*query).jointree).fromlist);
+        let is_scan = !(*query).hasAggs
+            && from.len() <= 1
+            && from.iter().all(|item| (**item).type_ != pg_sys::NodeTag::T_JoinExpr);
+        !crate::pushdown::looks_again(query)
+            && (is_scan || !(*query).sortClause.is_null())
+            && crate::pushdown::reads(query, crate::pushdown::is_cold)
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn allow_scrolling(planned: *mut pg_sys::PlannedStmt) {
+    // SAFETY: the plan is complete. A Material node does not project, so its target list only describes the columns of its input.
+    unsafe {
+        let plan = (*planned).planTree;
+        if pg_sys::ExecSupportsBackwardScan(plan)
+            || (*plan).plan_rows * f64::from((*plan).plan_width) > STORED_BYTES_MAX
+        {
+            return;
+        }
+        let material = pg_sys::materialize_finished_plan(plan);
+        (*material).targetlist =
+            node::list(node::members::<pg_sys::TargetEntry>((*plan).targetlist).into_iter().map(|entry| {
+                let column = pg_sys::flatCopyTargetEntry(entry);
+                (*column).expr = pg_sys::makeVarFromTargetEntry(pg_sys::OUTER_VAR, entry).cast();
+                column
+            }));
+        (*planned).planTree = material;
+    }
+}

@@ -1,0 +1,182 @@
+//! Runs a pushed-down query in PostgreSQL after the engine has failed at it.
+//!
+//! The engine cannot bind every query on the whitelist, and it evaluates expressions for rows that PostgreSQL would skip. Each
+//! scan therefore keeps a query that returns the same columns. If the engine fails before the first row, that query is
+//! planned and run in a nested executor, under the same snapshot. An error that is real is then raised by PostgreSQL.
+
+use coldfront_core::{frame::FallbackCause, sqlstate};
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use super::root::PushedQuery;
+use crate::{
+    deparse::{inspect::own_nodes, local_rows},
+    error::Error,
+    pg::node,
+    scan::shared,
+};
+
+/// Why an error calls for a fallback. Returns `None` if PostgreSQL's plan would meet it too, as with a store that is down.
+pub fn cause(error: &Error) -> Option<FallbackCause> {
+    match error.sqlstate() {
+        state if state.starts_with("21") || state.starts_with("22") => Some(FallbackCause::Data),
+        _ if !matches!(error, Error::Engine(_)) => None,
+        sqlstate::INSUFFICIENT_PRIVILEGE | sqlstate::UNDEFINED_TABLE | sqlstate::UNDEFINED_OBJECT => None,
+        sqlstate::FEATURE_NOT_SUPPORTED | sqlstate::INTERNAL => Some(FallbackCause::Bind),
+        state => state.starts_with("42").then_some(FallbackCause::Bind),
+    }
+}
+
+/// The query that returns what the engine would: the scan's columns, before the stages that PostgreSQL keeps.
+///
+/// # Safety
+/// `whole` was made of `original`, which has not been changed since.
+pub unsafe fn query(original: *mut pg_sys::Query, whole: &PushedQuery) -> *mut pg_sys::Query {
+    // SAFETY: only copies are changed, and every clause that remains keeps its target entry.
+    unsafe {
+        let mut query = node::copy(original);
+        if whole.keeps_distinct {
+            (*query).distinctClause = std::ptr::null_mut();
+        }
+        if whole.keeps_order && !(*query).hasDistinctOn {
+            (*query).sortClause = std::ptr::null_mut();
+        }
+        // The Limit node above the scan skips the rows of OFFSET, and stops reading.
+        if whole.keeps_order || !(*query).limitOffset.is_null() {
+            (*query).limitCount = std::ptr::null_mut();
+            (*query).limitOffset = std::ptr::null_mut();
+        }
+        let columns = node::copy(node::list(whole.origins.iter().copied()));
+        if !(*query).setOperations.is_null() {
+            query = as_subquery(query, columns);
+        }
+        let windows = node::members::<pg_sys::WindowClause>((*query).windowClause);
+        let mut clauses = vec![(*query).groupClause, (*query).distinctClause, (*query).sortClause];
+        clauses.extend(windows.iter().flat_map(|window| [(**window).partitionClause, (**window).orderClause]));
+        let keys = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().filter(|entry| {
+            clauses
+                .iter()
+                .any(|list| !pg_sys::get_sortgroupref_clause_noerr((**entry).ressortgroupref, *list).is_null())
+        });
+        let entry = |column| pg_sys::makeTargetEntry(column, 0, std::ptr::null_mut(), false);
+        let entries: Vec<_> = node::members(columns).into_iter().map(entry).chain(keys).collect();
+        for (at, entry) in entries.iter().enumerate() {
+            (**entry).resno = at as i16 + 1;
+            (**entry).resjunk = at >= whole.origins.len();
+        }
+        (*query).targetList = node::list(entries);
+        (*query).queryId = 0;
+        query
+    }
+}
+
+/// A set operation cannot have a target list of its own, so it becomes a subquery. `columns` is changed to refer to that.
+unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> *mut pg_sys::Query {
+    // SAFETY: the columns of a set operation refer to its leftmost branch, by the positions of its result.
+    unsafe {
+        for var in own_nodes::<pg_sys::Var>(columns.cast(), Tag::T_Var) {
+            (*var).varno = 1;
+        }
+        local_rows::select_from(local_rows::subquery_entry(inner))
+    }
+}
+
+/// Replaces the columns that the plan does not read by NULL, as PostgreSQL does for a subquery.
+///
+/// # Safety
+/// `query` was made by [`query`].
+pub unsafe fn omit_columns(query: *mut pg_sys::Query, is_read: impl Fn(i16) -> bool) {
+    // SAFETY: no clause refers to the entries that are not junk.
+    unsafe {
+        for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
+            if !(*entry).resjunk && !is_read((*entry).resno) {
+                let value = (*entry).expr.cast();
+                let (ty, typmod) = (pg_sys::exprType(value), pg_sys::exprTypmod(value));
+                (*entry).expr = pg_sys::makeNullConst(ty, typmod, pg_sys::exprCollation(value)).cast();
+            }
+        }
+    }
+}
+
+/// The fallback of one scan.
+pub struct Fallback {
+    pub cause: FallbackCause,
+    executor: *mut pg_sys::QueryDesc,
+}
+
+impl Fallback {
+    /// Plans the query and starts its executor. `user` is the role that started the statement, which need not be the one that
+    /// fetches from its cursor. `is_custom` says whether the statement was planned with the values of its parameters.
+    ///
+    /// # Safety
+    /// `query` was made by [`query`], for a scan of the running executor `estate`.
+    pub unsafe fn start(
+        query: *mut pg_sys::Query,
+        cause: FallbackCause,
+        estate: *mut pg_sys::EState,
+        user: pg_sys::Oid,
+        is_custom: bool,
+    ) -> Self {
+        // SAFETY: the outer plan holds the locks on the query's relations. Everything is allocated in its executor's context, and
+        // the resources belong to its owner, which releases them after an error.
+        let executor = unsafe {
+            PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
+                let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
+                let known = if is_custom { params } else { std::ptr::null_mut() };
+                let plan = crate::pushdown::plan_fallback(node::copy(query), text, known, cause);
+                for privileges in node::members::<pg_sys::RTEPermissionInfo>((*plan).permInfos) {
+                    if (*privileges).checkAsUser == pg_sys::InvalidOid {
+                        (*privileges).checkAsUser = user;
+                    }
+                }
+                let (snapshot, environment) = ((*estate).es_snapshot, (*estate).es_queryEnv);
+                let none = pg_sys::None_Receiver;
+                let executor =
+                    pg_sys::CreateQueryDesc(plan, text, snapshot, std::ptr::null_mut(), none, params, environment, 0);
+                // The hooks have run for the statement, and must not give this part of it another snapshot.
+                shared::nest(estate as usize, || {
+                    pg_sys::standard_ExecutorStart(executor, pg_sys::EXEC_FLAG_SKIP_TRIGGERS as i32)
+                });
+                executor
+            })
+        };
+        Self { cause, executor }
+    }
+
+    /// Stores the next row, and returns false at the end.
+    ///
+    /// # Safety
+    /// `slot` is the scan's empty virtual slot.
+    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: a row of the plan begins with the scan's columns, and its values stay valid until the next row is read.
+        unsafe {
+            let mut context = PgMemoryContexts::For((*(*self.executor).estate).es_query_cxt);
+            let row = context.switch_to(|_| pg_sys::ExecProcNode((*self.executor).planstate));
+            if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
+                return false;
+            }
+            pg_sys::slot_getallattrs(row);
+            let columns = (*(*slot).tts_tupleDescriptor).natts as usize;
+            std::ptr::copy((*row).tts_values, (*slot).tts_values, columns);
+            std::ptr::copy((*row).tts_isnull, (*slot).tts_isnull, columns);
+            pg_sys::ExecStoreVirtualTuple(slot);
+            true
+        }
+    }
+
+    pub fn rewind(&mut self) {
+        // SAFETY: the executor was started for a SELECT, and has not ended.
+        unsafe { pg_sys::ExecutorRewind(self.executor) }
+    }
+
+    pub fn end(self) {
+        // SAFETY: the executor was started, and `self` is consumed, so it ends once.
+        unsafe {
+            pg_sys::standard_ExecutorFinish(self.executor);
+            pg_sys::standard_ExecutorEnd(self.executor);
+            pg_sys::FreeQueryDesc(self.executor);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Batches of rows that came from the engine, turned into tuples.
+
+use arrow_array::RecordBatch;
+use coldfront_core::types::ColumnType;
+use pgrx::pg_sys::{self, Datum};
+
+use super::plan::Output;
+use crate::{
+    convert::read::{self, Column},
+    engine::rowid,
+    error::{Error, Result},
+};
+
+/// Rows of the engine, as columns of datums.
+pub struct Batch {
+    pub rows: usize,
+    pub next: usize,
+    columns: Vec<(usize, Column)>,
+    /// Row identities, one for each row, where the plan asks for them.
+    row_ids: Vec<u64>,
+}
+
+impl Batch {
+    /// One row with zero in these attributes and NULL elsewhere.
+    pub fn of_nothing(zeros: &[i16]) -> Self {
+        let zero = |attribute: &i16| (*attribute as usize - 1, Column::of(Datum::from(0_i64)));
+        Self { rows: 1, next: 0, columns: zeros.iter().map(zero).collect(), row_ids: Vec::new() }
+    }
+
+    /// Memory that its columns take.
+    pub fn bytes(&self) -> usize {
+        self.columns.iter().map(|(_, column)| column.bytes()).sum()
+    }
+
+    /// A value of the n-th column, unless it is NULL.
+    pub fn value(&self, column: usize, row: usize) -> Option<Datum> {
+        let (_, column) = &self.columns[column];
+        (!column.nulls.get(row).copied().unwrap_or(false)).then(|| column.datums[row])
+    }
+
+    /// Identity of a row, where the scan asked for them.
+    pub fn id(&self, row: usize) -> Option<u64> {
+        self.row_ids.get(row).copied()
+    }
+
+    /// Identity of the next row, where the scan asked for them.
+    pub fn next_id(&self) -> Option<u64> {
+        self.id(self.next)
+    }
+
+    /// Sets the values of a row, and which are NULL: those that the batch lacks, too.
+    pub fn fill(&self, row: usize, values: &mut [Datum], nulls: &mut [bool]) {
+        nulls.fill(true);
+        for (attribute, column) in &self.columns {
+            values[*attribute] = column.datums[row];
+            nulls[*attribute] = column.nulls.get(row).copied().unwrap_or(false);
+        }
+    }
+}
+
+/// Stores a row of the batch as a virtual tuple.
+///
+/// # Safety
+/// The slot's descriptor has all attributes that the batch fills.
+pub unsafe fn store(batch: &Batch, row: usize, slot: *mut pg_sys::TupleTableSlot) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let natts = (*(*slot).tts_tupleDescriptor).natts as usize;
+        let values = std::slice::from_raw_parts_mut((*slot).tts_values, natts);
+        let nulls = std::slice::from_raw_parts_mut((*slot).tts_isnull, natts);
+        batch.fill(row, values, nulls);
+        pg_sys::ExecStoreVirtualTuple(slot);
+        if let Some(id) = batch.id(row) {
+            (*slot).tts_tid = rowid::to_item_pointer(id);
+        }
+    }
+}
+
+/// Turns a batch into columns of datums.
+pub fn convert(outputs: &[Output], with_row_ids: bool, batch: &RecordBatch) -> Result<Batch> {
+    let mut source = batch.columns().iter();
+    let mut missing =
+        || source.next().ok_or_else(|| Error::EngineLost { cause: "The engine sent too few columns.".into() });
+    let mut columns = Vec::with_capacity(outputs.len());
+    for output in outputs {
+        match output {
+            Output::Column { attribute, ty, typmod, name } => {
+                columns.push((*attribute as usize - 1, read::column(missing()?, *ty, *typmod, name)?));
+            }
+            Output::Average { attribute, scale, name } => {
+                let sums = read::column(missing()?, ColumnType::Numeric { precision: 38, scale: *scale }, -1, name)?;
+                let counts = read::column(missing()?, ColumnType::Int8, -1, name)?;
+                columns.push((*attribute as usize - 1, read::averages(sums, &counts)));
+            }
+        }
+    }
+    let row_ids = if with_row_ids { rowid::of_batch(missing()?, missing()?)? } else { Vec::new() };
+    Ok(Batch { rows: batch.num_rows(), next: 0, columns, row_ids })
+}

@@ -1,0 +1,79 @@
+//! Functions that `sql/45_delta.sql` binds.
+
+use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, pg_sys};
+
+use crate::{
+    catalog::registry,
+    delta::{base_snapshots, drain, of, read, shmem},
+    error::OrRaise,
+    pg::locks,
+    txn::joint,
+};
+
+#[pg_extern]
+fn _drain(foreign_table: pg_sys::Oid) -> i64 {
+    of(foreign_table).map_or(0, |delta| drain::run(foreign_table, delta).or_raise() as i64)
+}
+
+#[pg_extern]
+fn _conflicts(foreign_table: pg_sys::Oid) -> Vec<i64> {
+    let found = of(foreign_table).map(|delta| drain::find_conflicts(foreign_table, delta).or_raise());
+    found.into_iter().flatten().map(|number| number as i64).collect()
+}
+
+#[pg_extern]
+fn _has_rows(delta: pg_sys::Oid) -> bool {
+    read::has(delta, |_| true)
+}
+
+/// What waits in a delta, since when, and how many drains took how long since the server started.
+#[pg_extern]
+fn _delta_status(
+    delta: pg_sys::Oid,
+) -> TableIterator<
+    'static,
+    (
+        name!(rows, i64),
+        name!(bytes, i64),
+        name!(since, Option<TimestampWithTimeZone>),
+        name!(drains, i64),
+        name!(seconds, f64),
+    ),
+> {
+    let (amount, counters) = (read::amount(delta), shmem::counters(delta));
+    // Rows from before the server started are at least as old.
+    let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(shmem::server_start));
+    let since = since.and_then(|at| TimestampWithTimeZone::try_from(at).ok());
+    let seconds = counters.drain_us as f64 / 1e6;
+    TableIterator::once((amount.rows as i64, amount.bytes as i64, since, counters.drains, seconds))
+}
+
+/// Drains of a delta that have failed since the last one that worked, or since the server started.
+#[pg_extern]
+fn _failing_drains(
+    delta: pg_sys::Oid,
+) -> TableIterator<'static, (name!(drains, i64), name!(since, Option<TimestampWithTimeZone>), name!(cause, String))> {
+    TableIterator::new(
+        shmem::failing(delta)
+            .map(|failing| (failing.drains, TimestampWithTimeZone::try_from(failing.since).ok(), failing.cause())),
+    )
+}
+
+#[pg_extern]
+fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
+    locks::rows_xact(table_ref, true);
+    of(foreign_table).is_some_and(|delta| read::has(delta, read::is_change))
+}
+
+#[pg_extern]
+fn _forget_drains(table_ref: &str) {
+    let table = registry::parse_table_ref(table_ref);
+    joint::forget_drains(&table).or_raise();
+    base_snapshots::clear(&table);
+}
+
+#[pg_extern]
+fn _forget_plans(foreign_table: pg_sys::Oid) {
+    // SAFETY: takes any identifier of a relation; the message goes out with the transaction.
+    unsafe { pg_sys::CacheInvalidateRelcacheByRelid(foreign_table) };
+}

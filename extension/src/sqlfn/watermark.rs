@@ -1,0 +1,112 @@
+//! Functions that `sql/83_watermarks.sql` binds.
+
+use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
+use pgrx::{pg_extern, pg_sys};
+
+use crate::{
+    catalog::{embedded, lake, registry},
+    delta,
+    engine::{session, version::Version},
+    error::{Error, OrRaise, Result},
+    pg::{catalog, privilege, xact},
+    watermark::{last, reached, refuse_other_past, server},
+};
+
+#[pg_extern]
+fn last_watermark() -> Option<String> {
+    last().map(|mark| mark.to_string())
+}
+
+#[pg_extern]
+fn watermark_covers(watermark: &str, other: &str) -> bool {
+    let (watermark, other) = (parse(watermark).or_raise(), parse(other).or_raise());
+    if watermark.server != other.server || watermark.server != server() {
+        Error::refused(
+            sqlstate::INVALID_PARAMETER,
+            "coldfront: watermarks can be compared on the server that gave them and its standbys only",
+            "SET coldfront.min_watermark works on each server.",
+        )
+        .raise();
+    }
+    let timeline = reached().0;
+    for mark in [&watermark, &other] {
+        if mark.timeline < timeline {
+            refuse_other_past(mark, timeline).or_raise();
+        }
+    }
+    watermark.position >= other.position
+}
+
+fn parse(text: &str) -> Result<Watermark> {
+    text.parse().map_err(|why| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: \"{text}\" {why}")))
+}
+
+/// A relation's Iceberg table, and whether its rows go there at once. For whoever may read the relation.
+fn written_to(relation: pg_sys::Oid) -> (TableRef, bool) {
+    let Some(entry) = registry::find(relation) else {
+        Error::refused(
+            sqlstate::UNDEFINED_TABLE,
+            format!("coldfront: relation {} is not registered", catalog::qualified_name(relation)),
+            "See coldfront.tiered_views.",
+        )
+        .raise();
+    };
+    privilege::require(relation, pg_sys::ACL_SELECT);
+    let cold = catalog::relation_oid("coldfront_cold", &entry.foreign_table);
+    (registry::parse_table_ref(&entry.iceberg_table), entry.hot_table.is_none() && delta::of(cold.into()).is_none())
+}
+
+#[pg_extern]
+fn head(relation: pg_sys::Oid) -> i64 {
+    how_far(relation, false)
+}
+
+#[pg_extern]
+fn head_from_catalog(relation: pg_sys::Oid) -> i64 {
+    how_far(relation, true)
+}
+
+/// `fresh` asks whoever knows best.
+fn how_far(relation: pg_sys::Oid, fresh: bool) -> i64 {
+    let (table, is_direct) = written_to(relation);
+    if is_direct && !embedded::is_used() {
+        lake::require_configured().or_raise();
+        session::ensure_connected().or_raise();
+        return session::with(|s| s.table_stats(&table, fresh)).or_raise().sequence;
+    }
+    let position = reached().1;
+    if fresh && xact::is_on_standby() {
+        return position.max(received()) as i64;
+    }
+    position as i64
+}
+
+/// What a standby has got from its primary.
+fn received() -> u64 {
+    // SAFETY: reads the server's state; both out-pointers may be null.
+    unsafe { pg_sys::GetWalRcvFlushRecPtr(std::ptr::null_mut(), std::ptr::null_mut()) }
+}
+
+/// The same of the state that the session read last; NULL if it has not read the relation.
+#[pg_extern]
+fn served_watermark(relation: pg_sys::Oid) -> Option<i64> {
+    let (table, is_direct) = written_to(relation);
+    let served = session::with(|s| s.served.iter().find(|served| served.table == table).cloned())?;
+    if !is_direct || embedded::is_used() {
+        return Some(served.position as i64);
+    }
+    session::ensure_connected().or_raise();
+    let sequence = match served.version {
+        Version::Head => session::with(|s| s.served_sequence(&table)),
+        Version::At(id) => session::with(|s| s.snapshot_stats(&table, id)).map(|stats| stats.sequence),
+        Version::Empty => Ok(0),
+    };
+    Some(sequence.or_raise())
+}
+
+#[pg_extern]
+fn _reach_watermark() {
+    if crate::watermark::is_wanted() {
+        crate::watermark::reach_wanted().or_raise();
+    }
+}

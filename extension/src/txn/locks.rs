@@ -1,0 +1,95 @@
+//! The locks that a transaction takes before it changes a cold table.
+
+use coldfront_core::{ident::TableRef, sqlstate};
+use pgrx::pg_sys;
+
+use super::joint;
+use crate::{
+    engine::{session, table_context},
+    error::{Error, OrRaise, Result},
+    mesh,
+    pg::{locks, xact},
+};
+
+/// Takes the table's write lock for this transaction, before anything of the table is read or written. Where a statement does
+/// so as it starts, the `ExecutorStart` hook sees to its snapshot.
+pub fn lock_table(table: &TableRef) {
+    if session::with(|s| s.txn.holds_lock(table)) {
+        return;
+    }
+    locks::advisory_xact(locks::key_of(&table.to_string()));
+    mesh::claim(table).or_raise();
+    // The holder of the lock must read what the previous holder committed, which may be another server or program.
+    table_context::refresh_heads();
+    if xact::uses_transaction_snapshot() {
+        session::with(|s| s.check_head(table)).or_raise();
+    }
+    session::with(|s| s.txn.add_write_lock(table.clone()));
+}
+
+/// As [`lock_table`], for statements that change rows or columns of the relation: they need it as all servers know it.
+pub fn lock_to_change(table: &TableRef, relation: &str) -> Result<()> {
+    lock_table(table);
+    mesh::assert_definition_applied(table, relation)
+}
+
+/// Keeps the rows of a relation on the write path `wal` where they are for the rest of the transaction, before the statement
+/// looks for those that it will change or lock. Others may do the same; who moves rows waits. Where other servers may change
+/// rows too, the transaction has its turn at all of them, and its changes go to the lake with its COMMIT.
+pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
+    if session::with(|s| s.txn.row_locks().contains(table)) {
+        return Ok(());
+    }
+    let is_shared = mesh::is_enabled()?;
+    if is_shared && xact::uses_transaction_snapshot() {
+        return Err(Error::refused(
+            sqlstate::ACTIVE_SQL_TRANSACTION,
+            format!(
+                "coldfront: rows of {relation} cannot be changed in a transaction with one snapshot, as other servers change them too"
+            ),
+            "Use READ COMMITTED, or the write path lake.",
+        ));
+    }
+    // In the order of a drain.
+    locks::rows_xact(&table.to_string(), is_shared);
+    // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
+    table_context::refresh_heads();
+    if is_shared {
+        lock_to_change(table, relation)?;
+        session::ensure_connected()?;
+        session::with(|s| {
+            s.txn.add_shared_table(table.clone());
+            // Its rows are those that the last writer left, however old a state other reads may see.
+            s.table_stats(table, true).map(drop)
+        })?;
+    }
+    if !joint::open_drains(table)?.is_empty() {
+        return Err(Error::refused(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            format!(
+                "coldfront: PostgreSQL or the engine was killed while rows of {relation} went to the lake, which may have them"
+            ),
+            format!(
+                "SELECT coldfront.drain('{relation}') finds out and finishes it. INSERT and SELECT work meanwhile."
+            ),
+        ));
+    }
+    if xact::uses_transaction_snapshot() {
+        session::with(|s| s.check_head(table))?;
+    }
+    session::with(|s| s.txn.add_row_lock(table.clone()));
+    Ok(())
+}
+
+/// A standby and a read-only transaction may not write to the lake, which PostgreSQL does not check for foreign tables.
+pub fn refuse_read_only(relation: &str) {
+    // SAFETY: plain reads of the process's transaction state.
+    let (read_only, standby) = unsafe { (pg_sys::XactReadOnly, pg_sys::RecoveryInProgress()) };
+    if standby {
+        Error::refused("25006", format!("coldfront: cannot write to {relation} on a standby"), "Write on the primary.")
+            .raise();
+    }
+    if read_only {
+        Error::value("25006", format!("cannot write to {relation} in a read-only transaction")).raise();
+    }
+}
