@@ -1,52 +1,139 @@
-"""What the documents tell people to type works as it is printed."""
+"""The examples in the README and the manual work and print what the pages show. lib/examples.py describes their format.
+
+The README, the guides and the pushdown reference run from top to bottom, each in a new database. On the other pages, only the
+blocks that both create and drop a table are run.
+"""
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
-import subprocess
-from pathlib import Path
+from dataclasses import replace
 
 import pytest
-from stack import PG_HOME, REPO, Stack
+from bare import Bare
+from conftest import SCRATCH
+from examples import Terminal, blocks, examples, matches
+from mesh import Mesh
+from stack import REPO, wait_until
 
 pytestmark = pytest.mark.coldfront
 
-
-def blocks(page: Path, language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
-
-
-# Examples that begin with nothing and leave nothing.
-WHOLE = {
-    f"{page.name}: {text.splitlines()[0][:60]}": text
-    for page in [REPO / "README.md", *sorted((REPO / "docs").glob("*.md"))]
-    for text in blocks(page, "sql")
-    if "create_iceberg_table(" in text and "drop_iceberg_table(" in text
-}
-
-
-def psql(stack: Stack, script: str) -> str:
-    command = [PG_HOME / "bin/psql", "-X", "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-p", str(stack.pg.port), "-U", stack.pg.user, stack.pg.dbname]
-    done = subprocess.run(command, input=script, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+README, GUIDES = REPO / "README.md", REPO / "docs/guides"
+TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), REPO / "docs/reference/pushdown.md"]
+WITH_OWN_TEST = {"README.md", "catalogs.md", "migrating.md", "multi-node.md"}
+SELF_CONTAINED = [
+    example
+    for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
+    for example in examples(page)
+    if re.search(r"(create_iceberg_table\(|USING iceberg).*(drop_iceberg_table\(|DROP TABLE)", example.text, re.DOTALL)
+]
+NOT_RUN_MAX = 2
+_numbers = itertools.count(1)
 
 
-@pytest.mark.parametrize("example", WHOLE)
-def test_an_example_runs_as_printed(stack, example):
-    psql(stack, WHOLE[example])
+@pytest.fixture(scope="module")
+def bare():
+    # Timed drains would change the numbers of undrained rows that the pages show.
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
+    with Bare(SCRATCH / f"documents-{os.getpid()}", **settings) as server:
+        yield server
 
 
-def test_the_first_tiered_table(stack):
-    """README: a table, two commands in a shell, and both tiers behind one name."""
-    page = REPO / "README.md"
-    [table] = [text for text in blocks(page, "sql") if "CREATE TABLE events" in text]
-    [commands] = [text for text in blocks(page, "sh") if "coldfront-archiver register" in text]
-    psql(stack, table)
-    commands = commands.replace(". .local/env", ":")  # this stack's, not that of `make up`
-    subprocess.run(["bash", "-euc", commands], env={**os.environ, **stack.environment()}, check=True, capture_output=True)
-    assert "5000" in psql(stack, "SELECT count(*) FROM events")
-    assert "Foreign Scan" in psql(stack, "EXPLAIN SELECT * FROM events")
-    psql(stack, "SELECT coldfront.drop_iceberg_table('public', 'events', true); DROP TABLE events")
-    psql(stack, "DELETE FROM coldfront.partition_config WHERE table_name = 'events'")
+@pytest.fixture
+def terminal(bare):
+    database = f"page_{next(_numbers)}"
+    with bare.connect() as db:
+        db.execute(f"CREATE DATABASE {database}")
+        db.execute(f"ALTER DATABASE {database} SET search_path = public")
+    with bare.connect(dbname=database) as db:
+        db.execute("CREATE EXTENSION coldfront")
+    return Terminal(bare.pg, database)
+
+
+class UnjoinedMesh(Mesh):
+    def join(self) -> None:
+        """Leaves joining to the guide."""
+
+
+@pytest.fixture(scope="module")
+def mesh():
+    with UnjoinedMesh(SCRATCH / f"documents-mesh-{os.getpid()}", 2) as servers:
+        yield servers
+
+
+def readme_examples():
+    """The README tiers the sample table of the guide that it links to."""
+    return [examples(GUIDES / "tiered-tables.md")[0], *examples(README)]
+
+
+def test_readme(terminal):
+    terminal.run(readme_examples())
+
+
+@pytest.mark.parametrize("page", [page for page in TUTORIALS if page.name not in WITH_OWN_TEST], ids=lambda page: page.stem)
+def test_page(terminal, page):
+    terminal.run(examples(page))
+
+
+def test_self_contained_examples(terminal):
+    terminal.run([replace(example, output=example.output or "…") for example in SELF_CONTAINED])
+
+
+def test_migrating(terminal, bare):
+    with bare.connect() as old:
+        old.execute("CREATE TABLE orders USING iceberg AS SELECT 1::bigint AS id, 'ada' AS customer")
+    terminal.placeholders = {
+        "host 'old.example.com', dbname 'app'": f"host '127.0.0.1', port '{bare.pg.port}', dbname '{bare.pg.dbname}'",
+        "user 'app'": f"user '{bare.pg.user}'",
+    }
+    terminal.run(examples(GUIDES / "migrating.md"))
+    with bare.connect(dbname=terminal.database) as new:
+        assert new.execute("SELECT * FROM orders").fetchall() == [(1, "ada")]
+
+
+def test_catalogs(terminal, bare, mesh):
+    """test_embedded_moves.py runs the Python scripts that move tables."""
+    weed = mesh.stack.weed
+    terminal.placeholders = {
+        "DATABASE app": f"DATABASE {terminal.database}",
+        "https://s3.example.com": weed.s3_endpoint,
+        "https://catalog.example.com": weed.catalog_uri,
+        "'lake'": f"'{weed.warehouse}'",
+        "'access key', 'secret key'": f"'{weed.access_key}', '{weed.secret_key}'",
+        "'client id', 'client secret'": f"'{weed.access_key}', '{weed.secret_key}'",
+    }
+    terminal.run(examples(GUIDES / "catalogs.md"))
+    # The database now uses a REST catalog, like the server of `make up`, on which readers try the README.
+    with bare.connect(dbname=terminal.database) as db:
+        assert db.execute("SELECT coldfront._lake_is_embedded()").fetchone() == (False,)
+    terminal.run(readme_examples())
+
+
+def test_multi_node(mesh):
+    """The first line of each example says where it runs, and whether it has to wait for replication."""
+    names = ["berlin", "oslo"]
+    hosts = {f"host={name}.example.com dbname=app user=postgres": dsn for name, (_, dsn) in zip(names, mesh.names(), strict=True)}
+    terminals = {name: Terminal(server, server.dbname, hosts) for name, server in zip(names, mesh.servers, strict=True)}
+    for example in examples(GUIDES / "multi-node.md"):
+        comment = example.text.splitlines()[0]
+        target = re.match(r"-- On (\w+)", comment)[1]
+        for terminal in terminals.values() if target == "every" else [terminals[target]]:
+            if "a moment later" in comment:
+                wait_until(example.location, lambda t=terminal, e=example: t.failure(e) is None, 60, terminal.server.log)
+            else:
+                terminal.run([example])
+
+
+def test_few_blocks_escape_the_comparison():
+    found = [block for page in TUTORIALS for block in blocks(page)]
+    assert len([block for block in found if block.reason_not_run]) <= NOT_RUN_MAX
+    assert [block.location for block in found if block.language in {"", "text"} or (block.output and not block.is_example)] == []
+
+
+@pytest.mark.parametrize("documented", ["", "count\n-----\n4", "count\n-----\n42\n42", "sum\n-----\n42", "… 43"])
+def test_wrong_output_is_detected(documented):
+    printed = " count \n-------\n    42\n(1 row)\n\n"
+    assert matches("count\n-----\n42", printed)
+    assert not matches(documented, printed)

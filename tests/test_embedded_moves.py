@@ -1,4 +1,4 @@
-"""Tables of the embedded lake go on in a REST catalog, and come back, as docs/embedded.md says; their files stay where they are."""
+"""Tables of the embedded lake go on in a REST catalog, and come back, as docs/guides/catalogs.md says; their files stay where they are."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from archive import Archiver
 from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
+from examples import blocks
 from probe import create, fails
 from pyiceberg.catalog import Catalog
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table import Table
 from stack import REPO, SeaweedFS, Stack, wait_until
-from test_documents import blocks
 
 pytestmark = pytest.mark.coldfront
 
-PAGE = REPO / "docs/embedded.md"
+PAGE = REPO / "docs/guides/catalogs.md"
 TABLES = ["plain", "recent", "events"]
 COLUMNS = "id bigint, ts timestamptz, v text"
 MONTHS = ["2025-01-01", "2025-02-01", "2025-03-01"]
@@ -44,7 +44,7 @@ class Moving(Bare):
 
     def follow(self, text: str, rest: RestCatalog) -> None:
         """Runs the one block of the page that has this text, on this database and catalog."""
-        [block] = [block for block in blocks(PAGE, "python") if text in block]
+        [block] = [block.text for block in blocks(PAGE) if block.language == "python" and text in block.text]
         names = {"DATABASE app": f"DATABASE {self.pg.dbname}", "https://catalog.example.com": self.env["CATALOG_URI"]}
         names |= {"= 'lake'": f"= '{self.bucket}'", "s3://bucket/lake": f"s3://{self.bucket}"}
         for printed, ours in names.items():
