@@ -178,8 +178,8 @@ BROKEN: dict[str, tuple[Break, str]] = {
     "the library is not loaded": (not_loaded, "does not load coldfront"),
     "no warehouse": (sql(f"{DATABASE}.warehouse = ''"), "coldfront.warehouse is empty"),
     "no endpoint": (sql(f"{DATABASE}.lakekeeper_endpoint = ''"), "coldfront.lakekeeper_endpoint is empty"),
-    "a misspelt setting": (lambda s: s.conf("coldfront.warehose = 'lake'"), "it looks like coldfront.warehouse"),
-    "a misspelt prefix": (lambda s: s.conf("coldfornt.engine_wait_ms = 5000"), "it looks like coldfront.engine_wait_ms"),
+    "a misspelt setting": (lambda s: s.conf("coldfront.warehose = 'lake'"), "perhaps you meant coldfront.warehouse"),
+    "a misspelt prefix": (lambda s: s.conf("coldfornt.engine_wait_ms = 5000"), "perhaps you meant coldfront.engine_wait_ms"),
     "an endpoint with /v1": (
         lambda s: s.conf(f"coldfront.lakekeeper_endpoint = '{s.stack.weed.catalog_uri}/v1'"), "lakekeeper_endpoint in line"),
     "a refused number": (lambda s: s.conf("coldfront.engine_threads = 5000"), "engine_threads in line"),
@@ -206,22 +206,22 @@ BROKEN: dict[str, tuple[Break, str]] = {
     "the store's endpoint is the catalog": (
         lambda s: s.run(f"{SECRET}('{s.stack.weed.access_key}', '{s.stack.weed.secret_key}', '{s.stack.weed.catalog_uri}')"), "is not an object store"),
     # tables
-    "a table that the lake has lost": (sql("""SELECT duckdb.raw_query('DROP TABLE ice.c.lost')"""), "the lake has lost"),
+    "a table that the lake has lost": (sql("""SELECT duckdb.raw_query('DROP TABLE ice.c.lost')"""), "is missing from the catalog"),
     "a view that reads nothing": (of_nothing("c.all_cold"), "the view c.all_cold does not read its table in the lake"),
     "a tiered view that reads nothing": (of_nothing("c.events"), "the view c.events does not read its table in the lake"),
     "a copy of a database": (sql("UPDATE coldfront.lake_token SET tokens = '{other}'"), "belongs to another database"),
     "a failing archiver": (sql("SELECT coldfront._note_pass('c', 'events', 'the disk was full')"), "the disk was full"),
     "a failing compactor": (
         sql("INSERT INTO coldfront.maintenance_run VALUES ('c', 'all_cold', 'expire', now(), now(), 'it broke', true)"), "it broke"),
-    "no compactor": (sql("UPDATE coldfront.tiered_views SET created_at = now() - interval '8 days' WHERE table_name = 'events'"), "no compactor has worked on"),
-    "no partitions for new rows": (no_partitions, "has no partition for rows of today"),
+    "no compactor": (sql("UPDATE coldfront.tiered_views SET created_at = now() - interval '8 days' WHERE table_name = 'events'"), "has not processed"),
+    "no partitions for new rows": (no_partitions, "has no partition for the current time"),
     # roles
     "a role of programs that lacks rights": (
         sql("CREATE ROLE keeper LOGIN", "GRANT SELECT ON coldfront.storage_secret TO keeper"), "role keeper of the archiver and the compactor lacks"),
-    "a table of a superuser": (of_a_superuser, "to the superuser coldfront"),
+    "a table of a superuser": (of_a_superuser, "to superuser coldfront"),
     # replication
-    "a publication of the hot table": (sql("CREATE PUBLICATION hot FOR TABLE c._events"), "under the name _events"),
-    "a forgotten replication slot": (idle_slot, "nobody uses the replication slot forgotten"),
+    "a publication of the hot table": (sql("CREATE PUBLICATION hot FOR TABLE c._events"), "a table named _events"),
+    "a forgotten replication slot": (idle_slot, "inactive replication slot forgotten"),
     # space
     "a spill limit beyond the disk": (system("coldfront.engine_spill_limit_mb = '2000TB'"), "so large queries may fill it"),
 }  # fmt: skip
@@ -275,7 +275,7 @@ def test_objects_of_another_version(setup: Setup) -> None:
     setup.run(f"ALTER DATABASE coldfront SET extension_control_path = '{installed.parent}:$system'")
     (_, _, runs, restart), (_, _, objects, update) = (row for row in setup.findings() if row[1] == "versions")
     assert f"still runs {version}" in runs and restart.startswith("pg_ctl restart")
-    assert f"those of coldfront {version}, and 99.0 is installed" in objects
+    assert f"is at version {version}, and 99.0 is installed" in objects
     setup.mend(update)
     assert [remedy for _, part, _, remedy in setup.findings() if part == "versions"] == [restart]
     setup.run(f"ALTER EXTENSION coldfront UPDATE TO '{version}'", "ALTER DATABASE coldfront RESET extension_control_path")
@@ -305,7 +305,7 @@ def test_a_standby(setup: Setup) -> None:
             found = db.execute("SELECT * FROM coldfront.check('1 min')").fetchall()
             assert len(found) == 1, found
             severity, part, problem, remedy = found[0]
-            assert (severity, part) == ("warning", "replication") and "does not tell its primary" in problem
+            assert (severity, part) == ("warning", "replication") and "hot_standby_feedback is off" in problem
             for line in remedy.splitlines():
                 db.execute(line)
             wait_until("the remedy to help", lambda: not db.execute("SELECT * FROM coldfront.check('1 min')").fetchall(), 30)
@@ -316,7 +316,7 @@ def test_a_standby(setup: Setup) -> None:
 def test_a_clock_that_went_back(setup: Setup) -> None:
     setup.run("UPDATE coldfront.tiered_views SET created_at = now() + interval '1 day' WHERE table_name = 'all_cold'")
     ((_, part, problem, _),) = setup.findings()
-    assert part == "clock" and "the clock was at" in problem
+    assert part == "clock" and "has moved backward" in problem
     setup.run("UPDATE coldfront.tiered_views SET created_at = now() WHERE table_name = 'all_cold'")
 
 

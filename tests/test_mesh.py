@@ -392,7 +392,7 @@ def test_two_servers_with_one_number(mesh, db):
     """The one that joins is refused as long as the other one answers."""
     identity = db[0].execute("SELECT coldfront._introduce() ->> 'identity'").fetchone()[0]
     db[1].execute("SELECT coldfront._refuse_taken_node(1, 'berlin', %s)", [identity])
-    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="coldfront.node is 1 on server berlin, as on server server1"):
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="coldfront.node is 1 on both server berlin and server server1"):
         db[1].execute("SELECT coldfront._refuse_taken_node(1, 'berlin', 'another one')")
 
 

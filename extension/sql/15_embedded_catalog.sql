@@ -1,5 +1,5 @@
--- The catalog of the embedded lake, in the layout of Iceberg's JDBC catalog: which metadata file each table has now. It
--- commits with everything else in this database. Other programs change it as their JDBC or SQL catalogs do; see docs/embedded.md.
+-- The catalog of the embedded lake. It records each table's current metadata file, using the schema of Iceberg's JDBC
+-- catalog, and commits atomically with the rest of the database. Other programs can use it as a JDBC or SQL catalog.
 
 CREATE SCHEMA IF NOT EXISTS coldfront_catalog;
 COMMENT ON SCHEMA coldfront_catalog IS 'ColdFront: Iceberg catalog of the embedded lake';
@@ -26,11 +26,11 @@ CREATE TABLE IF NOT EXISTS coldfront_catalog.iceberg_namespace_properties (
 COMMENT ON TABLE coldfront_catalog.iceberg_namespace_properties IS 'Iceberg namespaces';
 SELECT pg_catalog.pg_extension_config_dump('coldfront_catalog.iceberg_namespace_properties', '');
 
--- Archiver and compactor commit there by themselves.
+-- The archiver and the compactor commit to these tables directly.
 GRANT USAGE ON SCHEMA coldfront_catalog TO coldfront_admin;
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA coldfront_catalog TO coldfront_admin;
 
--- The directory of the embedded lake; NULL where another catalog is configured.
+-- Returns the warehouse location of the embedded lake, or NULL if a REST catalog is configured.
 CREATE OR REPLACE FUNCTION coldfront._embedded_warehouse() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_embedded_warehouse_wrapper';
 

@@ -1,4 +1,4 @@
--- The access path: a foreign data wrapper and its one server.
+-- The foreign data wrapper through which cold rows are accessed, and its only server.
 
 CREATE OR REPLACE FUNCTION coldfront._fdw_handler() RETURNS fdw_handler
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_fdw_handler';
@@ -15,7 +15,7 @@ $$;
 CREATE SERVER IF NOT EXISTS coldfront FOREIGN DATA WRAPPER coldfront;
 COMMENT ON SERVER coldfront IS 'The ColdFront engine';
 
--- Holds the lake's credentials, see coldfront.storage_secret, and goes with the server.
+-- This mapping stores the credentials (see coldfront.storage_secret). It is dropped automatically with the server.
 CREATE USER MAPPING IF NOT EXISTS FOR PUBLIC SERVER coldfront;
 UPDATE pg_catalog.pg_depend SET deptype = 'a'
  WHERE classid = 'pg_catalog.pg_user_mapping'::pg_catalog.regclass AND refclassid = 'pg_catalog.pg_foreign_server'::pg_catalog.regclass

@@ -1,12 +1,12 @@
--- Write serialisation. On one node a table's writers queue on a transaction-scoped advisory lock of the whole cluster,
--- key hashtextextended('coldfront_iceberg:' || reference, 0).
+-- Write serialization. On a single server, the writers of a table queue on a cluster-wide, transaction-level advisory
+-- lock whose key is hashtextextended('coldfront_iceberg:' || reference, 0).
 
 CREATE OR REPLACE FUNCTION coldfront._reject_on_standby() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_is_in_recovery() THEN
-        RAISE EXCEPTION 'coldfront: this server is a standby and cannot change cold tables'
-            USING ERRCODE = '25006', HINT = 'Run it on the primary.';
+        RAISE EXCEPTION 'coldfront: cannot modify cold tables on a standby'
+            USING ERRCODE = '25006', HINT = 'Run the statement on the primary.';
     END IF;
 END
 $$;
@@ -14,8 +14,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_lock(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_claim_iceberg_lock_wrapper';
 
--- Locks of programs, like the writers' of the whole cluster, because its databases may share a lake. They end with the
--- session, or with the transaction.
+-- Locks for the archiver and the compactor. Like write locks they are cluster-wide, because several databases may share
+-- a lake. They are released at the end of the session or the transaction.
 CREATE OR REPLACE FUNCTION coldfront._try_session_lock(p_key bigint) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_try_session_lock_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._session_unlock(p_key bigint) RETURNS boolean
@@ -23,23 +23,25 @@ CREATE OR REPLACE FUNCTION coldfront._session_unlock(p_key bigint) RETURNS boole
 CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_lock_wrapper';
 
--- Who has used one of these relations for longest, and for how many seconds; whoever only reads them counts if p_by_readers.
--- Autovacuum gives way to whoever queues for a second, so it does not count; a prepared transaction may stay for ever. Runs
--- as its owner, because a role that moves partitions need not see what others do.
+-- Returns the oldest transaction that holds a lock on any of these relations, and its age in seconds. Readers count
+-- only if p_by_readers is set. Autovacuum is ignored, because it yields to a waiter after a second. A prepared
+-- transaction may never end, so its age is infinite. The function is SECURITY DEFINER because the archiver's role may
+-- not be allowed to see other sessions.
 CREATE OR REPLACE FUNCTION coldfront._longest_holder(p_relations oid[], p_by_readers boolean, OUT pid integer, OUT seconds double precision)
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT l.pid, CASE WHEN l.pid IS NULL THEN 'infinity' ELSE extract(epoch FROM clock_timestamp() - a.xact_start) END
       FROM pg_locks AS l LEFT JOIN pg_stat_activity AS a ON a.pid = l.pid
      WHERE l.locktype = 'relation' AND l.granted AND l.relation = ANY (p_relations)
        AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-       -- SERIALIZABLE notes what was read in this way, which keeps nobody out.
+       -- The predicate locks of SERIALIZABLE block nothing.
        AND l.mode <> 'SIReadLock' AND (p_by_readers OR l.mode NOT IN ('AccessShareLock', 'RowShareLock'))
        AND l.pid IS DISTINCT FROM pg_backend_pid() AND a.backend_type IS DISTINCT FROM 'autovacuum worker'
      ORDER BY 2 DESC NULLS LAST LIMIT 1;
 $$;
 
--- Whether others that have read a relation may yet write to it: 'waiting' if one waits for this session, which keeps writers
--- out, 'open' if one has begun a transaction of several statements, else NULL. Runs as its owner, as above.
+-- Reports whether other transactions that have read a relation might still write to it. Returns 'waiting' if one is
+-- blocked by this session, 'open' if one is in a multi-statement transaction, and NULL otherwise. The function is
+-- SECURITY DEFINER so that it can see other sessions.
 CREATE OR REPLACE FUNCTION coldfront._readers_that_may_write(p_relation regclass) RETURNS text
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT max(CASE WHEN pg_backend_pid() = ANY (pg_blocking_pids(l.pid)) THEN 'waiting'
@@ -49,13 +51,13 @@ CREATE OR REPLACE FUNCTION coldfront._readers_that_may_write(p_relation regclass
        AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database());
 $$;
 
--- Keeps everybody out of one relation, and of nothing that it reads or consists of.
+-- Locks one relation exclusively, without recursing to its partitions or underlying tables.
 CREATE OR REPLACE FUNCTION coldfront._lock_relation(p_relation regclass) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_relation_wrapper';
 
--- Keeps everybody out of a relation and of what it consists of. Its own lock, or that of the relation to begin with, is
--- waited for as long as the caller's lock_timeout says, the others only briefly: who has one of them may be waiting for the
--- first, and would be told of a deadlock after deadlock_timeout.
+-- Locks a relation exclusively, including its partitions and underlying tables. The wait for p_first is limited by the
+-- caller's lock_timeout. The remaining waits are short, because a holder of those locks may be waiting for p_first and
+-- would get a deadlock error after deadlock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._lock_out(p_relation regclass, p_first regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -76,12 +78,12 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront._claim_iceberg_external IS
-    'Holds a table''s write claim for the rest of the transaction, for a program that commits to the catalog itself';
+    'Holds a table''s write lock until the end of the transaction, for a program that commits directly to the catalog';
 
 CREATE OR REPLACE FUNCTION coldfront._exec_iceberg_with_claim(p_ref text, p_sql text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exec_iceberg_with_claim_wrapper';
 COMMENT ON FUNCTION coldfront._exec_iceberg_with_claim IS
-    'Runs an engine statement that changes a table under its claim; returns the rows changed';
+    'Runs an engine statement under a table''s write lock and returns the number of rows changed';
 
 CREATE OR REPLACE FUNCTION coldfront._drop_lake_table(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drop_lake_table_wrapper';
@@ -95,7 +97,7 @@ CREATE OR REPLACE FUNCTION coldfront._lake_head(p_ref text) RETURNS bigint
 CREATE OR REPLACE FUNCTION coldfront._lake_obstacle(p_ref text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_obstacle_wrapper';
 
--- Columns of a table that another program made, by which the engine would leave out files that have the rows.
+-- Returns the columns of an adopted table on which the engine would wrongly prune files that contain matching rows.
 CREATE OR REPLACE FUNCTION coldfront._lake_misplaced(p_ref text) RETURNS text[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_misplaced_wrapper';
 
@@ -104,4 +106,4 @@ CREATE OR REPLACE FUNCTION coldfront._lake_has_snapshot(p_ref text, p_snapshot b
 
 CREATE OR REPLACE FUNCTION coldfront.ensure_attached() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'ensure_attached_wrapper';
-COMMENT ON FUNCTION coldfront.ensure_attached IS 'Makes sure that the engine has the Iceberg catalog attached as ice, and that the catalog answers';
+COMMENT ON FUNCTION coldfront.ensure_attached IS 'Attaches the Iceberg catalog to the engine as "ice" if necessary, and checks that the catalog responds';

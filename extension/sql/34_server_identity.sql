@@ -1,4 +1,4 @@
--- Tells a database from its copies. Only the owner of a table may remove its files: see 36_lake_owner.sql.
+-- Distinguishes a database from its copies. Only the owner of a table may remove its files; see 36_lake_owner.sql.
 --
 -- A database is identified as <system identifier>/<database OID>/<timeline>/<stamp of the data directory>, and its server by the
 -- same string without the OID. Every kind of copy changes one of the parts. Failover and pg_upgrade do too, so the server that

@@ -1,9 +1,12 @@
--- Whose a table in the lake is. A copy of a database (TEMPLATE, a base backup, a restored dump) has the same registry and
--- reads the same tables, but takes for left-overs what the original archives after the copy was made, and the other way round.
--- So each table has a property, coldfront.owner, with a random token that only the database knows which archived last. It
--- is renewed for each range, with the export and after the cutover, and noted here first, in an earlier transaction:
--- a copy that was made before does not know it, and a crash leaves the lake with one that is known. Whatever removes rows on
--- the strength of what this database knows asks here first. Reads and statements of applications do not.
+-- Ownership of Iceberg tables.
+--
+-- A copy of a database (from TEMPLATE, a base backup or a dump) has the same registry and reads the same tables. Each
+-- of the two would mistake the rows that the other archives later for leftovers. To prevent this, the table property
+-- coldfront.owner holds a random token that is known only to the database that archived most recently.
+--
+-- The token is renewed for each range, during the export and after the cutover, so earlier copies do not know it. It is
+-- first recorded here in a separate transaction, so a crash never leaves an unknown token in the lake. Operations that
+-- remove rows based on this database's state check ownership first. Application reads and writes do not.
 
 CREATE OR REPLACE FUNCTION coldfront._database_id(p_name name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -12,23 +15,23 @@ $$;
 
 CREATE TABLE IF NOT EXISTS coldfront.lake_token (
     iceberg_table text PRIMARY KEY,
-    -- Those that the table may have; it is to have the last one.
+    -- The tokens that the table may currently have. The last one is the intended one.
     tokens        text[] NOT NULL,
     noted_by      text NOT NULL DEFAULT coldfront._owner_id()
 );
--- Releases before 0.3.0 had another default.
+-- Releases before 0.3.0 had a different default.
 ALTER TABLE coldfront.lake_token ALTER noted_by SET DEFAULT coldfront._owner_id();
-COMMENT ON TABLE coldfront.lake_token IS 'By what this database knows its own tables in the lake';
+COMMENT ON TABLE coldfront.lake_token IS 'Tokens by which this database recognizes the Iceberg tables that it owns';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.lake_token', '');
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.lake_token TO coldfront_admin;
 
--- Which table of this name the catalog has, by Iceberg's uuid; see coldfront.tiered_views.table_uuid.
+-- Returns the UUID of the table that the catalog has under this name. See coldfront.tiered_views.table_uuid.
 CREATE OR REPLACE FUNCTION coldfront._lake_uuid(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT r ->> 'value' FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.table-uuid''', p_ref)) AS r;
 $$;
 
--- Lets the table of a relation be any one of its name; true if the catalog has another one than before.
+-- Clears the table UUID recorded for a relation. Returns true if the catalog now has a different table of that name.
 CREATE OR REPLACE FUNCTION coldfront._unbind(p_ref text) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -44,14 +47,14 @@ EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
 END
 $$;
 
--- Notes the next token of a table, which an export or _hold_lake_table gives it.
+-- Records a table's next token. An export or _hold_lake_table then writes it to the table.
 CREATE OR REPLACE FUNCTION coldfront._note_token(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO coldfront.lake_token AS t (iceberg_table, tokens) VALUES (p_ref, ARRAY[gen_random_uuid()::text])
         ON CONFLICT (iceberg_table) DO UPDATE SET tokens = t.tokens || excluded.tokens;
 $$;
 
--- The token that a table has, or is to have next.
+-- Returns the most recently recorded token, which may not have been written to the table yet.
 CREATE OR REPLACE FUNCTION coldfront._last_token(p_ref text) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT tokens[cardinality(tokens)] FROM coldfront.lake_token WHERE iceberg_table = p_ref;
@@ -62,7 +65,7 @@ CREATE OR REPLACE FUNCTION coldfront._token_option(p_ref text) RETURNS text
     SELECT format('(''coldfront.owner'' = %L)', coldfront._last_token(p_ref));
 $$;
 
--- The token that a table has; NULL if it has none, or is gone.
+-- Returns the token stored in the Iceberg table, or NULL if the table has none or does not exist.
 CREATE OR REPLACE FUNCTION coldfront._lake_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -73,15 +76,15 @@ EXCEPTION WHEN undefined_table THEN
 END
 $$;
 
--- Whether a table with this token is another database's. One without was made before there were any, or by another program.
--- Beside the original, in one cluster, a copy is known as one from the beginning.
+-- Returns true if a table with this token belongs to another database. A table without a token predates tokens or was
+-- created by another program. A copy in the same cluster as its original is recognized even before the token changes.
 CREATE OR REPLACE FUNCTION coldfront._is_foreign(p_ref text, p_token text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p_token IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.lake_token AS t WHERE t.iceberg_table = p_ref AND p_token = ANY (t.tokens)
         AND NOT EXISTS (SELECT FROM pg_database AS d WHERE d.datname <> current_database() AND starts_with(t.noted_by || '/', coldfront._database_id(d.datname) || '/')));
 $$;
 
--- Raises if a table is another database's; returns its token.
+-- Returns a table's token, or raises an error if the table belongs to another database.
 CREATE OR REPLACE FUNCTION coldfront._refuse_foreign(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -92,7 +95,7 @@ BEGIN
 END
 $$;
 
--- The same for a token that was read already.
+-- Like _refuse_foreign, for a caller that has already read the token.
 CREATE OR REPLACE FUNCTION coldfront._refuse_foreign_token(p_ref text, p_token text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -108,16 +111,16 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
-    RAISE EXCEPTION 'coldfront: the Iceberg table of %.% belongs to another database: this one is a copy, or was restored from a backup',
+    RAISE EXCEPTION 'coldfront: the Iceberg table of %.% belongs to another database',
         quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-        USING ERRCODE = '55000', DETAIL = 'Each of the two would remove rows and files that the other one needs.',
-            HINT = format('Leave archiving and maintenance to the other one, and drop the relation here with coldfront.drop_iceberg_table(%L, %L, false), which spares the lake. '
-                'If this database takes the place of the other one: SELECT coldfront.take_over(%1$L, %2$L), or coldfront-archiver take-over.',
+        USING ERRCODE = '55000', DETAIL = 'This database is a copy or was restored from a backup. Each database would remove rows and files that the other needs.',
+            HINT = format('Run archiving and maintenance only in the other database, and drop the relation here with coldfront.drop_iceberg_table(%L, %L, false), which keeps the Iceberg table. '
+                'If this database replaces the other one, run SELECT coldfront.take_over(%1$L, %2$L) or coldfront-archiver take-over.',
                 v_entry.schema_name, v_entry.table_name);
 END
 $$;
 
--- The token that an export gives a table, which has to be this database's.
+-- Checks that this database owns the table, and returns the token that an export must write.
 CREATE OR REPLACE FUNCTION coldfront._next_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -126,7 +129,7 @@ BEGIN
 END
 $$;
 
--- Makes sure of the table of a relation, and gives it the last token that was noted.
+-- Checks that this database owns a relation's Iceberg table, and writes the latest recorded token to it.
 CREATE OR REPLACE FUNCTION coldfront._hold_lake_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -142,14 +145,14 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._give_token(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- What the last token is can change until the claim is there.
+    -- The latest token can change until the write lock is held.
     PERFORM coldfront._claim_iceberg_lock(p_ref);
     PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET %s', p_ref, coldfront._token_option(p_ref)));
     UPDATE coldfront.lake_token SET tokens = tokens[cardinality(tokens):] WHERE iceberg_table = p_ref;
 END
 $$;
 
--- Lets a table of this database go; another one may take it then.
+-- Gives up ownership of a table, so that another database can take it.
 CREATE OR REPLACE FUNCTION coldfront._disown(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -165,8 +168,9 @@ BEGIN
 END
 $$;
 
--- Whether a drop leaves the lake's table alone, as another relation's or database's. Raises if its objects were to go. A drop cannot be
--- undone, so a copy may not do it either while it and the original still look alike.
+-- Returns true if a drop must keep the Iceberg table because it belongs to another relation or database, and raises an
+-- error if a purge was requested in that case. A drop is irreversible, so a copy may not drop the table even while its
+-- token is still current.
 CREATE OR REPLACE FUNCTION coldfront._drop_spares(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -176,8 +180,8 @@ DECLARE
         AND (v_other OR coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) OR NOT coldfront._owns_files(p_ref));
 BEGIN
     IF v_other AND p_purge THEN
-        RAISE EXCEPTION 'coldfront: the Iceberg catalog has another table % than the one that the relation was made from', p_ref USING ERRCODE = '55000',
-            HINT = 'Set coldfront.lakekeeper_endpoint and coldfront.warehouse to what they were for this relation; or drop it with p_purge = false, which spares this table.';
+        RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref USING ERRCODE = '55000',
+            HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, or drop the relation with p_purge = false, which keeps this Iceberg table.';
     ELSIF v_foreign AND p_purge THEN
         PERFORM coldfront._raise_foreign(p_ref);
     ELSIF v_foreign AND NOT v_other THEN
@@ -187,7 +191,7 @@ BEGIN
 END
 $$;
 
--- One transaction is enough here: if a crash leaves the lake with a token that nobody knows, it is done again.
+-- One transaction is enough here. If a crash leaves an unknown token in the lake, the user can repeat the call.
 CREATE OR REPLACE FUNCTION coldfront.take_over(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -198,20 +202,20 @@ BEGIN
     SELECT iceberg_table, is_writable INTO v_ref, v_is_writable FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views.';
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     ELSIF NOT v_is_writable THEN
-        -- Another program's.
+        -- Another program writes this table, so its token is left unchanged.
         PERFORM coldfront._unbind(v_ref);
         UPDATE coldfront.tiered_views SET table_uuid = coldfront._lake_uuid(v_ref) WHERE iceberg_table = v_ref;
         PERFORM coldfront._take_files(v_ref);
         RETURN;
     END IF;
-    -- The end of the transaction binds it to the table that is there now.
+    -- At commit, the relation is bound to the table that the catalog has now.
     IF coldfront._unbind(v_ref) AND (coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref))
-            -- A drain of which nobody knows whether that table has it.
+            -- It is unknown whether this drain committed in the former table.
             OR EXISTS (SELECT FROM coldfront.joint_commit WHERE iceberg_table = v_ref AND settled_by < 0)) THEN
-        RAISE EXCEPTION 'coldfront: rows of %.% were changed that are not in its former Iceberg table yet', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '55000', HINT = 'Set coldfront.lakekeeper_endpoint and coldfront.warehouse to what they were, and run coldfront.drain() first.';
+        RAISE EXCEPTION 'coldfront: %.% has changes that have not been drained to its former Iceberg table', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000', HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, and run coldfront.drain() first.';
     END IF;
     PERFORM coldfront._put_aside(p_schema, p_table, v_ref);
     PERFORM coldfront._note_token(v_ref);
@@ -219,4 +223,4 @@ BEGIN
     PERFORM coldfront._take_files(v_ref);
 END
 $$;
-COMMENT ON FUNCTION coldfront.take_over IS 'Makes the Iceberg table of a relation this database''s own, where a copy or a backup of the database goes on in its place';
+COMMENT ON FUNCTION coldfront.take_over IS 'Makes this database the owner of a relation''s Iceberg table, when a copy or a restored backup replaces the original';

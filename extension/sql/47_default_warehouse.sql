@@ -69,7 +69,7 @@ CREATE OR REPLACE FUNCTION coldfront._delta_of_entry(p coldfront_catalog.iceberg
     SELECT coldfront._delta(foreign_table) FROM coldfront.tiered_views WHERE p.catalog_name = 'ice' AND iceberg_table = coldfront._table_ref(p.table_namespace, p.table_name);
 $$;
 
--- Follows each commit to a table with the short layout (common/warehouse/src/layout.rs), whichever client makes it. The function
+-- Follows each commit to a table with the short layout (common/lake/src/embedded/layout.rs), whichever client makes it. The function
 -- runs as its owner to read files. The pattern confines it to one directory of the warehouse, and the caller sees none of the content.
 CREATE OR REPLACE FUNCTION coldfront._follow_catalog_change() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -81,7 +81,7 @@ BEGIN
     IF v_parts[1] = coldfront._default_warehouse() THEN
         PERFORM coldfront._save_for_backup(v_parts[2], coldfront._base_backup_start());
     END IF;
-    -- The transaction may have changed rows of its own data files, which the commit has moved (common/warehouse/src/flatten.rs).
+    -- The transaction may have changed rows of its own data files, which the commit has moved (common/lake/src/embedded/flatten.rs).
     IF v_parts[1] = coldfront._embedded_warehouse() AND (pg_stat_file(v_table || '/pgsql_tmp', true)).isdir THEN
         v_delta := coldfront._delta_of_entry(NEW);
         IF pg_stat_get_xact_tuples_inserted(v_delta) > 0 OR (v_delta IS NOT NULL AND NOT current_setting('track_counts')::boolean) THEN

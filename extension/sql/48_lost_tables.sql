@@ -11,7 +11,7 @@ BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name USING ERRCODE = '42P01', HINT = 'See coldfront.tiered_views.';
+        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry), coldfront._await_relocation();
     PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);

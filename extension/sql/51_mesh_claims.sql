@@ -1,6 +1,7 @@
--- Writers of several servers take turns at a cold table (docs/bakery.md). The rows travel by logical replication, where an error
--- would stop it: so nothing here has a unique key, what fires on the other side raises nothing, and a server changes its own rows
--- only. It does so on the loopback, a connection to itself, and never in the transaction that applies others' changes.
+-- The protocol that serializes the writers of a cold table across servers (docs/internals/bakery.md). Its rows are sent
+-- by logical replication, which stops on any error. For that reason these tables have no unique keys, the replica
+-- triggers never raise errors, and each server modifies only its own rows. It does so over the loopback connection to
+-- itself, never in the apply worker's transaction.
 
 CREATE TABLE IF NOT EXISTS coldfront.claims (
     iceberg_table text COLLATE "C" NOT NULL,
@@ -9,55 +10,55 @@ CREATE TABLE IF NOT EXISTS coldfront.claims (
     -- First ticket of the transaction, which may claim several tables.
     transaction   bigint NOT NULL,
     pid           integer NOT NULL,
-    -- It did not wait for a silent peer.
+    -- True if the writer proceeded without waiting for an unresponsive peer.
     is_ahead      boolean NOT NULL DEFAULT false,
     -- Transactions that wait for this one on its own server.
     holds_up      bigint[] NOT NULL DEFAULT '{}'
 );
 ALTER TABLE coldfront.claims REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS claims_ticket ON coldfront.claims (ticket);
-COMMENT ON TABLE coldfront.claims IS 'Transactions of all servers of the mesh that write a cold table, or wait for it';
+COMMENT ON TABLE coldfront.claims IS 'Transactions on any server of the mesh that hold or are waiting for a table''s write lock';
 
 CREATE TABLE IF NOT EXISTS coldfront.claim_acks (
     iceberg_table text COLLATE "C" NOT NULL,
     ticket        bigint NOT NULL,
-    -- Who acks.
+    -- The server that sent the acknowledgment.
     node          smallint NOT NULL,
     is_taken_back boolean NOT NULL DEFAULT false
 );
 ALTER TABLE coldfront.claim_acks REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS claim_acks_ticket ON coldfront.claim_acks (ticket);
-COMMENT ON TABLE coldfront.claim_acks IS 'Servers that let a claim go first';
+COMMENT ON TABLE coldfront.claim_acks IS 'Acknowledgments by which servers allow a claim to proceed';
 
--- Lost in a crash: then who waits asks again.
+-- Losing these rows in a crash is harmless, because waiting servers repeat their requests.
 CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.deferred_acks (
     iceberg_table text COLLATE "C" NOT NULL,
     ticket        bigint NOT NULL
 );
-COMMENT ON TABLE coldfront.deferred_acks IS 'Claims of others that wait for one of this server';
+COMMENT ON TABLE coldfront.deferred_acks IS 'Claims of other servers that are waiting for a claim of this server';
 
--- Peers that were waited for in vain, and the last sign of life they had given.
+-- Peers that did not respond in time, with their last heartbeat.
 CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.silent_peers (
     node smallint NOT NULL,
     sign bigint NOT NULL
 );
 
--- The highest ticket that this server has seen of any server.
+-- The highest ticket that this server has seen from any server.
 CREATE SEQUENCE IF NOT EXISTS coldfront.highest_ticket;
 
 CREATE OR REPLACE FUNCTION coldfront._bakery_armed() RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_bakery_armed_wrapper';
-COMMENT ON FUNCTION coldfront._bakery_armed IS 'Whether writers of this server wait for those of others; raises where a setting for it is missing';
+COMMENT ON FUNCTION coldfront._bakery_armed IS 'Returns true if write locks are coordinated with other servers; raises an error if a required setting is missing';
 
--- Whoever may run it is whoever coldfront.loopback_dsn names.
+-- EXECUTE on this function confers the privileges of the role in coldfront.loopback_dsn.
 CREATE OR REPLACE FUNCTION coldfront._loopback(p_sql text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_loopback_wrapper';
-COMMENT ON FUNCTION coldfront._loopback IS 'Runs a statement in a transaction of its own; returns the first column of its first row';
+COMMENT ON FUNCTION coldfront._loopback IS 'Runs a statement in a separate transaction and returns the first column of its first row';
 
 CREATE OR REPLACE FUNCTION coldfront._node_of(p_ticket bigint) RETURNS integer
     LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_node_of_wrapper';
 
--- What runs on the loopback.
+-- These functions run on the loopback connection.
 CREATE OR REPLACE FUNCTION coldfront._insert_claim(p_ref text, p_transaction bigint, p_pid integer) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_insert_claim_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._answer_claim(p_ref text, p_ticket bigint) RETURNS void
@@ -71,19 +72,19 @@ CREATE OR REPLACE FUNCTION coldfront._ask_again(p_ticket bigint) RETURNS boolean
 CREATE OR REPLACE FUNCTION coldfront._has_turn(p_ref text, p_ticket bigint) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_turn_wrapper';
 
--- The end of a transaction can take in no rows, not even an empty one.
+-- This is a procedure because the end-of-transaction callback cannot receive a result row, even an empty one.
 CREATE OR REPLACE PROCEDURE coldfront._release(p_ref text, p_ticket bigint)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$ SELECT coldfront._release_claim(p_ref, p_ticket) $$;
 
 CREATE OR REPLACE FUNCTION coldfront._forget_claim(p_ticket bigint) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    -- Nobody waits for this to be on disk.
+    -- This cleanup does not need to be durable.
     SELECT set_config('synchronous_commit', 'off', true);
     DELETE FROM coldfront.claim_acks WHERE ticket = p_ticket;
     DELETE FROM coldfront.deferred_acks WHERE ticket = p_ticket;
 $$;
 
--- A claim of another server has arrived, or asks again.
+-- Responds to a new or repeated claim from another server.
 CREATE OR REPLACE FUNCTION coldfront._on_claim_apply() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -92,13 +93,13 @@ BEGIN
     END IF;
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'coldfront: server % waits for its turn at %, and this one cannot answer: %', NEW.node, NEW.iceberg_table, SQLERRM
-        USING HINT = 'It asks again each second.';
+    RAISE WARNING 'coldfront: could not respond to the request of server % for the write lock on %: %', NEW.node, NEW.iceberg_table, SQLERRM
+        USING HINT = 'That server repeats its request every second.';
     RETURN NULL;
 END
 $$;
 
--- A claim of another server is gone, and what this one had to say to it.
+-- Removes this server's acknowledgments of a claim that another server has released.
 CREATE OR REPLACE FUNCTION coldfront._on_claim_release() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -107,12 +108,12 @@ BEGIN
     END IF;
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'coldfront: acks to a claim of server % stay behind: %', OLD.node, SQLERRM;
+    RAISE WARNING 'coldfront: could not remove acknowledgments for a claim of server %: %', OLD.node, SQLERRM;
     RETURN NULL;
 END
 $$;
 
--- Acks go to all servers, but are for one.
+-- Acknowledgments are replicated to every server. Keep only those addressed to this one.
 CREATE OR REPLACE FUNCTION coldfront._on_ack_apply() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

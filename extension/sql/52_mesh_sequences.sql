@@ -1,7 +1,7 @@
--- Sequences of serial columns on the servers of a mesh. Each server numbers by itself, so that INSERT waits for none: the one where
--- the column was made from 1 on, the others from their number times a million millions.
+-- Sequences of serial columns in a mesh. Each server generates values independently, so INSERT never waits for a peer.
+-- The server that created the column starts at 1, and every other server at its node number times 10^12.
 
--- What others have to know of the sequences that belong to a relation.
+-- Describes the sequences owned by a relation for replication to other servers.
 CREATE OR REPLACE FUNCTION coldfront._describe_sequences(p_relation regclass) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -13,7 +13,8 @@ BEGIN
 END
 $$;
 
--- Makes those that are missing, before the relation is made; and keeps the others, which went with it otherwise.
+-- Runs before a relation is re-created. Creates missing sequences, and detaches existing ones so that they are not
+-- dropped with the old relation.
 CREATE OR REPLACE FUNCTION coldfront._keep_described_sequences(p_is jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -28,14 +29,15 @@ BEGIN
         ELSIF v_is ->> 'type' = 'bigint' THEN
             EXECUTE format('CREATE SEQUENCE %s START %s', v_name, coldfront._node() * 1000000000000);
         ELSE
-            RAISE EXCEPTION 'column "%" is numbered by the sequence %, whose type % has no room for numbers of each server', v_is ->> 'column', v_name, v_is ->> 'type'
+            RAISE EXCEPTION 'column "%" uses sequence %, whose type % is too small to give each server its own range', v_is ->> 'column', v_name, v_is ->> 'type'
                 USING ERRCODE = '55000';
         END IF;
     END LOOP;
 END
 $$;
 
--- Gives them back to the relation that was made, with its owner and their privileges; returns roles that are missing.
+-- Attaches the sequences to the re-created relation and sets their owner and privileges. Returns the roles that do not
+-- exist on this server.
 CREATE OR REPLACE FUNCTION coldfront._own_described_sequences(p_is jsonb) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,23 +1,24 @@
--- Cold relations appear on every server of a mesh. The server where one is made, changed or dropped publishes what it is, as a whole,
--- and each other one makes its own the same. The latest state wins, by a number that grows across all servers.
+-- Replication of table definitions in a mesh. The server that creates, alters or drops a cold relation publishes its
+-- complete definition, and the other servers apply it. The definition with the highest version wins; versions increase
+-- across all servers.
 
 CREATE TABLE IF NOT EXISTS coldfront.mesh_relations (
     iceberg_table text COLLATE "C" NOT NULL,
     version       bigint NOT NULL,
-    -- NULL: it was dropped.
+    -- NULL if the relation was dropped.
     description   jsonb,
-    -- Why this server does not have it so; NULL if it has. Who tells the others does not send this column.
+    -- Why this server has not applied the definition, or NULL if it has. This column is not replicated.
     trouble       text DEFAULT 'the change has just arrived'
 );
 ALTER TABLE coldfront.mesh_relations REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS mesh_relations_iceberg_table ON coldfront.mesh_relations (iceberg_table);
-COMMENT ON TABLE coldfront.mesh_relations IS 'Cold relations as the servers of the mesh have told each other';
+COMMENT ON TABLE coldfront.mesh_relations IS 'Definitions of cold relations, replicated between the servers of the mesh';
 
--- A number above all that this server has seen.
+-- Returns a ticket greater than any that this server has seen.
 CREATE OR REPLACE FUNCTION coldfront._new_ticket() RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_new_ticket_wrapper';
 
--- Privileges on a relation or its columns, as GRANT has them.
+-- Returns the privileges granted on a relation and its columns.
 CREATE OR REPLACE FUNCTION coldfront._grants(p_relation regclass) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_object('role', coalesce(r.rolname, 'public'), 'is_public', g.grantee = 0, 'column', g.name,
@@ -27,7 +28,7 @@ CREATE OR REPLACE FUNCTION coldfront._grants(p_relation regclass) RETURNS jsonb
       LEFT JOIN pg_roles AS r ON r.oid = g.grantee;
 $$;
 
--- What other servers have of a tiered relation: its cold rows, to read.
+-- Describes a tiered table for other servers, which get read-only access to its cold rows.
 CREATE OR REPLACE FUNCTION coldfront._describe_cold_rows(p_entry coldfront.tiered_views) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -53,7 +54,7 @@ BEGIN
 END
 $$;
 
--- What a relation is; NULL if there is none.
+-- Returns the definition of a relation, or NULL if it does not exist.
 CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('schema', t.schema_name, 'table', t.table_name, 'foreign_table', t.foreign_table, 'is_writable', t.is_writable,
@@ -84,7 +85,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
     UNION ALL SELECT coldfront._describe_cold_rows(t) FROM coldfront.tiered_views AS t WHERE t.iceberg_table = p_ref AND NOT t.is_iceberg_only;
 $$;
 
--- Rows that wait on a server have to find their columns again, whatever these are called elsewhere by then.
+-- Gives each column a stable ID, so that undrained rows can be matched to columns that another server has renamed.
 CREATE OR REPLACE FUNCTION coldfront._number_columns(p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -105,11 +106,12 @@ CREATE OR REPLACE FUNCTION coldfront._columns_by_number(p_foreign_table name) RE
      WHERE a.attrelid = to_regclass(format('coldfront_cold.%I', p_foreign_table)) AND NOT a.attisdropped AND o.option_name = 'id';
 $$;
 
--- Whether a relation has other columns or constraints here than on other servers, or is gone there.
+-- Returns true if a relation's columns or constraints differ from the replicated definition, or another server dropped
+-- it.
 CREATE OR REPLACE FUNCTION coldfront._is_behind_news(p_ref text) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- These change nothing about its rows.
+    -- These keys do not affect the rows.
     v_aside text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,maintenance}';
     v_news  jsonb := (SELECT description FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1);
 BEGIN
@@ -117,8 +119,8 @@ BEGIN
 END
 $$;
 
--- What others have to know of a relation, which they know as `p_known`. What this server could not follow, by `p_trouble`, is no
--- news of its own: it would undo what others did.
+-- Returns the definition to publish, given the last replicated one, p_known. Differences that exist only because this
+-- server could not apply p_known (see p_trouble) are omitted, since publishing them would undo another server's change.
 CREATE OR REPLACE FUNCTION coldfront._news_of_relation(p_ref text, p_known jsonb, p_trouble text) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -138,7 +140,8 @@ BEGIN
 END
 $$;
 
--- Tells the others of a relation, if there are any and it is not as they know it. Whoever changes one may not see these tables.
+-- Publishes a relation's definition if this server is in a mesh and the definition has changed. The function is
+-- SECURITY DEFINER because the role that alters a relation may not have access to these tables.
 CREATE OR REPLACE FUNCTION coldfront._publish_relation(p_ref text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -177,12 +180,13 @@ BEGIN
 END
 $$;
 
--- At COMMIT: the registry changes before the relation does.
+-- The trigger is deferred to COMMIT, because the registry changes before the relation does.
 DROP TRIGGER IF EXISTS publish_relation ON coldfront.tiered_views;
 CREATE CONSTRAINT TRIGGER publish_relation AFTER INSERT OR UPDATE OR DELETE ON coldfront.tiered_views
     DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION coldfront._on_registry_change();
 
--- GRANT and ALTER do not say which relation they were for, and are made of several steps: it is published at COMMIT, too.
+-- GRANT and ALTER do not report which relation they changed, and can take several steps. This touches the registry row
+-- of each changed relation, so that it is published at COMMIT.
 CREATE OR REPLACE FUNCTION coldfront._on_relation_ddl() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -204,8 +208,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._refuse_away_from_home() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RAISE EXCEPTION 'coldfront: the cold rows of % belong to a tiered relation of server %, and can only be read here', TG_ARGV[0], TG_ARGV[1]
-        USING ERRCODE = '25006', HINT = 'Write on that server.';
+    RAISE EXCEPTION 'coldfront: cannot modify % on this server because it is a tiered table of server %', TG_ARGV[0], TG_ARGV[1]
+        USING ERRCODE = '25006', HINT = 'Run the statement on that server. Other servers can only read the cold rows.';
 END
 $$;
 
@@ -215,7 +219,7 @@ CREATE OR REPLACE FUNCTION coldfront._forget_relation(p_ref text) RETURNS void
 DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
-    -- Without its row the guard lets the view go.
+    -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND is_iceberg_only RETURNING * INTO v_entry;
     IF FOUND THEN
         PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
@@ -247,7 +251,7 @@ BEGIN
     IF p_is ? 'home' THEN
         EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT
             EXECUTE FUNCTION coldfront._refuse_away_from_home(%L, %L)', p_is ->> 'foreign_table', v_view, p_is ->> 'home');
-        EXECUTE format('COMMENT ON VIEW %s IS %L', v_view, format('Cold rows, to read, of a tiered relation of server %s', p_is ->> 'home'));
+        EXECUTE format('COMMENT ON VIEW %s IS %L', v_view, format('Read-only cold rows of a tiered table of server %s', p_is ->> 'home'));
     ELSIF NOT (p_is ->> 'is_writable')::boolean THEN
         PERFORM coldfront._make_read_only((p_is ->> 'foreign_table')::name);
     END IF;
@@ -261,7 +265,7 @@ BEGIN
 END
 $$;
 
--- Grants and revokes what it takes for a relation or sequence to have the privileges of `p_grants`; returns roles that are missing.
+-- Grants and revokes privileges on a relation or sequence to match p_grants. Returns the roles that do not exist here.
 CREATE OR REPLACE FUNCTION coldfront._agree_on_grants(p_relation text, p_grants jsonb) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -287,7 +291,8 @@ BEGIN
 END
 $$;
 
--- Owner and privileges, of the roles that this server has; returns the others.
+-- Applies the owner and the privileges for the roles that exist here. Returns a message listing the other roles, or
+-- NULL.
 CREATE OR REPLACE FUNCTION coldfront._grant_relation(p_is jsonb) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -308,7 +313,8 @@ BEGIN
 END
 $$;
 
--- The default of a column for rows that were there before it, NULL if that runs functions of users: who follows news may do all.
+-- Returns the default with which a new column is filled in existing rows. Returns NULL if the default calls
+-- user-defined code, because replicated definitions are applied with superuser privileges.
 CREATE OR REPLACE FUNCTION coldfront._own_default(p_relation regclass, p_column smallint) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     -- A delta has the base type of a domain, so the domain's default has to be stated too.
@@ -320,7 +326,8 @@ CREATE OR REPLACE FUNCTION coldfront._own_default(p_relation regclass, p_column 
                           AND (u.refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass) OR t.typtype <> 'e'));
 $$;
 
--- Gives a delta the name and the columns of its relation, which was made anew; its rows stay. `p_before` has the columns of before.
+-- Gives a delta the name and columns of its re-created relation, keeping its rows. p_before is the previous name, and
+-- p_columns maps column IDs to the previous column names.
 CREATE OR REPLACE FUNCTION coldfront._follow_columns(p_before name, p_now name, p_columns jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -331,7 +338,7 @@ BEGIN
     IF p_before <> p_now THEN
         EXECUTE format('ALTER TABLE coldfront_delta.%I RENAME TO %I', p_before, p_now);
     END IF;
-    -- Two may have taken each other's names.
+    -- Use temporary names, because two columns may have swapped names.
     FOR v_renamed IN SELECT b.value AS before, n.value AS now, b.key AS aside FROM jsonb_each_text(p_columns) AS b
                        JOIN jsonb_each_text(coldfront._columns_by_number(p_now)) AS n USING (key) WHERE b.value <> n.value LOOP
         EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, v_renamed.before, v_renamed.aside);
@@ -352,7 +359,8 @@ BEGIN
 END
 $$;
 
--- Writes rows where other servers write them; returns why it does not yet. Rows that wait have to be in the lake before.
+-- Switches to the write path that the other servers use, draining first if necessary. Returns the reason if the switch
+-- has to wait.
 CREATE OR REPLACE FUNCTION coldfront._follow_write_path(p_ref text, p_is jsonb, p_may_drain boolean) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -363,9 +371,9 @@ BEGIN
     ELSIF p_is ->> 'write_path' = 'wal' THEN
         PERFORM coldfront._create_delta(v_table);
     ELSE
-        -- That waits for other servers, of which who applies their news may not.
+        -- A drain waits for other servers, which the apply worker must not do.
         IF NOT p_may_drain THEN
-            RETURN 'rows that were written here go to the lake first';
+            RETURN 'rows written on this server must be drained first';
         END IF;
         PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_table)::regclass);
         PERFORM coldfront._leave_wal(v_table, p_ref);
@@ -375,7 +383,7 @@ BEGIN
 END
 $$;
 
--- Makes the relation of an Iceberg table what the latest news say. What cannot be done now is tried again by _merge_relations.
+-- Applies the latest replicated definition of a relation. If that fails, _merge_relations retries it later.
 CREATE OR REPLACE FUNCTION coldfront._merge_relation(p_ref text, p_may_wait boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -384,21 +392,21 @@ DECLARE
     v_version bigint;
     v_trouble text;
     v_columns jsonb := coldfront._columns_by_number(v_was ->> 'foreign_table');
-    -- What can change without the relation being made anew.
+    -- These keys can change without re-creating the relation.
     v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences}';
 BEGIN
     SELECT description, version INTO v_is, v_version FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1;
     IF v_is ? 'home' AND v_was IS NOT NULL THEN
-        -- It is not here what it is there.
+        -- The local relation is only a read-only view of a tiered table, so compare with the last applied definition.
         SELECT description INTO v_was FROM coldfront.mesh_relations
          WHERE iceberg_table = p_ref AND version < v_version AND trouble IS NULL ORDER BY version DESC LIMIT 1;
     END IF;
     DELETE FROM coldfront.mesh_relations WHERE iceberg_table = p_ref AND version < v_version;
     BEGIN
-        -- Whoever reads the relation must not hold up the claims that come after this.
+        -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
         IF v_is ? 'home' AND v_is - v_aside - 'query' = v_was - v_aside - 'query' THEN
-            -- Another cutoff.
+            -- Only the cutoff has changed.
             PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s', v_is ->> 'schema', v_is ->> 'table', v_is ->> 'query'));
         ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
             PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref);
@@ -422,22 +430,22 @@ BEGIN
     EXCEPTION WHEN OTHERS THEN
         v_trouble := SQLERRM;
         IF NOT EXISTS (SELECT FROM coldfront.mesh_relations WHERE iceberg_table = p_ref AND trouble = v_trouble) THEN
-            RAISE WARNING 'coldfront: %.% is not what it is on other servers: %', quote_ident(coalesce(v_is, v_was) ->> 'schema'),
-                quote_ident(coalesce(v_is, v_was) ->> 'table'), SQLERRM USING HINT = 'It is tried again. See coldfront.mesh_relations.';
+            RAISE WARNING 'coldfront: could not apply replicated definition of table %.%: %', quote_ident(coalesce(v_is, v_was) ->> 'schema'),
+                quote_ident(coalesce(v_is, v_was) ->> 'table'), SQLERRM USING HINT = 'The change will be retried. See coldfront.mesh_relations.';
         END IF;
     END;
     UPDATE coldfront.mesh_relations SET trouble = v_trouble WHERE iceberg_table = p_ref AND trouble IS DISTINCT FROM v_trouble;
 END
 $$;
 
--- News of a relation have arrived.
+-- Applies a definition that has arrived from another server.
 CREATE OR REPLACE FUNCTION coldfront._on_relation_apply() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._merge_relation(NEW.iceberg_table, false);
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'coldfront: news of % could not be followed: %', NEW.iceberg_table, SQLERRM;
+    RAISE WARNING 'coldfront: could not apply replicated definition of table %: %', NEW.iceberg_table, SQLERRM;
     RETURN NULL;
 END
 $$;
@@ -445,12 +453,12 @@ CREATE OR REPLACE TRIGGER on_relation_apply AFTER INSERT ON coldfront.mesh_relat
     FOR EACH ROW EXECUTE FUNCTION coldfront._on_relation_apply();
 ALTER TABLE coldfront.mesh_relations ENABLE REPLICA TRIGGER on_relation_apply;
 
--- Tries again what could not be done when the news came.
+-- Retries the definitions that could not be applied when they arrived.
 CREATE OR REPLACE FUNCTION coldfront._merge_relations() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF EXISTS (SELECT FROM coldfront.mesh_relations WHERE trouble IS NOT NULL) THEN
-        -- Nothing of it is news for others.
+        -- These changes must not be published again.
         PERFORM set_config('session_replication_role', 'replica', true);
         PERFORM coldfront._merge_relation(iceberg_table, true) FROM coldfront.mesh_relations WHERE trouble IS NOT NULL;
         PERFORM set_config('session_replication_role', 'origin', true);
@@ -458,7 +466,7 @@ BEGIN
 END
 $$;
 
--- All relations that a server knows, for one that joins it.
+-- Returns all known definitions, for a server that is joining this one.
 CREATE OR REPLACE FUNCTION coldfront._all_relations() RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(jsonb_build_object('ref', iceberg_table, 'version', version, 'is', description)), '[]') FROM coldfront.mesh_relations;
@@ -466,7 +474,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_relations(p_all jsonb) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
-    -- Their trigger does the rest.
+    -- The trigger on_relation_apply applies the inserted definitions.
     INSERT INTO coldfront.mesh_relations (iceberg_table, version, description)
     SELECT r ->> 'ref', (r ->> 'version')::bigint, nullif(r -> 'is', 'null') FROM jsonb_array_elements(p_all) AS r
      WHERE NOT EXISTS (SELECT FROM coldfront.mesh_relations AS m WHERE m.iceberg_table = r ->> 'ref' AND m.version >= (r ->> 'version')::bigint);

@@ -1,26 +1,26 @@
--- Tiered tables: what is configured, how far each table is archived, and what is on its way.
+-- The state of tiered tables: their configuration, their cutoffs and the ranges that are being archived.
 
 CREATE SCHEMA IF NOT EXISTS coldfront_archive;
 COMMENT ON SCHEMA coldfront_archive IS 'ColdFront: changes captured while partitions are archived';
 
--- The lifecycle of each partitioned table, by name so that it means the same on every node.
+-- The lifecycle of each partitioned table. Tables are identified by name, because OIDs differ between servers.
 CREATE TABLE IF NOT EXISTS coldfront.partition_config (
     schema_name          name NOT NULL,
     table_name           name NOT NULL,
     period               text NOT NULL CHECK (period IN ('monthly', 'weekly', 'daily', 'hourly')),
-    -- Rows older than this go to Iceberg; NULL: the partitions are managed and nothing is archived.
+    -- Rows older than this are moved to Iceberg. If NULL, partitions are managed but nothing is archived.
     hot_period           interval CHECK (hot_period >= interval '0'),
-    -- Rows older than this are deleted; NULL: never.
+    -- Rows older than this are deleted. If NULL, rows are kept forever.
     retention_period     interval CHECK (retention_period > interval '0'),
-    -- Periods ahead of the current one that have their partitions already.
+    -- The number of future periods for which partitions are created in advance.
     premake              integer NOT NULL DEFAULT 4 CHECK (premake BETWEEN 0 AND 1000),
     part_mode            text NOT NULL DEFAULT 'time' CHECK (part_mode IN ('time', 'id')),
     id_scheme            text CHECK (id_scheme IN ('snowflake', 'uuidv7')),
-    -- Moment that a snowflake's milliseconds count from.
+    -- The epoch of the timestamp in a snowflake ID.
     id_epoch             timestamptz NOT NULL DEFAULT '2023-01-01 00:00:00+00',
-    -- schema.table.column whose values each need a sub-tree, for tables LIST(key) -> RANGE(time).
+    -- For LIST(key) -> RANGE(time) tables, the schema.table.column whose values each need a list partition.
     sub_partition_source text,
-    -- What becomes of an expired partition of a table that has no hot period.
+    -- What happens to an expired partition if the table has no hot period.
     expiration           text NOT NULL DEFAULT 'drop' CHECK (expiration IN ('drop', 'detach')),
     enabled              boolean NOT NULL DEFAULT true,
     created_at           timestamptz NOT NULL DEFAULT pg_catalog.now(),
@@ -38,25 +38,26 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (
     updated_at       timestamptz NOT NULL DEFAULT pg_catalog.now(),
     PRIMARY KEY (schema_name, table_name)
 );
-COMMENT ON TABLE coldfront.archive_watermark IS 'Where the cold part of each tiered relation ends';
+COMMENT ON TABLE coldfront.archive_watermark IS 'The cutoff between cold and hot rows of each tiered table';
 
--- A range on its way to Iceberg. Rows of this table belong to this node alone.
+-- A range that is being moved to Iceberg. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.archive_attempt (
     attempt_id   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     schema_name  name NOT NULL,
     table_name   name NOT NULL,
     lower_bound  text NOT NULL,
     upper_bound  text NOT NULL,
-    -- Partitions that hold the range; several in two-level trees.
+    -- The partitions that hold the range. A two-level tree can have several.
     leaves       oid[] NOT NULL,
-    -- watching: changes are captured; exported: Iceberg holds the range but for what was captured since;
-    -- cut_over: the range is cold, its detached partitions wait for their drop.
+    -- watching: changes are being captured.
+    -- exported: Iceberg holds the range, except for the changes captured since the export.
+    -- cut_over: the range is cold, and its detached partitions have yet to be dropped.
     phase        text NOT NULL CHECK (phase IN ('watching', 'exported', 'cut_over')),
-    -- The columns it was begun with.
+    -- Identifies the table's columns at the start of the attempt.
     columns_hash text NOT NULL,
     row_count    bigint,
     snapshot_id  text,
-    -- Last transaction that may have copied changes of the range; snapshots that see it see the heap as Iceberg has it.
+    -- The last transaction that may have replayed changes. In a snapshot that sees it, the heap matches Iceberg.
     changed_by   xid8 NOT NULL DEFAULT pg_catalog.pg_current_xact_id(),
     started_at   timestamptz NOT NULL DEFAULT pg_catalog.now(),
     cut_over_at  timestamptz,
@@ -72,9 +73,9 @@ GRANT SELECT, INSERT, UPDATE, DELETE
     ON coldfront.partition_config, coldfront.archive_watermark, coldfront.archive_attempt
     TO coldfront_admin;
 
--- What a dump includes has no foreign keys: its tables are restored in any order, by several sessions at a time.
+-- Dumped tables use triggers instead of foreign keys, because pg_restore may load them in any order and in parallel.
 
--- Configuration follows a renamed relation. (An empty schema stands for none while a cutover replaces the view.)
+-- Updates the configuration when a relation is renamed. The schema name is empty while a cutover replaces the view.
 CREATE OR REPLACE FUNCTION coldfront._follow_rename() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -90,7 +91,7 @@ $$;
 CREATE OR REPLACE TRIGGER follow_rename AFTER UPDATE OF schema_name, table_name ON coldfront.tiered_views
     FOR EACH ROW EXECUTE FUNCTION coldfront._follow_rename();
 
--- What says something about the cold part goes with it.
+-- Deletes the state of a relation's cold tier when its registry row is deleted.
 CREATE OR REPLACE FUNCTION coldfront._follow_drop() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,7 +1,7 @@
--- Looking at partition trees: keys, bounds and columns. Nothing here changes anything.
--- Bounds are literals of the key's type; NULL is MINVALUE as a lower bound and MAXVALUE as an upper one.
+-- Read-only functions that inspect the keys, bounds and columns of partition trees. Bounds are literals of the key
+-- type. NULL means MINVALUE as a lower bound and MAXVALUE as an upper bound.
 
--- The partitioned table with the heap rows of a configured or registered relation; raises if there is none.
+-- Returns the partitioned table that holds a relation's hot rows, or raises an error if there is none.
 CREATE OR REPLACE FUNCTION coldfront._hot_table(p_schema text, p_table text) RETURNS regclass
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -17,20 +17,20 @@ BEGIN
     END IF;
     IF v_kind <> 'p' THEN
         RAISE EXCEPTION 'coldfront: %.% is not a partitioned table', quote_ident(p_schema), quote_ident(v_name)
-            USING ERRCODE = '42809', HINT = 'Tables partitioned by RANGE on a time or on a time-ordered id can be managed.';
+            USING ERRCODE = '42809', HINT = 'The table must be partitioned by RANGE on a timestamp, a date or a time-ordered ID.';
     END IF;
     RETURN v_oid;
 END
 $$;
 
--- A partitioned table with its partitions, and the view over it if it is tiered.
+-- Returns a partitioned table, its partitions and, if it is tiered, its view.
 CREATE OR REPLACE FUNCTION coldfront._relations_of(p_schema text, p_table text) RETURNS oid[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT array_agg(relid::oid) || to_regclass(format('%I.%I', p_schema, p_table))::oid
       FROM pg_partition_tree(coldfront._hot_table(p_schema, p_table));
 $$;
 
--- The range key: the root's own, or, below a LIST root, the one that all its children share.
+-- Returns the range partition key of the root or, for a LIST root, the key that all its children share.
 CREATE OR REPLACE FUNCTION coldfront._range_key(p_root regclass, OUT key_column name, OUT key_type text, OUT list_column name)
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
@@ -44,8 +44,8 @@ BEGIN
       LEFT JOIN pg_attribute a ON a.attrelid = p.partrelid AND a.attnum = k
      WHERE p.partrelid = p_root GROUP BY p.partstrat;
     IF v_strategy NOT IN ('r', 'l') OR cardinality(v_columns) <> 1 OR v_columns[1] IS NULL THEN
-        RAISE EXCEPTION 'coldfront: % is not partitioned by RANGE on one column, nor by LIST on one column above that', p_root
-            USING ERRCODE = '0A000', HINT = 'Partition it by RANGE on a time or on a time-ordered id.';
+        RAISE EXCEPTION 'coldfront: partitioning scheme of % is not supported', p_root
+            USING ERRCODE = '0A000', HINT = 'Partition the table by RANGE on one timestamp, date or time-ordered ID column, optionally below a single-column LIST level.';
     END IF;
     IF v_strategy = 'r' THEN
         key_column := v_columns[1];
@@ -60,21 +60,21 @@ BEGIN
         LOOP
             IF v_child.partstrat IS DISTINCT FROM 'r' OR cardinality(v_child.attributes) <> 1 OR v_child.attname IS NULL
                OR v_child.attname <> coalesce(key_column, v_child.attname) THEN
-                RAISE EXCEPTION 'coldfront: partition % of % is not partitioned by RANGE on the one column that all share',
-                    v_child.child, p_root USING ERRCODE = '0A000', HINT = 'Two-level trees are LIST(key) -> RANGE(time).';
+                RAISE EXCEPTION 'coldfront: partition % of % must be partitioned by RANGE on the same single column as its siblings',
+                    v_child.child, p_root USING ERRCODE = '0A000', HINT = 'A two-level tree must have the form LIST(key) -> RANGE(time).';
             END IF;
             key_column := v_child.attname;
         END LOOP;
         IF key_column IS NULL THEN
             RAISE EXCEPTION 'coldfront: % is partitioned by LIST and has no partitions yet', p_root
-                USING ERRCODE = '55000', HINT = 'Create a partition for one value, partitioned by RANGE on the time, first.';
+                USING ERRCODE = '55000', HINT = 'First create one list partition that is partitioned by RANGE on the time column.';
         END IF;
     END IF;
     SELECT format_type(a.atttypid, NULL) INTO key_type FROM pg_attribute a
      WHERE a.attrelid = p_root AND a.attname = key_column;
     IF key_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'bigint', 'uuid') THEN
-        RAISE EXCEPTION 'coldfront: the partition column % of % has type %', quote_ident(key_column), p_root, key_type
-            USING ERRCODE = '0A000', HINT = 'It must be timestamptz, timestamp, date, a bigint snowflake or a uuid of version 7.';
+        RAISE EXCEPTION 'coldfront: partition column % of % has unsupported type %', quote_ident(key_column), p_root, key_type
+            USING ERRCODE = '0A000', HINT = 'Supported types are timestamptz, timestamp, date, bigint (snowflake IDs) and uuid (version 7).';
     END IF;
 END
 $$;
@@ -102,7 +102,7 @@ CREATE OR REPLACE FUNCTION coldfront._leaves(p_root regclass)
       CROSS JOIN LATERAL (SELECT regexp_match(b.bound, '^FOR VALUES FROM \((.+)\) TO \((.+)\)$') AS ends) AS m;
 $$;
 
--- The live columns in order. identity: they are filled by the heap's sequence; collation: only where it is not the type's own.
+-- Returns the columns that have not been dropped, in order. "collation" is NULL for the type's default collation.
 CREATE OR REPLACE FUNCTION coldfront._columns(p_rel regclass)
     RETURNS TABLE ("position" bigint, name name, type text, "collation" text, not_null boolean, generated boolean,
                    is_virtual boolean, identity boolean)
@@ -117,27 +117,28 @@ CREATE OR REPLACE FUNCTION coldfront._columns(p_rel regclass)
      WHERE a.attrelid = p_rel AND a.attnum > 0 AND NOT a.attisdropped;
 $$;
 
--- Default, or what generates the column. Locks the table, which must not happen under somebody's exclusive lock on it.
+-- Returns a column's default or generation expression. This locks the table, so it must not be called while another
+-- session holds an exclusive lock on it.
 CREATE OR REPLACE FUNCTION coldfront._column_expression(p_rel regclass, p_column name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT pg_get_expr(d.adbin, d.adrelid) FROM pg_attribute a JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
      WHERE a.attrelid = p_rel AND a.attname = p_column AND NOT a.attisdropped;
 $$;
 
--- Changes when a column is added, dropped, renamed or retyped.
+-- Returns a hash that changes when a column is added, dropped or renamed, or changes its type.
 CREATE OR REPLACE FUNCTION coldfront._columns_hash(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
     SELECT md5(string_agg(quote_ident(name) || ' ' || type || ' ' || generated, ',' ORDER BY "position")) FROM coldfront._columns(p_rel);
 $$;
 
--- The smallest key: the cutoff of a table of which nothing is archived.
+-- Returns the smallest value of a key type, which is the cutoff until something is archived.
 CREATE OR REPLACE FUNCTION coldfront._key_min(p_type text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE p_type WHEN 'bigint' THEN '-9223372036854775808' WHEN 'uuid' THEN '00000000-0000-0000-0000-000000000000'
                        ELSE '-infinity' END;
 $$;
 
--- The smallest key that a row of this moment can have.
+-- Returns the smallest key that a row with this timestamp can have.
 CREATE OR REPLACE FUNCTION coldfront._time_to_key(p_time timestamptz, p_type text, p_epoch timestamptz) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE p_type
@@ -149,7 +150,7 @@ CREATE OR REPLACE FUNCTION coldfront._time_to_key(p_time timestamptz, p_type tex
     END;
 $$;
 
--- The moment that a key stands for.
+-- Returns the timestamp that a key encodes.
 CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epoch timestamptz) RETURNS timestamptz
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE p_type
@@ -158,7 +159,7 @@ CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epo
         ELSE p_key::timestamptz END;
 $$;
 
--- The unit of date_trunc and the length of a period.
+-- Returns the unit of a period, for use with date_trunc and in intervals.
 CREATE OR REPLACE FUNCTION coldfront._period_unit(p_period text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE p_period WHEN 'monthly' THEN 'month' WHEN 'weekly' THEN 'week' WHEN 'daily' THEN 'day' ELSE 'hour' END;

@@ -1,6 +1,7 @@
 -- Comparing rows of the heap with rows of the lake.
 
--- A row's content as text, to compare heap rows with cold ones. The lake stores a negative zero as zero.
+-- Returns an expression that renders a row as text for comparison. It normalizes negative zero, which the lake stores
+-- as zero.
 CREATE OR REPLACE FUNCTION coldfront._row_content(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'ROW(' || string_agg(CASE WHEN type IN ('real', 'double precision') THEN format('%I + %L::%s', name, 0, type)
@@ -12,8 +13,8 @@ CREATE OR REPLACE FUNCTION coldfront._row_hash(p_row record) RETURNS bigint
     LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'coldfront_row_hash';
 COMMENT ON FUNCTION coldfront._row_hash IS 'A hash of all values of a row, as the lake stores them; it may change with the version of ColdFront';
 
--- Number and checksum of rows, whatever their order, for a SELECT list. Each row is hashed as one stream: hashes of columns,
--- as hash_record_extended adds them up, would not tell rows from others that have the same values in other combinations.
+-- Returns a SELECT list that computes a row count and an order-independent checksum. Each row is hashed as one stream.
+-- Adding up per-column hashes, as hash_record_extended does, would not detect values swapped between rows.
 CREATE OR REPLACE FUNCTION coldfront._checksum(p_rel regclass, p_generated boolean DEFAULT true) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('count(*) AS rows, coalesce(sum(coldfront._row_hash(ROW(%s))), 0) AS checksum', string_agg(quote_ident(name), ', ' ORDER BY "position"))

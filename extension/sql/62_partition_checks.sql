@@ -1,6 +1,7 @@
--- What is refused, at registration and again at the conversion, and by which name.
+-- Validation of partitioned tables. It runs when a table is registered, and again when it is converted to a tiered
+-- table.
 
--- Checks that the values of a configuration fit each other.
+-- Checks that the values of a configuration are consistent.
 CREATE OR REPLACE FUNCTION coldfront._check_lifecycle(p_config coldfront.partition_config, p_key_type text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -8,26 +9,26 @@ DECLARE
     v_expected text := CASE p_config.id_scheme WHEN 'snowflake' THEN 'bigint' WHEN 'uuidv7' THEN 'uuid' END;
 BEGIN
     IF p_config.hot_period < interval '0' OR p_config.retention_period <= interval '0' THEN
-        RAISE EXCEPTION 'coldfront: the periods of % have to be positive, not hot % and retention %',
+        RAISE EXCEPTION 'coldfront: periods of % must be positive, but the hot period is % and the retention period is %',
             v_name, coalesce(p_config.hot_period::text, 'none'), coalesce(p_config.retention_period::text, 'none')
-            USING ERRCODE = '22023', HINT = 'Give intervals such as 3 months; NULL stands for none.';
+            USING ERRCODE = '22023', HINT = 'Specify an interval such as "3 months", or NULL to disable the period.';
     END IF;
     IF p_config.premake NOT BETWEEN 0 AND 1000 THEN
-        RAISE EXCEPTION 'coldfront: premake of % has to be between 0 and 1000 periods, not %', v_name, p_config.premake
-            USING ERRCODE = '22023', HINT = 'Each table gets so many partitions ahead of time; the default is 4.';
+        RAISE EXCEPTION 'coldfront: premake of % must be between 0 and 1000 periods, not %', v_name, p_config.premake
+            USING ERRCODE = '22023', HINT = 'This is the number of future partitions to create. The default is 4.';
     END IF;
     IF (p_config.part_mode = 'id') <> (p_config.id_scheme IS NOT NULL) THEN
         RAISE EXCEPTION 'coldfront: part_mode % of % %', p_config.part_mode, v_name,
             CASE WHEN p_config.id_scheme IS NULL THEN 'needs an id scheme' ELSE 'takes no id scheme' END
-            USING ERRCODE = '22023', HINT = 'Mode id comes with scheme snowflake (bigint) or uuidv7 (uuid), mode time with none.';
+            USING ERRCODE = '22023', HINT = 'Mode "id" requires the scheme snowflake (bigint) or uuidv7 (uuid). Mode "time" does not use a scheme.';
     END IF;
     IF p_config.retention_period <= p_config.hot_period THEN
         RAISE EXCEPTION 'coldfront: the retention period of % (%) is not longer than its hot period (%)',
             v_name, p_config.retention_period, p_config.hot_period USING ERRCODE = '22023',
-            HINT = 'Rows would be deleted before they are archived; leave the hot period out to only drop old partitions.';
+            HINT = 'Rows would be deleted before they are archived. To drop old partitions without archiving, omit the hot period.';
     END IF;
     IF p_config.hot_period IS NOT NULL AND p_config.expiration = 'detach' THEN
-        RAISE EXCEPTION 'coldfront: expiration detach is for tables without a hot period, % has one', v_name USING ERRCODE = '22023',
+        RAISE EXCEPTION 'coldfront: cannot use expiration "detach" for % because it has a hot period', v_name USING ERRCODE = '22023',
             HINT = 'Archived partitions are dropped once Iceberg holds their rows; expired cold rows are deleted.';
     END IF;
     IF v_expected IS NULL AND p_key_type IN ('bigint', 'uuid') THEN
@@ -38,16 +39,16 @@ BEGIN
                 ELSE 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.' END;
     END IF;
     IF v_expected <> p_key_type THEN
-        RAISE EXCEPTION 'coldfront: id scheme % needs a partition column of type %, the one of % has type %',
+        RAISE EXCEPTION 'coldfront: id scheme % requires a partition column of type %, but the partition column of % has type %',
             p_config.id_scheme, v_expected, v_name, p_key_type USING ERRCODE = '22023';
     END IF;
     IF p_config.period = 'hourly' AND p_key_type = 'date' THEN
-        RAISE EXCEPTION 'coldfront: the partition column of % is a date and cannot have hourly partitions', v_name USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: cannot create hourly partitions for % because its partition column is a date', v_name USING ERRCODE = '22023';
     END IF;
 END
 $$;
 
--- What no lifecycle can manage.
+-- Rejects partition trees that the archiver cannot manage, with or without tiering.
 CREATE OR REPLACE FUNCTION coldfront._check_tree(p_schema text, p_table text, p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -67,10 +68,10 @@ BEGIN
     SELECT table_name INTO v_found FROM coldfront.tiered_views WHERE schema_name = p_schema AND hot_table = p_table;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: %.% holds the hot rows of %.%', quote_ident(p_schema), quote_ident(p_table), quote_ident(p_schema),
-            quote_ident(v_found.table_name) USING ERRCODE = '42710', HINT = 'Register that one, or change its lifecycle.';
+            quote_ident(v_found.table_name) USING ERRCODE = '42710', HINT = 'Register the tiered table, or change its lifecycle, instead.';
     END IF;
     IF (SELECT relispartition FROM pg_class WHERE oid = p_root) THEN
-        RAISE EXCEPTION 'coldfront: % is itself a partition', p_root USING ERRCODE = '0A000', HINT = 'Register the table at the top.';
+        RAISE EXCEPTION 'coldfront: % is itself a partition', p_root USING ERRCODE = '0A000', HINT = 'Register the root of the partition tree.';
     END IF;
     v_key := coldfront._range_key(p_root);
     SELECT c.oid::regclass AS relation, c.relpersistence, c.relkind INTO v_found
@@ -85,19 +86,19 @@ BEGIN
      WHERE pg_get_expr(c.relpartbound, c.oid) = 'DEFAULT' LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % is a DEFAULT partition, whose rows belong to no period', v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Move its rows to partitions of their own and drop it.';
+            USING ERRCODE = '0A000', HINT = 'Move its rows to range partitions, then drop it.';
     END IF;
     SELECT t.relid AS relation INTO v_found
       FROM pg_partition_tree(p_root) t, (SELECT CASE WHEN v_key.list_column IS NULL THEN 1 ELSE 2 END AS depth) AS d
      WHERE t.level > d.depth OR (t.level = d.depth AND NOT t.isleaf) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: partition % stands at the wrong level of %', v_found.relation, p_root
-            USING ERRCODE = '0A000', HINT = 'Trees are RANGE(time), or LIST(key) -> RANGE(time).';
+        RAISE EXCEPTION 'coldfront: partition % is at an unsupported level of %', v_found.relation, p_root
+            USING ERRCODE = '0A000', HINT = 'The partition tree must have the form RANGE(time) or LIST(key) -> RANGE(time).';
     END IF;
 END
 $$;
 
--- An object that depends on a relation's row type, which goes with the relation.
+-- Describes an object that depends on a relation's row type, which is dropped with the relation.
 CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT pg_describe_object(d.classid, d.objid, d.objsubid)
@@ -105,9 +106,10 @@ CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
      WHERE d.refclassid = 'pg_type'::regclass AND c.oid = p_rel AND d.deptype = 'n' AND d.classid <> 'pg_type'::regclass LIMIT 1;
 $$;
 
--- Defaults and constraints are written again for the cold tier, and rows are written to it, by whoever archives or by the server
--- itself. Neither may run functions of the table's owner: the CHECK of a domain runs where a literal is read of a type that is
--- made of it; functions in generated columns and constraints run for each row, and where they are constant as soon as planned.
+-- The archiver or the server itself copies defaults and constraints to the cold tier and writes rows to it. Neither may
+-- execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type containing the
+-- domain is parsed. Functions in generated columns and constraints run for each row, or during planning if their
+-- arguments are constant.
 CREATE OR REPLACE FUNCTION coldfront._refuse_running_code(p_rel regclass, p_name text) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -122,8 +124,8 @@ BEGIN
       LEFT JOIN pg_type AS item ON item.oid = t.typelem
      WHERE t.typtype IN ('c', 'd', 'm', 'r') OR item.typtype IN ('c', 'd', 'm', 'r') LIMIT 1;
     IF v_type IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a default or constraint of % uses the type %, whose checks would run for the cold tier with other rights',
-            p_name, v_type USING ERRCODE = '0A000', HINT = 'Give the column the built-in type that this one is made of, or leave the default or constraint out.';
+        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, whose checks would run with another role''s privileges in the cold tier',
+            p_name, v_type USING ERRCODE = '0A000', HINT = 'Use the underlying built-in type for the column, or remove the default or constraint.';
     END IF;
     SELECT f.oid INTO v_function
       FROM (SELECT 'pg_attrdef'::regclass AS class, d.oid FROM pg_attrdef AS d JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
@@ -135,13 +137,13 @@ BEGIN
       JOIN pg_language AS l ON l.oid = f.prolang AND l.lanname NOT IN ('internal', 'c')
       JOIN pg_roles AS r ON r.oid = f.proowner AND NOT r.rolsuper LIMIT 1;
     IF v_function IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a generated column or constraint of % calls %, which would run for the cold tier with other rights', p_name, v_function
-            USING ERRCODE = '0A000', HINT = 'Let a superuser look at the function and own it: ALTER FUNCTION … OWNER TO.';
+        RAISE EXCEPTION 'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges in the cold tier', p_name, v_function
+            USING ERRCODE = '0A000', HINT = 'Have a superuser review the function and take ownership of it with ALTER FUNCTION … OWNER TO.';
     END IF;
 END
 $$;
 
--- Foreign keys that could not be enforced for archived rows; the others are (72_tier_references.sql).
+-- Rejects foreign keys that cannot be enforced for archived rows. 72_tier_references.sql enforces the others.
 CREATE OR REPLACE FUNCTION coldfront._check_references(p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -150,21 +152,21 @@ DECLARE
 BEGIN
     SELECT k.conname, k.conrelid::regclass AS relation, k.confrelid::regclass AS target, w.why INTO v_found FROM pg_constraint AS k
      CROSS JOIN LATERAL (SELECT CASE
-            WHEN k.confrelid = ANY (v_tree) THEN 'archived rows have no key that it could refer to'
-            WHEN k.conrelid <> p_root AND k.conparentid = 0 THEN 'it is of one partition alone'
+            WHEN k.confrelid = ANY (v_tree) THEN 'archived rows have no unique key to reference'
+            WHEN k.conrelid <> p_root AND k.conparentid = 0 THEN 'it is defined on a single partition'
             WHEN k.confmatchtype = 'f' THEN 'it is MATCH FULL'
             WHEN (SELECT relkind FROM pg_class WHERE oid = k.confrelid) <> 'r' OR EXISTS (SELECT FROM pg_inherits WHERE inhparent = k.confrelid)
-                THEN 'that table has partitions or others that inherit from it' END) AS w (why)
+                THEN 'the referenced table has partitions or inheritance children' END) AS w (why)
      WHERE k.contype = 'f' AND (k.conrelid = ANY (v_tree) OR k.confrelid = ANY (v_tree)) AND w.why IS NOT NULL
      ORDER BY k.conparentid, k.conname LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: foreign key % of % refers to %, and could not be enforced for archived rows: %',
+        RAISE EXCEPTION 'coldfront: foreign key % of % references % and cannot be enforced for archived rows: %',
             quote_ident(v_found.conname), v_found.relation, v_found.target, v_found.why USING ERRCODE = '0A000', HINT = 'Drop the foreign key.';
     END IF;
 END
 $$;
 
--- What cannot have a cold part, because it would silently see, check or protect hot rows only.
+-- Rejects tables with features that would silently apply to hot rows only.
 CREATE OR REPLACE FUNCTION coldfront._check_tierable(p_schema text, p_table text, p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -177,19 +179,19 @@ BEGIN
     SELECT name INTO v_found FROM coldfront._columns(p_root)
      WHERE coldfront._is_reserved_column(name) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: column % of % has a name that identifies rows inside the engine', quote_ident(v_found.name), v_name
+        RAISE EXCEPTION 'coldfront: column % of % conflicts with a system column name of the engine', quote_ident(v_found.name), v_name
             USING ERRCODE = '42939', HINT = 'Rename the column.';
     END IF;
     SELECT min(name::text) AS name INTO v_found FROM coldfront._columns(p_root) GROUP BY lower(name) HAVING count(*) > 1 LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % has two columns whose names differ from % only in case', v_name, quote_ident(v_found.name)
-            USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
+            USING ERRCODE = '42701', HINT = 'The lake does not distinguish such names. Rename one of the columns.';
     END IF;
     PERFORM coldfront._refuse_running_code(p_root, v_name);
     SELECT name INTO v_found FROM coldfront._columns(p_root) WHERE is_virtual LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: column % of % is a virtual generated column', quote_ident(v_found.name), v_name
-            USING ERRCODE = '0A000', HINT = 'Make it STORED.';
+            USING ERRCODE = '0A000', HINT = 'Tiered tables support only STORED generated columns.';
     END IF;
     SELECT c.name, c.type INTO v_found
       FROM coldfront._column_types(ARRAY(SELECT name::text FROM coldfront._columns(p_root) ORDER BY "position"),
@@ -197,7 +199,7 @@ BEGIN
       JOIN coldfront._columns(p_root) AS c ON c."position" = t."position"
      WHERE t.declared <> c.type LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: column % of % has type %, which the lake cannot give back as it is', quote_ident(v_found.name), v_name, v_found.type
+        RAISE EXCEPTION 'coldfront: column % of % has type %, which the lake cannot preserve', quote_ident(v_found.name), v_name, v_found.type
             USING ERRCODE = '0A000';
     END IF;
     SELECT i.indexrelid::regclass AS relation INTO v_found FROM pg_index i
@@ -205,28 +207,28 @@ BEGIN
        AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = i.indrelid AND a.attname = v_key.key_column
                           AND a.attnum = ANY (i.indkey::int2[])) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: the unique index % does not cover the partition column %', v_found.relation, quote_ident(v_key.key_column)
-            USING ERRCODE = '0A000', HINT = 'It could not be enforced across hot and cold rows; add the partition column to it.';
+        RAISE EXCEPTION 'coldfront: unique index % does not include partition column %', v_found.relation, quote_ident(v_key.key_column)
+            USING ERRCODE = '0A000', HINT = 'Add the partition column to the index. Without it, uniqueness cannot be enforced across hot and cold rows.';
     END IF;
     PERFORM coldfront._check_references(p_root);
     SELECT conname, conrelid::regclass AS relation INTO v_found FROM pg_constraint AS c
      WHERE contype IN ('c', 'n', 'f') AND conrelid = ANY (v_tree) AND NOT convalidated
-       -- PostgreSQL 18 has constraints that hold for no row.
+       -- PostgreSQL 18 also has NOT ENFORCED constraints, which are never validated.
        AND coalesce(to_jsonb(c) ->> 'conenforced', 'true') = 'true'
      ORDER BY conparentid, conname LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: constraint % of % is NOT VALID, and would be taken to hold for archived rows', quote_ident(v_found.conname), v_found.relation
-            USING ERRCODE = '0A000', HINT = format('ALTER TABLE %s VALIDATE CONSTRAINT %I, or drop it.', v_found.relation, v_found.conname);
+        RAISE EXCEPTION 'coldfront: constraint % of % is NOT VALID, but would be assumed to hold for archived rows', quote_ident(v_found.conname), v_found.relation
+            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s VALIDATE CONSTRAINT %I, or drop the constraint.', v_found.relation, v_found.conname);
     END IF;
     SELECT p.polname AS name, p.polrelid::regclass AS relation INTO v_found FROM pg_policy p WHERE p.polrelid = ANY (v_tree) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: policy % of % would not protect archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Drop the policy, or leave the table out.';
+            USING ERRCODE = '0A000', HINT = 'Drop the policy, or do not tier this table.';
     END IF;
     SELECT c.oid::regclass AS relation INTO v_found FROM pg_class c WHERE c.oid = ANY (v_tree) AND c.relrowsecurity LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: row security of % would not protect archived rows', v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Disable row level security, or leave the table out.';
+            USING ERRCODE = '0A000', HINT = 'Disable row-level security, or do not tier this table.';
     END IF;
     SELECT t.tgname AS name, t.tgrelid::regclass AS relation INTO v_found FROM pg_trigger t
      WHERE t.tgrelid = ANY (v_tree) AND NOT t.tgisinternal AND t.tgname NOT LIKE 'coldfront\_capture\_%' ORDER BY t.tgparentid LIMIT 1;
@@ -236,20 +238,20 @@ BEGIN
     END IF;
     SELECT r.rulename AS name, r.ev_class::regclass AS relation INTO v_found FROM pg_rewrite r WHERE r.ev_class = ANY (v_tree) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: rule % of % would not act on archived rows', quote_ident(v_found.name), v_found.relation
+        RAISE EXCEPTION 'coldfront: rule % of % would not apply to archived rows', quote_ident(v_found.name), v_found.relation
             USING ERRCODE = '0A000', HINT = 'Drop the rule.';
     END IF;
     SELECT pubname AS name INTO v_found FROM pg_publication_tables
      WHERE (schemaname, tablename) = (p_schema, p_table) AND NOT v_tiered LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: publication % publishes % by this name, which would stand for a view', quote_ident(v_found.name), v_name
-            USING ERRCODE = '0A000', HINT = format('Publish hot rows by the names of their partitions: ALTER PUBLICATION %I SET (publish_via_partition_root = false).', v_found.name);
+        RAISE EXCEPTION 'coldfront: publication % publishes %, which would become a view', quote_ident(v_found.name), v_name
+            USING ERRCODE = '0A000', HINT = format('To publish hot rows under their partition names, run ALTER PUBLICATION %I SET (publish_via_partition_root = false).', v_found.name);
     END IF;
     SELECT s.subname AS name, r.srrelid::regclass AS relation INTO v_found
       FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid WHERE r.srrelid = ANY (v_tree) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: subscription % writes to %, and could not write to archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Subscribe with another table, or drop the subscription.';
+        RAISE EXCEPTION 'coldfront: subscription % writes to % and would be unable to modify archived rows', quote_ident(v_found.name), v_found.relation
+            USING ERRCODE = '0A000', HINT = 'Replicate into a different table, or drop the subscription.';
     END IF;
     SELECT coldfront._row_type_user(p_root) AS name INTO v_found;
     IF v_found.name IS NOT NULL THEN
@@ -263,7 +265,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: materialized view % reads %', v_found.relation, v_name USING ERRCODE = '0A000',
             HINT = 'Drop it, and create it again after the first archive run.';
     END IF;
-    -- Once the table is tiered, these name the hot table because somebody meant it.
+    -- Once the table is tiered, a reference to the hot table is deliberate.
     SELECT pg_describe_object(d.classid, d.objid, 0) AS name INTO v_found FROM pg_depend d
      WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = p_root AND NOT v_tiered
        AND (d.classid = 'pg_policy'::regclass
@@ -276,8 +278,8 @@ BEGIN
      WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (v_tree) AND d.refobjid <> p_root
        AND d.classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass, 'pg_proc'::regclass) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % depends on partition %, which goes when its rows are archived', v_found.name, v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Drop it, or let it read %s.', v_name);
+        RAISE EXCEPTION 'coldfront: % depends on partition %, which is dropped when its rows are archived', v_found.name, v_found.relation
+            USING ERRCODE = '0A000', HINT = format('Drop it, or change it to read %s.', v_name);
     END IF;
 END
 $$;
@@ -302,20 +304,21 @@ BEGIN
                 quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '22023';
         END IF;
         IF (coldfront._range_key(v_root)).list_column IS NULL THEN
-            RAISE EXCEPTION 'coldfront: %.% is not partitioned by LIST, so it takes no sub_partition_source',
+            RAISE EXCEPTION 'coldfront: cannot set sub_partition_source because %.% is not partitioned by LIST',
                 quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '22023';
         END IF;
     END IF;
     IF NEW.hot_period IS NOT NULL THEN
         PERFORM coldfront._check_tierable(NEW.schema_name, NEW.table_name, v_root);
     ELSIF EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = NEW.schema_name AND table_name = NEW.table_name) THEN
-        RAISE EXCEPTION 'coldfront: %.% has a cold part and needs a hot period', quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
+        RAISE EXCEPTION 'coldfront: tiered table %.% must have a hot period', quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
             USING ERRCODE = '22023', HINT = 'Restore its cold rows and call coldfront.drop_iceberg_table() to end tiering.';
     END IF;
     RETURN NEW;
 END
 $$;
--- A dump brings back what is registered, before what it refers to, and is known by the settings that it begins with.
+-- A restore loads the configuration before the tables are complete, so the check is skipped. A restore is recognized by
+-- the settings at the start of every dump.
 CREATE OR REPLACE TRIGGER check_config
     BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake, part_mode, id_scheme, id_epoch, sub_partition_source, expiration
     ON coldfront.partition_config FOR EACH ROW

@@ -1,6 +1,6 @@
--- Partitions of the present and of the future. Only ranges count: what a partition is called says nothing.
+-- Creation of current and future partitions. Partitions are identified by their bounds, never by their names.
 
--- A free name for a partition of `p_root` that begins at a moment.
+-- Returns an unused name for a partition that starts at p_begin.
 CREATE OR REPLACE FUNCTION coldfront._partition_name(p_schema name, p_base text, p_begin timestamptz, p_period text) RETURNS name
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 DECLARE
@@ -9,7 +9,7 @@ DECLARE
     v_number integer := 1;
 BEGIN
     LOOP
-        -- Cut characters, not bytes, until it fits.
+        -- Remove whole characters until the name fits.
         WHILE octet_length(v_name) > 63 LOOP
             p_base := left(p_base, -1);
             v_name := p_base || v_suffix;
@@ -26,7 +26,7 @@ BEGIN
 END
 $$;
 
--- An empty table that can be attached to `p_parent`, in its schema, for the period that begins at a moment.
+-- Creates an empty table in the schema of p_parent that can be attached for the period starting at p_begin.
 CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base text, p_begin timestamptz, p_period text) RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -44,7 +44,7 @@ BEGIN
 END
 $$;
 
--- Covers [p_from, p_to) of one parent: what no partition of it covers yet gets one. Returns the new partitions.
+-- Creates partitions for the parts of [p_from, p_to) that p_parent does not cover yet, and returns their names.
 CREATE OR REPLACE FUNCTION coldfront._fill_range(p_root regclass, p_parent regclass, p_type text, p_from text, p_to text, p_base text, p_begin timestamptz,
                                       p_period text) RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
@@ -68,7 +68,7 @@ BEGIN
 END
 $$;
 
--- Sub-trees for values of the LIST key that have none yet.
+-- Creates list partitions for the key values that have none yet.
 CREATE OR REPLACE FUNCTION coldfront._premake_values(p_config coldfront.partition_config, p_root regclass, p_key name, p_list name) RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -79,7 +79,7 @@ DECLARE
     v_value  text;
     v_name   name;
 BEGIN
-    -- A value has its sub-tree if it meets the constraint of one.
+    -- A value already has a partition if it satisfies any partition's constraint.
     SELECT coalesce(string_agg(pg_get_partition_constraintdef(inhrelid), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
     SELECT format_type(atttypid, atttypmod) INTO v_type FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
@@ -97,7 +97,7 @@ BEGIN
 END
 $$;
 
--- Makes the current partition, should it be missing, and those ahead. Returns what it made.
+-- Creates any missing current and future partitions, and returns their names.
 CREATE OR REPLACE FUNCTION coldfront._premake(p_schema text, p_table text) RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -121,7 +121,7 @@ BEGIN
     FOR v_ahead IN 0 .. v_config.premake LOOP
         v_begin := date_trunc(coldfront._period_unit(v_config.period), now()) + v_ahead * v_step;
         v_from := coldfront._time_to_key(v_begin, v_key.key_type, v_config.id_epoch);
-        -- Below the cutoff rows are cold, and nothing may take them in.
+        -- Rows below the cutoff are cold, so no heap partition may accept them.
         EXECUTE format('SELECT greatest($1::%1$s, $2::%1$s)::text', v_key.key_type) INTO v_from
           USING v_from, coalesce(v_cutoff, v_from);
         FOR v_parent IN SELECT coldfront._range_parents(v_root) LOOP

@@ -1,13 +1,14 @@
--- Turning a partitioned table into a tiered relation: the table gets another name, a view over hot and cold rows its own.
+-- Conversion of a partitioned table to a tiered table. The table is renamed, and a view over the hot and cold rows
+-- takes its name.
 
--- _events for events; cut in a stable way where that exceeds 63 bytes.
+-- Returns the name of the hot table, such as _events for events. Names over 63 bytes are shortened deterministically.
 CREATE OR REPLACE FUNCTION coldfront._hot_name(p_table text) RETURNS name
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN octet_length(p_table) < 63 THEN '_' || p_table
                 ELSE '_' || left(regexp_replace(p_table, '[^\x20-\x7e]', '_', 'g'), 45) || '_' || left(md5(p_table), 16) END::name;
 $$;
 
--- The view's query at a cutoff.
+-- Returns the query of a tiered table's view for a given cutoff.
 CREATE OR REPLACE FUNCTION coldfront._tier_query(p_schema text, p_table text, p_cutoff text) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('SELECT %1$s FROM %2$I.%3$I WHERE %4$I >= %5$L::%6$s UNION ALL SELECT %1$s FROM coldfront_cold.%7$I WHERE %4$I < %5$L::%6$s',
@@ -19,7 +20,7 @@ CREATE OR REPLACE FUNCTION coldfront._tier_query(p_schema text, p_table text, p_
      WHERE e.schema_name = p_schema AND e.table_name = p_table;
 $$;
 
--- The query that the view of a registered relation has to have.
+-- Returns the correct query for the view of a registered relation.
 CREATE OR REPLACE FUNCTION coldfront._view_query(p_schema text, p_table text) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN NOT e.is_iceberg_only
@@ -31,18 +32,18 @@ CREATE OR REPLACE FUNCTION coldfront._view_query(p_schema text, p_table text) RE
       FROM coldfront.tiered_views AS e WHERE e.schema_name = p_schema AND e.table_name = p_table;
 $$;
 
--- A query with the columns of a relation that reads nothing.
+-- Returns a query that has the columns of a relation but does not depend on any table.
 CREATE OR REPLACE FUNCTION coldfront._query_of_nothing(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT concat('SELECT ', string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', ' ORDER BY "position"))
       FROM coldfront._columns(p_rel);
 $$;
 
--- Runs a statement that changes a registered relation, without what refuses or follows such changes.
+-- Runs DDL on a registered relation, bypassing the hooks that would reject or propagate it.
 CREATE OR REPLACE FUNCTION coldfront._unguarded(p_statement text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_unguarded_wrapper';
 
--- Moves the cutoff: watermark and view in one go, and other servers of a mesh hear of it.
+-- Moves the cutoff in both archive_watermark and the view, and publishes the change to the mesh.
 CREATE OR REPLACE FUNCTION coldfront._set_cutoff(p_schema text, p_table text, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -52,7 +53,7 @@ BEGIN
 END
 $$;
 
--- Terms of the Iceberg partitioning. The engine's month() of a time with time zone is slow, but it is what prunes.
+-- Returns the Iceberg partition terms. The engine's month() is slow for timestamptz, but pruning depends on it.
 CREATE OR REPLACE FUNCTION coldfront._lake_partitioning(p_period text, p_key name, p_type text) RETURNS text[]
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_type IN ('bigint', 'uuid') THEN '{}'::text[]
@@ -60,13 +61,15 @@ CREATE OR REPLACE FUNCTION coldfront._lake_partitioning(p_period text, p_key nam
                                   coldfront._engine_ident(p_key))] END;
 $$;
 
--- The name in the lake for a table that is about to be tiered. Its OID gives preparation, conversion and retries the same number.
+-- Chooses the Iceberg name for a table that is about to be tiered. Using its OID as the suffix ensures that
+-- preparation, conversion and retries all choose the same name.
 CREATE OR REPLACE FUNCTION coldfront._cold_tier_name(p_schema text, p_table text) RETURNS text
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._new_lake_name(p_schema, p_table, coldfront._hot_table(p_schema, p_table)::oid::bigint);
 $$;
 
--- Creates the empty Iceberg table and its foreign table. One that a crash left behind is known by its token.
+-- Creates the empty Iceberg table and its foreign table. The token identifies the Iceberg table if a crash leaves it
+-- behind.
 CREATE OR REPLACE FUNCTION coldfront._create_cold_tier(p_schema text, p_table text, p_root regclass, p_period text, p_ref text, p_foreign name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -101,7 +104,7 @@ CREATE OR REPLACE FUNCTION coldfront._grantee(p_role oid) RETURNS text
     SELECT CASE WHEN p_role = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(p_role)) END;
 $$;
 
--- Takes all privileges on a relation from everybody, those included that default privileges gave.
+-- Revokes all privileges on a relation from all roles, including those granted by default privileges.
 CREATE OR REPLACE FUNCTION coldfront._revoke_all(p_rel regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -143,7 +146,8 @@ BEGIN
 END
 $$;
 
--- Statements that define again, by name, the views and SQL functions that read a relation.
+-- Returns statements that re-create the views and SQL functions that read a relation, so that its name is resolved
+-- again.
 CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass) RETURNS TABLE (object text, statement text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT DISTINCT 'view ' || c.oid::regclass,
@@ -157,7 +161,7 @@ CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass) RETURNS TABLE (
      WHERE d.classid = 'pg_proc'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel;
 $$;
 
--- What ALTER VIEW takes to give a view the defaults of a table; empty for none.
+-- Returns the ALTER VIEW subcommands that copy a table's defaults to a view, or an empty string if it has none.
 CREATE OR REPLACE FUNCTION coldfront._defaults(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(string_agg(format('ALTER COLUMN %I SET DEFAULT %s', c.name, e.expression), ', ' ORDER BY c."position"), '')
@@ -165,7 +169,7 @@ CREATE OR REPLACE FUNCTION coldfront._defaults(p_rel regclass) RETURNS text
      WHERE NOT c.generated AND e.expression IS NOT NULL;
 $$;
 
--- Converts a configured table. The caller sets a short lock_timeout. False if it is tiered already.
+-- Converts a configured table, or returns false if it is already tiered. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._tier_convert(p_schema text, p_table text) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -187,33 +191,34 @@ BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     v_root := coldfront._hot_table(p_schema, p_table);
     IF EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
-        -- What somebody added to the hot table since.
+        -- Validate anything that was added to the hot table after the conversion.
         PERFORM coldfront._check_tree(p_schema, p_table, v_root);
         PERFORM coldfront._check_tierable(p_schema, p_table, v_root);
         PERFORM coldfront._guard_references(v_root);
         RETURN false;
     END IF;
     IF getdatabaseencoding() <> 'UTF8' THEN
-        RAISE EXCEPTION 'coldfront: cold tables need a database with encoding UTF8, this one has %', getdatabaseencoding() USING ERRCODE = '0A000';
+        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding() USING ERRCODE = '0A000';
     END IF;
     PERFORM coldfront._check_tree(p_schema, p_table, v_root);
     PERFORM coldfront._check_tierable(p_schema, p_table, v_root);
-    -- Archiving puts triggers on partitions, detaches and drops them.
+    -- Archiving creates triggers on the partitions, detaches them and drops them, which requires ownership.
     SELECT format('%s belongs to %I', c.oid::regclass, pg_get_userbyid(c.relowner)) INTO v_other
       FROM pg_partition_tree(v_root) AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_has_role(c.relowner, 'USAGE') LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % cannot be archived by role %, because %', v_view, quote_ident(current_user), v_other USING ERRCODE = '42501',
-            HINT = 'Make the role a member of the owner''s, or give all partitions the owner of the table.';
+        RAISE EXCEPTION 'coldfront: % cannot be archived by role % because %', v_view, quote_ident(current_user), v_other USING ERRCODE = '42501',
+            HINT = 'Make the role a member of the owning role, or make the table''s owner the owner of all partitions.';
     END IF;
     IF to_regclass(format('%I.%I', p_schema, v_hot)) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: % cannot be converted, because the name %.% is taken', v_view, quote_ident(p_schema), quote_ident(v_hot)
-            USING ERRCODE = '42P07', HINT = 'Rename that relation; the hot rows get this name.';
+        RAISE EXCEPTION 'coldfront: cannot convert % to a tiered table because the name %.% is taken', v_view, quote_ident(p_schema), quote_ident(v_hot)
+            USING ERRCODE = '42P07', HINT = 'Rename that relation. The hot table needs this name.';
     END IF;
     v_key := coldfront._range_key(v_root);
     v_cutoff := coldfront._key_min(v_key.key_type);
     PERFORM coldfront._create_cold_tier(p_schema, p_table, v_root, v_config.period, v_ref, v_foreign);
 
-    -- The view and its defaults, of which many take long, are there before others are kept out. It reads the tables afterwards.
+    -- Setting many defaults is slow, so create the view before taking the exclusive lock. It gets its real query
+    -- afterwards.
     v_columns := coldfront._query_of_nothing(v_root);
     v_defaults := coldfront._defaults(v_root);
     EXECUTE format('CREATE VIEW %I.%I AS %s', p_schema, v_aside, v_columns);
@@ -224,10 +229,10 @@ BEGIN
     PERFORM coldfront._lock_out(v_root, v_root);
     PERFORM coldfront._check_tierable(p_schema, p_table, v_root);
     IF (v_columns, v_defaults) <> (coldfront._query_of_nothing(v_root), coldfront._defaults(v_root)) THEN
-        RAISE EXCEPTION 'coldfront: columns of % changed while it was converted', v_view USING ERRCODE = '40001', HINT = 'The next pass converts it.';
+        RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_view USING ERRCODE = '40001', HINT = 'The next archiver pass will convert the table.';
     END IF;
     SELECT coalesce(array_agg(ARRAY[object, statement] ORDER BY object), '{}') INTO v_objects FROM coldfront._dependents(v_root);
-    -- Before the rename: of a table that is not tiered, the lifecycle would follow it.
+    -- Register the table first. Otherwise the rename would also change the name in its lifecycle configuration.
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table, is_iceberg_only)
     VALUES (p_schema, p_table, v_ref, v_foreign, v_hot, false);
     EXECUTE format('ALTER TABLE %s RENAME TO %I', v_root, v_hot);
@@ -236,7 +241,8 @@ BEGIN
     EXECUTE format('ALTER VIEW %I.%I RENAME TO %I', p_schema, v_aside, p_table);
     PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %s AS %s', v_view, coldfront._tier_query(p_schema, p_table, v_cutoff)));
     PERFORM coldfront._copy_properties(v_root, v_view::regclass);
-    -- The view has the say from here on, and reads as its owner. The table gets its privileges back when tiering ends.
+    -- From now on the view controls access, and reads as its owner. The table's privileges are restored when tiering
+    -- ends.
     PERFORM coldfront._revoke_all(v_root);
     EXECUTE format('GRANT ALL ON %s TO %I', v_root, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_root));
     EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OWNER TO %I', v_foreign, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_root));
@@ -245,9 +251,9 @@ BEGIN
     RETURN true;
 END
 $$;
-COMMENT ON FUNCTION coldfront._tier_convert IS 'Puts a view over hot and cold rows in the place of a partitioned table';
+COMMENT ON FUNCTION coldfront._tier_convert IS 'Replaces a partitioned table with a view over its hot and cold rows';
 
--- Lets what read the table read the view.
+-- Re-creates the dependent objects so that they read the relation that now has the name.
 CREATE OR REPLACE FUNCTION coldfront._redefine(p_view text, p_objects text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -261,14 +267,14 @@ BEGIN
             EXECUTE v_pair[2];
         EXCEPTION WHEN OTHERS THEN
             RAISE EXCEPTION 'coldfront: % depends on % and cannot be defined over hot and cold rows: %', v_pair[1], p_view, SQLERRM
-                USING ERRCODE = '2BP01', HINT = 'Drop it, and create it afterwards in a form that PostgreSQL takes on a view.';
+                USING ERRCODE = '2BP01', HINT = 'Drop it, and re-create it afterwards in a form that is valid for a view.';
         END;
     END LOOP;
 END
 $$;
 
--- Notes a token for the Iceberg table that there is or is about to be, and clears away an empty one with such a token, which
--- a crash left of an earlier conversion. Runs in a transaction of its own, before the conversion.
+-- Records a token for the existing or future Iceberg table, and drops an empty table that a crashed conversion left
+-- behind. This runs in a separate transaction before the conversion.
 CREATE OR REPLACE FUNCTION coldfront._tier_prepare(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

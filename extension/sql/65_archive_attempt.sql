@@ -1,8 +1,8 @@
--- Moving a range to Iceberg, up to the cutover. Everything here may be done again: cold rows at or above the cutoff are
--- not visible, and an attempt that was cut short begins anew by removing what it left of them.
+-- The steps that move a range to Iceberg, up to the cutover. All of them can be repeated safely: cold rows at or above
+-- the cutoff are invisible, and an interrupted attempt restarts by removing the rows that it wrote.
 
--- Raises for a partition with rows on both sides of a bound: where the cutoff stands, those below it would be archived
--- although nobody reads them, and be seen twice.
+-- Raises an error if a partition straddles a bound. Its invisible rows below the cutoff would otherwise be archived and
+-- then appear twice.
 CREATE OR REPLACE FUNCTION coldfront._refuse_straddling(p_root regclass, p_type text, p_bound text, p_name text) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -11,14 +11,14 @@ BEGIN
     EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE ($2 <> $3 AND lower_bound IS NULL OR lower_bound::%1$s < $2::%1$s)'
         ' AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1', p_type) INTO v_leaf USING p_root, p_bound, coldfront._key_min(p_type);
     IF v_leaf IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: partition % of % reaches across the cutoff %', v_leaf, p_name, p_bound USING ERRCODE = '55000',
-            HINT = format('Nothing is archived while it is there. Detach it and insert its rows through %s.', p_name);
+        RAISE EXCEPTION 'coldfront: partition % of % extends across the cutoff %', v_leaf, p_name, p_bound USING ERRCODE = '55000',
+            HINT = format('Archiving cannot continue while it is attached. Detach it and insert its rows through %s.', p_name);
     END IF;
 END
 $$;
 
--- The upper end of what is archived next: the oldest partition bound after p_after (NULL: after the cutoff) that is past
--- the hot period and that no partition straddles. NULL if nothing is due.
+-- Returns the upper bound of the next range to archive, or NULL if nothing is due. This is the oldest partition bound
+-- after p_after (by default, the cutoff) that is past the hot period and that no partition straddles.
 CREATE OR REPLACE FUNCTION coldfront._next_cutoff(p_schema text, p_table text, p_after text DEFAULT NULL) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -43,7 +43,7 @@ BEGIN
 END
 $$;
 
--- Attached partitions wholly between two bounds; no other one overlaps them, see _refuse_straddling.
+-- Returns the attached partitions that lie entirely between two bounds. _refuse_straddling rules out partial overlaps.
 CREATE OR REPLACE FUNCTION coldfront._leaves_between(p_root regclass, p_type text, p_lower text, p_upper text) RETURNS oid[]
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -55,7 +55,7 @@ BEGIN
 END
 $$;
 
--- Partitions that hold rows although they lie below the cutoff, where nobody reads them.
+-- Returns the partitions that contain rows below the cutoff. Such rows are invisible to queries.
 CREATE OR REPLACE FUNCTION coldfront._stranded(p_schema text, p_table text) RETURNS TABLE (leaf text, row_count bigint)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -76,7 +76,7 @@ BEGIN
 END
 $$;
 
--- What every step needs to know of an attempt.
+-- Returns the details of an attempt that all its steps need.
 CREATE OR REPLACE FUNCTION coldfront._attempt(p_attempt bigint, OUT a coldfront.archive_attempt, OUT root regclass, OUT key_column name, OUT key_type text,
         OUT cold text, OUT iceberg_table text, OUT capture text, OUT columns text, OUT insertable text, OUT capture_columns text, OUT content text, OUT hot text, OUT range text)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -85,8 +85,8 @@ DECLARE
 BEGIN
     SELECT * INTO a FROM coldfront.archive_attempt WHERE attempt_id = p_attempt;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: archive attempt % was given up', p_attempt USING ERRCODE = 'XX001',
-            HINT = 'Somebody removed the lifecycle of the table meanwhile, or another archiver took over.';
+        RAISE EXCEPTION 'coldfront: archive attempt % was abandoned', p_attempt USING ERRCODE = 'XX001',
+            HINT = 'The table''s lifecycle was removed concurrently, or another archiver took over.';
     END IF;
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = a.schema_name AND table_name = a.table_name;
     root := coldfront._hot_table(a.schema_name, a.table_name);
@@ -106,7 +106,7 @@ BEGIN
 END
 $$;
 
--- Begins to archive up to a bound, or takes up what an earlier run began. The caller sets a short lock_timeout.
+-- Starts an attempt to archive up to a bound, or resumes an earlier one. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._attempt_open(p_schema text, p_table text, p_upper text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -135,16 +135,17 @@ BEGIN
     INSERT INTO coldfront.archive_attempt (schema_name, table_name, lower_bound, upper_bound, leaves, phase, columns_hash)
     VALUES (p_schema, p_table, v_lower, p_upper, v_leaves, 'watching', v_hash) RETURNING attempt_id INTO v_id;
     SELECT string_agg(format('c%s %s', "position", type) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position"),
-           -- Quoted whatever they are: PL/pgSQL has keywords that SQL has not.
+           -- Always quote the names, because PL/pgSQL has more keywords than SQL.
            ARRAY[string_agg('OLD."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg('NEW."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg(quote_ident(name), ', ' ORDER BY "position")]
       INTO v_names, v_values FROM coldfront._columns(v_root);
     EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap', v_id, v_names);
-    -- A publication of all tables has it, and its rows are deleted.
+    -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
     EXECUTE format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id);
-    -- Writers need no privilege on what it writes. TRUNCATE takes out every row that is there. In a restored dump the triggers
-    -- stand on other partitions, which nobody archives.
+    -- The function is SECURITY DEFINER so that writers need no privileges on the capture table. TRUNCATE is captured as
+    -- a delete of every row. In a restored dump the partitions have different OIDs and are not being archived, so
+    -- nothing is captured.
     EXECUTE format('CREATE FUNCTION coldfront_archive.capture_%s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L',
         v_id, format($f$
         BEGIN
@@ -165,8 +166,8 @@ BEGIN
 END
 $$;
 
--- Captures changes of one partition from now on. Its lock waits for writers that are under way, so that none of their
--- changes is missed; the caller sets a short lock_timeout, so that no others queue behind it for long.
+-- Starts capturing the changes to one partition. The lock waits for running writers, so that none of their changes is
+-- missed. The caller sets a short lock_timeout, so that other sessions do not queue behind it for long.
 CREATE OR REPLACE FUNCTION coldfront._attempt_watch(p_attempt bigint, p_leaf oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -181,13 +182,13 @@ BEGIN
         v_name, v_leaf, p_attempt);
     EXECUTE format('CREATE TRIGGER %1$I BEFORE TRUNCATE ON %2$s FOR EACH STATEMENT EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
         v_name || '_truncate', v_leaf, p_attempt);
-    -- Also for rows that arrive through replication.
+    -- Capture replicated rows too.
     EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I', v_leaf, v_name, v_name || '_truncate');
     UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
 END
 $$;
 
--- Gives an attempt up: its captures end, what it exported stays invisible. The caller sets a short lock_timeout.
+-- Abandons an attempt. Capturing stops, and the exported rows remain invisible. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._attempt_abandon(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -197,7 +198,7 @@ BEGIN
 END
 $$;
 
--- Removes captures of no attempt. A dump that was taken while a range was archived brings them along.
+-- Removes capture tables that belong to no attempt. They come from dumps taken while a range was being archived.
 CREATE OR REPLACE FUNCTION coldfront._drop_stray_captures() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -207,9 +208,9 @@ BEGIN
 END
 $$;
 
--- Ends the captures of attempts that were begun with other columns than the table has now: what captures names columns,
--- and would fail the writers it serves. The archiver finds the attempt stale and begins anew. Called with the partitions
--- locked by ALTER TABLE; the capture table, which the archiver may be reading, stays until then.
+-- Stops capturing for attempts that started before the table's columns changed. The capture function names the old
+-- columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the capture table
+-- is kept until then, because the archiver may be reading it. ALTER TABLE has already locked the partitions.
 CREATE OR REPLACE FUNCTION coldfront._attempts_void(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -224,19 +225,19 @@ BEGIN
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', v_trigger.tgname, v_trigger.leaf);
     END LOOP;
-    -- No hash is empty, so that the attempt stays stale also when the columns become what they were.
+    -- An empty hash never matches, so the attempt remains stale even if the column change is reverted.
     UPDATE coldfront.archive_attempt SET columns_hash = ''
      WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' AND columns_hash <> v_hash;
 END
 $$;
 
--- Nobody finishes the attempts of a table whose lifecycle is gone or rests.
+-- Abandons the attempts of a table whose lifecycle is removed or disabled, because nothing would finish them.
 CREATE OR REPLACE FUNCTION coldfront._abandon_attempts() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_attempt bigint;
 BEGIN
-    -- An attempt that is being cut over is waited for, and is none of these then.
+    -- FOR UPDATE waits for a running cutover, after which that attempt no longer matches.
     FOR v_attempt IN SELECT attempt_id FROM coldfront.archive_attempt
                       WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND phase <> 'cut_over' FOR UPDATE LOOP
         PERFORM coldfront._attempt_abandon(v_attempt);

@@ -1,6 +1,6 @@
--- Copying a range to Iceberg: one snapshot of the heap, read in pieces by several sessions.
+-- Copying a range to Iceberg. Several sessions read parts of it in parallel, using the same snapshot.
 
--- Removes what an earlier attempt left in the range. Returns the rows removed.
+-- Deletes the rows that an earlier attempt left in the range, and returns their number.
 CREATE OR REPLACE FUNCTION coldfront._attempt_purge(p_attempt bigint) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -9,7 +9,7 @@ DECLARE
     v_rows  bigint := 0;
 BEGIN
     IF (v.a).phase = 'cut_over' THEN
-        RAISE EXCEPTION 'coldfront: attempt % is cut over', p_attempt USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: archive attempt % has already been cut over', p_attempt USING ERRCODE = '55000';
     END IF;
     EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_found;
     IF v_found > 0 THEN
@@ -22,9 +22,10 @@ BEGIN
 END
 $$;
 
--- Begins an export in a REPEATABLE READ transaction: one snapshot says what is copied and which captured changes it holds
--- already. Returns the snapshot's name for the sessions that read. Until its end, what is staged for the table and not
--- committed yet is safe from the compactor's orphan task, which takes the same lock alone.
+-- Starts an export and returns the name of the snapshot for the reading sessions. It requires REPEATABLE READ, so that
+-- one snapshot determines both the copied rows and the captured changes that they already include. Until the
+-- transaction ends, a shared lock protects staged files from the compactor's orphan task, which takes that lock
+-- exclusively.
 CREATE OR REPLACE FUNCTION coldfront._attempt_snapshot(p_attempt bigint) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -33,7 +34,7 @@ DECLARE
     v_changes bigint;
 BEGIN
     IF current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable') THEN
-        RAISE EXCEPTION 'coldfront: an export needs a REPEATABLE READ transaction' USING ERRCODE = '25001';
+        RAISE EXCEPTION 'coldfront: an export must run in a REPEATABLE READ transaction' USING ERRCODE = '25001';
     END IF;
     v := coldfront._attempt(p_attempt);
     PERFORM coldfront._share_lock(coldfront._staging_key(v.iceberg_table));
@@ -54,8 +55,8 @@ CREATE OR REPLACE FUNCTION coldfront._staging_key(p_ref text) RETURNS bigint
     SELECT hashtextextended('coldfront_staging:' || p_ref, 0);
 $$;
 
--- Takes part in an export: the partitions' locks are this session's too. It does not wait for them, as whoever waits for an
--- exclusive one waits for the session with the snapshot, which waits for this one.
+-- Joins an export by locking its partitions in this session too. Waiting could deadlock: a queued exclusive request
+-- waits for the session that holds the snapshot, which in turn waits for this one.
 CREATE OR REPLACE FUNCTION coldfront._attempt_join(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -65,14 +66,14 @@ BEGIN
         EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', v_leaf);
     END LOOP;
 EXCEPTION WHEN lock_not_available THEN
-    -- Unlike a lock that was waited for in vain, this one may be had in a moment.
-    RAISE EXCEPTION 'coldfront: somebody wants partition % for himself', v_leaf USING ERRCODE = '40001';
+    -- Unlike a lock timeout, this failure is likely to be brief, so report it as retryable.
+    RAISE EXCEPTION 'coldfront: could not obtain lock on partition %', v_leaf USING ERRCODE = '40001';
 END
 $$;
 
--- Queries that together read every heap row of the range once, with the columns and types of the cold tier. A partition is
--- cut into equal pieces for p_jobs readers, of no less than p_min and no more than p_max bytes. One whose rows lie in disorder is
--- sorted, so that the bounds of row groups say something.
+-- Returns queries that together read each heap row of the range once, with the columns and types of the cold tier. Each
+-- partition is split evenly among p_jobs readers, into parts of p_min to p_max bytes. A partition that is poorly
+-- correlated with its key is sorted, so that row group statistics are useful for pruning.
 CREATE OR REPLACE FUNCTION coldfront._attempt_pieces(p_attempt bigint, p_jobs int, p_min bigint DEFAULT 16 * 1024 * 1024, p_max bigint DEFAULT 512 * 1024 * 1024)
     RETURNS SETOF text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -116,17 +117,17 @@ BEGIN
 END
 $$;
 
--- Notes that the range is in Iceberg; in the transaction whose snapshot was copied.
+-- Records that the range is in Iceberg. This must run in the transaction whose snapshot was copied.
 CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows WHERE attempt_id = p_attempt AND phase = 'watching';
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: attempt % is not being exported', p_attempt USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: archive attempt % is not being exported', p_attempt USING ERRCODE = '55000';
     END IF;
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._fetch_arrow(p_cursor text, p_max_bytes int) RETURNS bytea
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_fetch_arrow_wrapper';
-COMMENT ON FUNCTION coldfront._fetch_arrow IS 'The next rows of a cursor as an Arrow IPC stream, NULL at its end';
+COMMENT ON FUNCTION coldfront._fetch_arrow IS 'Returns the next rows of a cursor as an Arrow IPC stream, or NULL when there are no more';

@@ -1,23 +1,23 @@
--- Bringing the copy up to date with what was captured since its snapshot, and comparing it with the heap.
+-- Replaying captured changes on the exported copy of a range, and verifying the copy against the heap.
 
--- Raises if a table has other columns than when an attempt began.
+-- Raises an error if the table's columns have changed since the attempt started.
 CREATE OR REPLACE FUNCTION coldfront._refuse_other_columns(p_attempt coldfront.archive_attempt, p_root regclass) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_attempt.columns_hash <> coldfront._columns_hash(p_root) THEN
-        RAISE EXCEPTION 'coldfront: columns of %.% changed while it was archived', quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
-            USING ERRCODE = 'XX001', HINT = 'The range is exported again.';
+        RAISE EXCEPTION 'coldfront: columns of %.% changed during archiving', quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
+            USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
 END
 $$;
 
--- Applies what was captured to the copy. Counts per distinct content say how often a row was added or taken away, so
--- rows need no key. With p_verify it returns number and checksum of the heap's rows, as one snapshot saw them together with
--- the captured changes. The claim is held only where there is something to apply.
+-- Applies the captured changes to the copy. It computes the net count of each distinct row, so the table needs no key.
+-- With p_verify, it also returns the row count and checksum of the heap, in the same snapshot as the captured changes.
+-- The write lock is taken only if there are changes to apply.
 CREATE OR REPLACE FUNCTION coldfront._attempt_replay(p_attempt bigint, p_verify boolean, OUT changes bigint, OUT row_count bigint, OUT checksum numeric)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
     SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex'
-    -- A nested loop would ask the engine once for each changed row.
+    -- A nested loop would query the engine once for each changed row.
     SET enable_nestloop = off AS $$
 DECLARE
     v          record;
@@ -28,13 +28,13 @@ DECLARE
 BEGIN
     v := coldfront._attempt(p_attempt);
     IF p_verify THEN
-        -- Columns stay as they are from here on.
+        -- This lock prevents further column changes.
         EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', v.root);
         v := coldfront._attempt(p_attempt);
     END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
     IF (v.a).phase <> 'exported' THEN
-        RAISE EXCEPTION 'coldfront: attempt % is not exported', p_attempt USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: archive attempt % has not been exported', p_attempt USING ERRCODE = '55000';
     END IF;
     EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT "coldfront sign", %s FROM %s WHERE false', v.capture_columns, v.capture);
     EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING "coldfront sign", %s), kept AS (INSERT INTO coldfront_moved SELECT * FROM moved)'
@@ -46,7 +46,7 @@ BEGIN
         UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
         PERFORM coldfront._claim_iceberg_lock(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
-        -- One row for each content whose number changed.
+        -- Keep one entry for each distinct row whose count has changed.
         EXECUTE format('CREATE TEMPORARY TABLE coldfront_net ON COMMIT DROP AS SELECT * FROM ('
             ' SELECT %1$s, "coldfront content", sum("coldfront sign") OVER same AS "coldfront net", row_number() OVER same AS "coldfront copy"'
             '   FROM (SELECT "coldfront sign", %1$s, %2$s AS "coldfront content" FROM coldfront_moved) AS m'
@@ -55,19 +55,19 @@ BEGIN
         SELECT coalesce(sum(-"coldfront net"), 0) INTO v_expected FROM coldfront_net WHERE "coldfront net" < 0;
         IF v_expected > 0 THEN
             v_where := coldfront._keys_filter(v.key_column, v.key_type);
-            -- Which of several equal rows go does not matter.
+            -- It does not matter which of several identical rows are deleted.
             EXECUTE format('SELECT array_agg(x.id) FROM ('
                 ' SELECT ctid AS id, %2$s AS content, row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
-                -- Where the filter on keys is a range, the rows between them are not to be sorted.
+                -- If the key filter is a range, avoid sorting the unaffected rows in it.
                 '  AND %5$I IN (SELECT %5$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x'
                 ' JOIN coldfront_net AS n ON n."coldfront content" = x.content AND x.copy <= -n."coldfront net"',
                 v.cold, v.content, v.range, v_where, v.key_column) INTO v_ids;
             EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s AND %s', v.cold, v.range, v_where) USING v_ids;
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_rows <> v_expected THEN
-                RAISE EXCEPTION 'coldfront: % deleted rows of %.% were found % times in Iceberg', v_expected,
+                RAISE EXCEPTION 'coldfront: expected to delete % rows of %.% from Iceberg, but found %', v_expected,
                     quote_ident((v.a).schema_name), quote_ident((v.a).table_name), v_rows
-                    USING ERRCODE = 'XX001', HINT = 'The range is exported again.';
+                    USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
             END IF;
         END IF;
         IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
@@ -80,8 +80,8 @@ BEGIN
 END
 $$;
 
--- Compares the copy with what _attempt_replay saw of the heap. Nobody but the archiver changes cold rows above the cutoff,
--- so this takes no claim, and as long as it takes.
+-- Compares the copy with the count and checksum from _attempt_replay. Only the archiver changes cold rows above the
+-- cutoff, so this needs no write lock and blocks no writer.
 CREATE OR REPLACE FUNCTION coldfront._attempt_verify(p_attempt bigint, p_rows bigint, p_checksum numeric) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
     SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
@@ -90,19 +90,19 @@ DECLARE
     v_rows     bigint;
     v_checksum numeric;
 BEGIN
-    -- The archiver commits directly to the catalog. This makes the engine's cached metadata follow, for all sessions.
+    -- The archiver commits directly to the catalog, so refresh the engine's cached metadata for all sessions.
     PERFORM coldfront._lake_head(v.iceberg_table);
     EXECUTE format('SELECT %s FROM %s WHERE %s', coldfront._checksum(v.root), v.cold, v.range) INTO v_rows, v_checksum;
     IF (v_rows, v_checksum) IS DISTINCT FROM (p_rows, p_checksum) THEN
-        RAISE EXCEPTION 'coldfront: Iceberg holds % rows of %.% between % and %, the heap % (or their contents differ)', v_rows,
+        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: Iceberg holds % rows of %.% between % and %, and the heap holds %', v_rows,
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).lower_bound, (v.a).upper_bound, p_rows
-            USING ERRCODE = 'XX001', HINT = 'The range is exported again.';
+            USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
     UPDATE coldfront.archive_attempt SET row_count = v_rows WHERE attempt_id = p_attempt;
 END
 $$;
 
--- A filter on the keys of the rows in coldfront_net that go: each by itself where they are few.
+-- Returns a filter on the keys of the deleted rows in coldfront_net: a list if there are few, and a range otherwise.
 CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_column name, p_type text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -117,7 +117,7 @@ BEGIN
 END
 $$;
 
--- Notes the Iceberg snapshot that holds the verified range; after the commit that made it.
+-- Records the Iceberg snapshot that holds the verified range. Call this after that snapshot has been committed.
 CREATE OR REPLACE FUNCTION coldfront._attempt_note_snapshot(p_attempt bigint) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,11 +1,11 @@
--- The one moment at which rows change tiers, and what follows it.
+-- The cutover, which atomically moves a range from the hot tier to the cold tier, and the cleanup after it.
 
--- Keeps everybody out of the relation and says how many captured changes are still to be applied. The caller sets a short
--- lock_timeout. LOCK TABLE on a view also locks the hot table and its partitions, and not the foreign table, to which
--- the last changes may still be applied by another session. The write claim is not taken: nothing is written to Iceberg
--- under this lock but by that session, and a writer that holds the relation waits for the claim.
--- Statements lock the view first when they are analysed, and the hot table first when they were prepared, so a caller that
--- meets many tries one order after the other.
+-- Locks the relation exclusively and returns the number of captured changes that remain to be applied. The caller sets
+-- a short lock_timeout. LOCK TABLE on the view also locks the hot table and its partitions, but not the foreign table,
+-- so another session can still apply the last changes. The write lock is not taken: only that session writes to Iceberg
+-- now, and a writer may hold the relation while it waits for the write lock. Statements lock the view first during
+-- parse analysis, but the hot table first if they are prepared, so under contention the caller alternates between the
+-- two orders.
 CREATE OR REPLACE FUNCTION coldfront._attempt_lock(p_attempt bigint, p_hot_first boolean DEFAULT false) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -19,7 +19,7 @@ BEGIN
 END
 $$;
 
--- Watermark, view and DETACH, under the locks of _attempt_lock.
+-- Detaches the partitions and moves the cutoff. The caller holds the locks of _attempt_lock.
 CREATE OR REPLACE FUNCTION coldfront._attempt_flip(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -30,13 +30,13 @@ DECLARE
 BEGIN
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     IF (v.a).phase <> 'exported' OR v_waiting > 0 THEN
-        RAISE EXCEPTION 'coldfront: attempt % has % captured changes to apply and cannot be cut over', p_attempt, v_waiting USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting USING ERRCODE = '55000';
     END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
     IF (v.a).leaves <> coldfront._leaves_between(v.root, v.key_type, (v.a).lower_bound, (v.a).upper_bound)
        OR (v.a).lower_bound <> (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = (v.a).schema_name AND table_name = (v.a).table_name) THEN
-        RAISE EXCEPTION 'coldfront: partitions of %.% changed while they were archived', quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
-            USING ERRCODE = 'XX001', HINT = 'The range is exported again.';
+        RAISE EXCEPTION 'coldfront: partitions of %.% changed during archiving', quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
+            USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
     PERFORM coldfront._refuse_straddling(v.root, v.key_type, b, format('%I.%I', (v.a).schema_name, (v.a).table_name))
        FROM unnest(ARRAY[(v.a).lower_bound, (v.a).upper_bound]) AS b;
@@ -44,12 +44,12 @@ BEGIN
      WHERE (SELECT count(*) FROM pg_trigger WHERE tgrelid = leaf AND tgenabled = 'A'
                AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate')) <> 2;
     IF v_leaf IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: changes of partition % were not captured all the while it was archived', v_leaf::regclass
-            USING ERRCODE = 'XX001', HINT = 'Leave its triggers enabled. The range is exported again.';
+        RAISE EXCEPTION 'coldfront: change capture on partition % was interrupted during archiving', v_leaf::regclass
+            USING ERRCODE = 'XX001', HINT = 'Keep the partition''s triggers enabled. The range will be exported again.';
     END IF;
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
-        -- Its rows are nobody's children any more, and would change with their parents until they are dropped.
+        -- Drop the foreign keys, or referential actions would keep modifying the detached rows.
         FOR v_key IN SELECT conname FROM pg_constraint WHERE conrelid = v_leaf AND contype = 'f' LOOP
             EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I', v_leaf::regclass, v_key);
         END LOOP;
@@ -61,9 +61,9 @@ BEGIN
 END
 $$;
 
--- Drops the detached partitions of a range that is cold, or was until it was restored, if nothing reached them since and the
--- catalog knows the snapshot that holds their rows. Otherwise it says why they stay. Of those that somebody has dropped
--- it only forgets what it knows. The caller sets a short lock_timeout.
+-- Drops the detached partitions of an archived range, even if the range has since been restored. Raises an error and
+-- keeps them if they were modified after the cutover, or if the catalog lacks the snapshot that holds their rows.
+-- Partitions that were already dropped are ignored. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._attempt_drop(p_attempt bigint) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -74,21 +74,21 @@ DECLARE
     v_dropped text[] := '{}';
 BEGIN
     IF (v.a).phase <> 'cut_over' THEN
-        RAISE EXCEPTION 'coldfront: attempt % is not cut over', p_attempt USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: archive attempt % has not been cut over', p_attempt USING ERRCODE = '55000';
     END IF;
     IF ((v.a).row_count > 0 OR (v.a).snapshot_id IS NOT NULL) AND EXISTS (SELECT FROM pg_class WHERE oid = ANY ((v.a).leaves)) THEN
         v_known := coldfront._lake_has_snapshot(v.iceberg_table, (v.a).snapshot_id::bigint);
         IF v_known IS NOT TRUE THEN
             RAISE EXCEPTION 'coldfront: the catalog does not know snapshot % of %, which holds the rows of the detached partitions',
                 coalesce((v.a).snapshot_id, '(none)'), v.iceberg_table USING ERRCODE = '55000',
-                HINT = 'The partitions are kept; check whether the catalog was restored from a backup.';
+                HINT = 'The partitions were kept. Check whether the catalog was restored from a backup.';
         END IF;
     END IF;
     FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) ORDER BY 1 LOOP
         EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_leaf.relation);
         IF v_leaf.relispartition THEN
-            RAISE EXCEPTION 'coldfront: the archived partition % was attached again', v_leaf.relation USING ERRCODE = '55000',
-                HINT = 'Its rows are in Iceberg too; detach it.';
+            RAISE EXCEPTION 'coldfront: archived partition % was attached again', v_leaf.relation USING ERRCODE = '55000',
+                HINT = 'Detach it. Its rows are already in Iceberg.';
         END IF;
     END LOOP;
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
@@ -96,7 +96,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, and are kept: %',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).upper_bound, v_waiting,
             (SELECT string_agg(l::regclass::text, ', ') FROM unnest((v.a).leaves) AS l)
-            USING ERRCODE = '55000', HINT = format('Changes stand in %s: apply them through the view, delete them there, and run again.', v.capture);
+            USING ERRCODE = '55000', HINT = format('The changes are recorded in %s. Apply them through the view, delete them from that table, and run the archiver again.', v.capture);
     END IF;
     FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;

@@ -1,6 +1,7 @@
--- The end of rows: cold ones past retention are deleted, partitions without a cold part are dropped or detached.
+-- Retention. Expired cold rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
 
--- The smallest key that stays, at the beginning of a period so that whole periods expire; NULL for no retention.
+-- Returns the smallest key to retain, or NULL if there is no retention period. It is rounded down, so that only whole
+-- periods expire.
 CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 DECLARE
@@ -13,21 +14,23 @@ BEGIN
 END
 $$;
 
--- The smallest cold key that stays. Rows at or above the cutoff do not expire here: they are hot, or on their way.
+-- Returns the smallest cold key to retain. Rows at or above the cutoff are excluded, because they are hot or being
+-- archived.
 CREATE OR REPLACE FUNCTION coldfront._cold_expiry(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_type   text := (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type;
     v_expiry text;
 BEGIN
-    -- least() would take the cutoff for no retention at all.
+    -- least() ignores NULL, so without the CASE it would return the cutoff when there is no retention period.
     EXECUTE format('SELECT CASE WHEN $1 IS NOT NULL THEN least($1::%1$s, cutoff::%1$s) END::text FROM coldfront.archive_watermark WHERE schema_name = $2 AND table_name = $3', v_type)
        INTO v_expiry USING coldfront._expiry(p_schema, p_table), p_schema, p_table;
     RETURN v_expiry;
 END
 $$;
 
--- A key as Iceberg stores it: days, microseconds, or itself. NULL for an infinite one and for uuid, which are no numbers.
+-- Returns a key in Iceberg's representation: days, microseconds or the integer itself. Returns NULL for infinity and
+-- for uuid.
 CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE WHEN p_type = 'uuid' OR p_key IN ('infinity', '-infinity') THEN NULL
@@ -36,7 +39,7 @@ CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURN
                 ELSE (extract(epoch FROM p_key::timestamptz) * 1000000)::bigint END;
 $$;
 
--- Deletes cold rows past retention, as it is now. Returns how many.
+-- Deletes the cold rows that are past the current retention period, and returns their number.
 CREATE OR REPLACE FUNCTION coldfront._expire_cold(p_schema text, p_table text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -48,8 +51,8 @@ DECLARE
     v_rows   bigint;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    -- Mostly there is nothing, and nobody need wait for that. Otherwise the wait for the claim may be long, and what counts
-    -- is the retention after it.
+    -- Usually nothing has expired, so check first without the write lock. Check again once it is held, because the
+    -- retention period may have changed during a long wait.
     FOR v_claimed IN 0 .. 1 LOOP
         v_expiry := coldfront._cold_expiry(p_schema, p_table);
         IF v_expiry IS NULL THEN
@@ -69,7 +72,7 @@ BEGIN
 END
 $$;
 
--- Partitions of a table without a cold part that are wholly past retention, oldest first.
+-- Returns the fully expired partitions of a table that is not tiered, oldest first.
 CREATE OR REPLACE FUNCTION coldfront._expired_partitions(p_schema text, p_table text) RETURNS TABLE (leaf oid, name text)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE

@@ -1,9 +1,10 @@
--- The way back: cold ranges become heap partitions again, and a tiered relation an ordinary table.
+-- Restoring cold ranges to heap partitions, and converting a tiered table back to an ordinary table.
 
--- Brings [p_from, cutoff) back to the heap. New partitions are filled while writers wait and readers do not, checked
--- against Iceberg, and attached in the transaction that moves the cutoff. Writers are stopped at the relation and not at
--- the write claim, which they would wait for with the relation in their hands. What stays behind in Iceberg is above
--- the cutoff then, invisible, and removed by _purge_invisible. Periods before the first that has rows stay cold.
+-- Restores [p_from, cutoff) to the heap. New partitions are filled while writes are blocked but reads continue. They
+-- are then verified against Iceberg and attached in the transaction that moves the cutoff. Writers are blocked by a
+-- relation lock, because they would hold their own relation lock while waiting for the write lock. The rows left in
+-- Iceberg are then above the cutoff, and invisible until _purge_invisible removes them. Empty periods before the first
+-- row remain cold.
 CREATE OR REPLACE FUNCTION coldfront._restore(p_schema text, p_table text, p_from timestamptz, OUT partitions text[], OUT row_count bigint)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -13,51 +14,51 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF current_setting('transaction_isolation') <> 'read committed' THEN
-        RAISE EXCEPTION 'coldfront: rows are restored at READ COMMITTED only' USING ERRCODE = '25001',
-            HINT = 'What is committed while this waits for the relation would be missing.';
+        RAISE EXCEPTION 'coldfront: restoring rows requires isolation level READ COMMITTED' USING ERRCODE = '25001',
+            HINT = 'At a higher level, rows committed while the restore waits for its lock would be missed.';
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table AND hot_table IS NOT NULL;
     SELECT * INTO v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     IF v_entry IS NULL AND v_config.table_name IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: %.% has no cold rows: it has not been archived yet', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
     ELSIF v_entry IS NULL OR v_config IS NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% is not a tiered relation with a lifecycle', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
+        RAISE EXCEPTION 'coldfront: %.% is not a tiered table with a registered lifecycle', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
     END IF;
     IF EXISTS (SELECT FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
-        RAISE EXCEPTION 'coldfront: an archive attempt of %.% is under way', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '55000', HINT = 'Let coldfront-archiver run finish it first, or give it up with coldfront-archiver set --enabled false.';
+        RAISE EXCEPTION 'coldfront: an archive attempt for %.% is in progress', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000', HINT = 'Finish it with coldfront-archiver run, or abandon it with coldfront-archiver set --enabled false.';
     END IF;
     v_begin := coldfront._next_cold_period(v_entry, v_config, p_from);
     IF v_begin IS NULL AND p_from = '-infinity' THEN
-        -- All of none.
+        -- Restoring everything succeeds even if there are no cold rows.
         row_count := 0;
         RETURN;
     END IF;
     IF v_begin IS NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% has no cold rows from % on', quote_ident(p_schema), quote_ident(p_table), p_from
-            USING ERRCODE = '22023', HINT = format('Its cutoff is %s; rows from there on are hot.',
+        RAISE EXCEPTION 'coldfront: %.% has no cold rows from % onward', quote_ident(p_schema), quote_ident(p_table), p_from
+            USING ERRCODE = '22023', HINT = format('Rows at or after the cutoff %s are already hot.',
                 (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table));
     END IF;
     FOR v_try IN 1 .. 60 LOOP
         BEGIN
-            -- Where people keep coming in its way, it lets nobody read meanwhile.
+            -- After repeated conflicts, block readers too.
             SELECT * INTO partitions, row_count FROM coldfront._bring_back(v_entry, v_config, v_begin, CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
             IF v_try = 60 THEN
                 RAISE;
             END IF;
-            -- Somebody who had read the relation wants to write. The rollback has let them.
+            -- A transaction that had read the relation was waiting to write. The rollback has let it proceed.
             PERFORM pg_sleep(least(0.1 * v_try, 1) * (0.5 + random()));
         END;
     END LOOP;
-    -- Outside of the block: the note has to be this transaction's own, and not that of a part of it.
+    -- This must be recorded by the top-level transaction, not by the subtransaction above.
     PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::text::bigint);
 END
 $$;
 
--- One try of _restore; all its locks go with a rollback of the block around it. A share of the write claim is enough to keep
--- the cold rows as they are, and goes too.
+-- One attempt of _restore. Rolling back the enclosing block releases all its locks. That includes the write lock, which
+-- it takes in shared mode to keep the cold rows from changing.
 CREATE OR REPLACE FUNCTION coldfront._bring_back(p_entry coldfront.tiered_views, p_config coldfront.partition_config, p_begin timestamptz, p_lock text, OUT partitions text[], OUT row_count bigint)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
     SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
@@ -88,11 +89,12 @@ BEGIN
     SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     EXECUTE format('SELECT $1::%1$s < $2::%1$s AS below', v_key.key_type) INTO v_part USING v_lower, v_cutoff;
     IF NOT v_part.below THEN
-        RAISE EXCEPTION 'coldfront: the cutoff of % moved meanwhile', v_name
+        RAISE EXCEPTION 'coldfront: the cutoff of % was moved concurrently', v_name
             USING ERRCODE = '40001', HINT = 'Try again.';
     END IF;
     SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") INTO v_columns FROM coldfront._columns(v_root) WHERE NOT generated;
-    -- What generates a column may give another value today, as after a restored dump.
+    -- Generated columns are not compared, because their expressions may now give different values, for example after a
+    -- dump was restored.
     v_sum := format('SELECT %s FROM ', coldfront._checksum(v_root, false));
 
     LOOP
@@ -116,7 +118,7 @@ BEGIN
         END LOOP;
         v_begin := v_begin + v_step;
         IF v_moved = 0 THEN
-            -- One partition for all periods up to the next that has rows: a single old row may lie decades before the others.
+            -- Use one partition for a run of empty periods, because a single old row may be decades before the others.
             v_begin := coldfront._next_cold_period(p_entry, p_config, v_begin);
             v_part.hi := coalesce(coldfront._time_to_key(v_begin, v_key.key_type, p_config.id_epoch), v_cutoff);
         END IF;
@@ -127,9 +129,9 @@ BEGIN
     EXECUTE v_sum || format('coldfront_cold.%1$I WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s', p_entry.foreign_table, v_key.key_column, v_lower, v_cutoff, v_key.key_type)
        INTO v_cold;
     IF v_cold IS DISTINCT FROM v_heap THEN
-        RAISE EXCEPTION 'coldfront: % rows of % were read back, Iceberg holds % (or their contents differ)', v_heap.rows,
+        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: % rows of % were restored, and Iceberg holds %', v_heap.rows,
             v_name, v_cold.rows USING ERRCODE = 'XX001',
-            HINT = 'A value of the LIST key may have no partition any more.';
+            HINT = 'Check that every value of the LIST key still has a partition.';
     END IF;
     row_count := v_heap.rows;
     PERFORM coldfront._lock_briefly(v_name, 'ACCESS EXCLUSIVE');
@@ -141,7 +143,7 @@ BEGIN
 END
 $$;
 
--- The beginning of the first period from a moment on that has cold rows, NULL if there is none.
+-- Returns the start of the first period at or after p_from that has cold rows, or NULL if there is none.
 CREATE OR REPLACE FUNCTION coldfront._next_cold_period(p_entry coldfront.tiered_views, p_config coldfront.partition_config, p_from timestamptz) RETURNS timestamptz
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -158,22 +160,23 @@ BEGIN
 END
 $$;
 
--- Raises if somebody who has read a relation waits for this session to write to it; else as _readers_that_may_write.
+-- Raises a deadlock error if this session blocks a write by a transaction that has already read the relation. Otherwise
+-- returns the result of _readers_that_may_write.
 CREATE OR REPLACE FUNCTION coldfront._give_way(p_relation text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_others text := coldfront._readers_that_may_write(p_relation::regclass);
 BEGIN
     IF v_others = 'waiting' THEN
-        RAISE EXCEPTION 'coldfront: a transaction that has read % waits to write to it', p_relation USING ERRCODE = '40P01';
+        RAISE EXCEPTION 'coldfront: a transaction that has read % is waiting to write to it', p_relation USING ERRCODE = '40P01';
     END IF;
     RETURN v_others;
 END
 $$;
 
--- Locks a relation without letting others queue behind it for long; the work before it is kept between tries. Who holds the
--- relation already never queues behind somebody who may yet write to it, and so would be told of a deadlock: it gives way
--- itself once they do.
+-- Locks a relation with short, repeated waits, so that other sessions do not queue for long. Earlier work is kept
+-- between attempts. A lock upgrade never queues behind a reader that might still write, because that reader would get a
+-- deadlock error. Instead, this session yields if the reader does write.
 CREATE OR REPLACE FUNCTION coldfront._lock_briefly(p_relation text, p_mode text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
@@ -181,7 +184,7 @@ DECLARE
 BEGIN
     FOR v_try IN 0 .. 599 LOOP
         BEGIN
-            -- Longer where statements are always under way, and below deadlock_timeout, so that it is nobody else who fails.
+            -- Wait longer on a busy table, but stay below deadlock_timeout so that no other session fails.
             PERFORM set_config('lock_timeout', 100 * 2 ^ least(v_try / 3, 3) || 'ms', true);
             v_others := CASE WHEN p_mode = 'ACCESS EXCLUSIVE' THEN coldfront._give_way(p_relation) END;
             EXECUTE format('LOCK TABLE %s IN %s MODE %s', p_relation, p_mode, CASE WHEN v_others = 'open' THEN 'NOWAIT' END);
@@ -190,11 +193,11 @@ BEGIN
             PERFORM pg_sleep(least(0.05 * (v_try + 1), 1) * (0.5 + random()));
         END;
     END LOOP;
-    RAISE EXCEPTION 'coldfront: % is in use all the time and could not be locked', p_relation USING ERRCODE = '55P03';
+    RAISE EXCEPTION 'coldfront: could not obtain lock on % because it is continuously in use', p_relation USING ERRCODE = '55P03';
 END
 $$;
 
--- Removes what a restore left in Iceberg above the cutoff, unless an archive attempt puts rows there.
+-- Deletes the rows that a restore left in Iceberg above the cutoff, unless an archive attempt is writing there.
 CREATE OR REPLACE FUNCTION coldfront._purge_invisible(p_schema text, p_table text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -220,7 +223,8 @@ BEGIN
 END
 $$;
 
--- Ending tiering gives up the cold rows. Who does not ask for that may have restored them before a pass archived them anew.
+-- Raises an error if ending tiering would discard cold rows. Even after a restore, an archiver pass may have archived
+-- rows again.
 CREATE OR REPLACE FUNCTION coldfront._refuse_to_lose_rows(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -235,16 +239,17 @@ BEGIN
        INTO v_rows;
     IF v_rows > 0 THEN
         RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows USING ERRCODE = '55000',
-            HINT = format('To keep them: coldfront-archiver set --table %1$s --enabled false, then coldfront-archiver restore --table %1$s --from=-infinity. '
-                          'To give them up: p_purge = true.', quote_literal(v_name));
+            HINT = format('To keep them, run coldfront-archiver set --table %1$s --enabled false, then coldfront-archiver restore --table %1$s --from=-infinity. '
+                          'To discard them, pass p_purge = true.', quote_literal(v_name));
     END IF;
 EXCEPTION WHEN undefined_table THEN
-    -- The Iceberg table is gone already.
+    -- The Iceberg table no longer exists.
     RETURN;
 END
 $$;
 
--- Ends tiering: the cold tier goes with its rows, the hot table gets its name, and the view's privileges and comments, back.
+-- Ends tiering. The cold tier is dropped with its rows, and the hot table takes over the view's name, privileges and
+-- comments.
 CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -255,7 +260,7 @@ DECLARE
     v_attempt      bigint;
     v_spared       boolean;
 BEGIN
-    -- A request that waits for an exclusive lock while it holds the claim would stall every writer.
+    -- Waiting for an exclusive lock while holding the write lock would stall every writer, so limit the wait.
     IF v_lock_timeout = '0' THEN
         PERFORM set_config('lock_timeout', '100ms', true);
     END IF;
@@ -270,15 +275,15 @@ BEGIN
         PERFORM coldfront._attempt_abandon(v_attempt);
     END LOOP;
     IF coldfront._row_type_user(v_name::regclass) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot end tiering of %, because % uses its row type', v_name, coldfront._row_type_user(v_name::regclass)
+        RAISE EXCEPTION 'coldfront: cannot end tiering of % because % uses its row type', v_name, coldfront._row_type_user(v_name::regclass)
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     SELECT coalesce(array_agg(ARRAY[object, statement] ORDER BY object), '{}') INTO v_objects FROM coldfront._dependents(v_name::regclass);
     PERFORM coldfront._copy_properties(v_name::regclass, v_hot::regclass);
-    -- Without its row the guard lets the view go.
+    -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     DELETE FROM coldfront.partition_config WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    -- What reads the view keeps it until it reads the table.
+    -- The view cannot be dropped until its dependent objects have been redirected to the table.
     EXECUTE format('ALTER VIEW %s RENAME TO %I', v_name, 'coldfront_' || left(md5(v_name), 16));
     EXECUTE format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name);
     PERFORM coldfront._redefine(v_name, v_objects);
@@ -288,11 +293,11 @@ BEGIN
     PERFORM coldfront._unguard_parents();
     PERFORM set_config('lock_timeout', v_lock_timeout, true);
     IF v_spared THEN
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % is another database''s and stays', v_name, p_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept', v_name, p_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(p_entry.iceberg_table, p_purge) THEN
         RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
     ELSE
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was gone from the catalog already', v_name, p_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog', v_name, p_entry.iceberg_table;
     END IF;
 END
 $$;

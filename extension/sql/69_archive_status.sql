@@ -1,6 +1,6 @@
--- How every configured table is.
+-- The archiving status of the configured tables.
 
--- Tables whose last pass failed, and why. Rows of this table belong to this node alone.
+-- The tables whose last archiver pass failed, with the error. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.archive_failure (
     schema_name name NOT NULL,
     table_name  name NOT NULL,
@@ -11,7 +11,7 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_failure (
 );
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.archive_failure TO coldfront_admin;
 
--- Remembers how a pass over a table ended; p_error is NULL if it went well.
+-- Records the outcome of a pass over a table. p_error is NULL if the pass succeeded.
 CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_error text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM coldfront.archive_failure WHERE schema_name = p_schema AND table_name = p_table;
@@ -34,7 +34,7 @@ BEGIN
         table_name := v_config.table_name;
         enabled := v_config.enabled;
         cutoff := NULL; partitions := NULL; due := NULL; lag := NULL; phase := NULL;
-        trouble := (SELECT format('the pass of %s UTC failed: %s', to_char(f.failed_at, 'YYYY-MM-DD HH24:MI'), f.error) FROM coldfront.archive_failure AS f
+        trouble := (SELECT format('the pass at %s UTC failed: %s', to_char(f.failed_at, 'YYYY-MM-DD HH24:MI'), f.error) FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
         BEGIN
             v_root := coldfront._hot_table(v_config.schema_name, v_config.table_name);
@@ -43,7 +43,8 @@ BEGIN
              WHERE w.schema_name = v_config.schema_name AND w.table_name = v_config.table_name;
             SELECT string_agg(DISTINCT a.phase, ', ') INTO phase FROM coldfront.archive_attempt AS a
              WHERE a.schema_name = v_config.schema_name AND a.table_name = v_config.table_name;
-            -- Due: wholly past the hot period. Lag: for how long the oldest of them has been.
+            -- A partition is due once it is entirely past the hot period. The lag is how long the oldest one has been
+            -- due.
             EXECUTE format($q$
                 SELECT count(*), count(*) FILTER (WHERE upper_bound::%1$s <= $2::%1$s),
                        now() - $4 - min(coldfront._key_to_time(upper_bound, %1$L, $3)) FILTER (WHERE upper_bound::%1$s <= $2::%1$s)

@@ -1,7 +1,7 @@
--- Changes of columns of a tiered relation: what was done to the hot table is done to the cold tier and to the view, in the
--- same transaction and under the claim. Called by the extension, which lets the guards over registered relations rest.
+-- Column changes on a tiered table. Changes to the hot table are applied to the cold tier and the view, in the same
+-- transaction and under the write lock. The extension calls these functions with the DDL guards disabled.
 
--- What the lake stores for each column of a relation.
+-- Returns the storage type of each column of a relation.
 CREATE OR REPLACE FUNCTION coldfront._storage_of(p_rel regclass) RETURNS TABLE (name name, storage text)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT c.names[t."position"]::name, t.storage
@@ -10,7 +10,7 @@ CREATE OR REPLACE FUNCTION coldfront._storage_of(p_rel regclass) RETURNS TABLE (
            coldfront._column_types(c.names, c.types) AS t;
 $$;
 
--- The columns that a generated column is made of, as far as an UPDATE can name them.
+-- Returns the columns on which a generated column depends and which an UPDATE can set.
 CREATE OR REPLACE FUNCTION coldfront._made_of(p_rel regclass, p_column name) RETURNS SETOF name
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT u.attname FROM pg_attribute AS g
@@ -20,13 +20,13 @@ CREATE OR REPLACE FUNCTION coldfront._made_of(p_rel regclass, p_column name) RET
      WHERE g.attrelid = p_rel AND g.attname = p_column AND g.attgenerated <> '' AND u.attnum <> g.attnum AND u.attidentity <> 'a';
 $$;
 
--- Name of a view that waits for its columns to change.
+-- Returns the temporary name that a view has while its columns are being changed.
 CREATE OR REPLACE FUNCTION coldfront._aside_name(p_schema text, p_table text) RETURNS name
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT ('coldfront_' || left(md5(p_schema || '.' || p_table), 16))::name;
 $$;
 
--- Before columns are dropped or get another type: the view steps aside, and lets go of the tables it reads.
+-- Renames the view and removes its dependency on the tables, so that columns can be dropped or change their type.
 CREATE OR REPLACE FUNCTION coldfront._tier_view_aside(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -40,7 +40,7 @@ BEGIN
                     (SELECT format('rule %I', rulename) FROM pg_rewrite
                       WHERE ev_class = v_view::regclass AND rulename NOT IN ('_RETURN', 'empty_rows') LIMIT 1)) INTO v_object;
     IF v_object IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot change the columns of %, because % depends on it', v_view, v_object
+        RAISE EXCEPTION 'coldfront: cannot change the columns of % because % depends on it', v_view, v_object
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     EXECUTE format('CREATE OR REPLACE VIEW %s AS %s', v_view, coldfront._query_of_nothing(v_view::regclass));
@@ -48,7 +48,7 @@ BEGIN
 END
 $$;
 
--- Afterwards: a view with the present columns, and the properties of the one that stepped aside.
+-- Creates a view with the new columns, copies the properties of the renamed view to it, and drops the renamed view.
 CREATE OR REPLACE FUNCTION coldfront._tier_view_return(p_schema text, p_table text, p_query text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -58,7 +58,7 @@ DECLARE
 BEGIN
     EXECUTE format('CREATE VIEW %s AS %s', v_view, p_query);
     PERFORM coldfront._copy_view_properties(v_aside::regclass, v_view::regclass);
-    -- Sequences of serial columns go with those alone.
+    -- Keep the sequences of the serial columns that still exist.
     FOR v_item IN SELECT s.* FROM coldfront._sequences_of(v_aside::regclass) AS s JOIN coldfront._columns(v_view::regclass) AS n ON n.name = s."column" LOOP
         EXECUTE format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, v_view, v_item."column");
     END LOOP;
@@ -66,7 +66,7 @@ BEGIN
 END
 $$;
 
--- Owner, privileges and comments of one view for another, as far as it has the columns.
+-- Copies the owner, privileges and comments from one view to another, skipping columns that the target lacks.
 CREATE OR REPLACE FUNCTION coldfront._copy_view_properties(p_from regclass, p_to regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -92,14 +92,15 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_reserved_column(p_name text) RETURN
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._is_reserved_column(p_name) THEN
-        RAISE EXCEPTION 'coldfront: a column cannot be called "%", which identifies rows inside the engine', p_name
-            USING ERRCODE = '42939', HINT = 'Choose another name.';
+        RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', p_name
+            USING ERRCODE = '42939', HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
     END IF;
 END
 $$;
 
--- Renames a column of an Iceberg table. The engine compares names without regard to case, so a change of case takes two steps.
--- The name in between is random because the engine numbers a schema wrongly if it follows one that the table had before.
+-- Renames a column of an Iceberg table. The engine compares names case-insensitively, so a change of case takes two
+-- steps. The intermediate name is random, because the engine assigns a wrong ID to a schema that follows one the table
+-- had before.
 CREATE OR REPLACE FUNCTION coldfront._rename_lake_column(p_ref text, p_old text, p_new text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -114,7 +115,7 @@ END
 $$;
 
 -- Adds a column to an Iceberg table. The engine cannot add a list, so it adds a placeholder that the gateway recognizes by its
--- first name and replaces at COMMIT (engine/src/gateway/verbs/list_columns.rs).
+-- first name and replaces at COMMIT (engine/src/gateway/handlers/list_columns.rs).
 CREATE OR REPLACE FUNCTION coldfront._add_lake_column(p_ref text, p_name text, p_storage text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -139,7 +140,7 @@ BEGIN
     PERFORM coldfront._refuse_reserved_column(p_new);
     IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(p_new) AND c.name <> p_old) THEN
         RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
-            USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
+            USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
     END IF;
     PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
     EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
@@ -151,9 +152,9 @@ BEGIN
 END
 $$;
 
--- After ALTER TABLE on a table with a relation's columns: the lake and the foreign table get the columns and types that it has
--- now. filled: new columns that have values in rows which exist. null_checks: statements that fail if the other new columns
--- are of a domain that rejects NULL and the table has a row.
+-- Gives the Iceberg table and the foreign table the columns and types that p_hot has after ALTER TABLE. "filled"
+-- returns the new columns that need values in existing rows. "null_checks" returns statements that fail if the table
+-- has rows and any other new column has a domain that rejects NULL.
 CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_hot regclass, p_cold regclass,
                                                   OUT added boolean, OUT filled name[], OUT null_checks text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -179,16 +180,16 @@ BEGIN
     FOR v_column IN SELECT h.*, s.storage FROM coldfront._columns(p_hot) AS h JOIN coldfront._storage_of(p_hot) AS s USING (name)
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_cold) AS c WHERE c.name = h.name) ORDER BY h."position" LOOP
         IF v_column.is_virtual THEN
-            RAISE EXCEPTION 'coldfront: cannot add column "%" to %, because it is virtual', v_column.name, p_name
-                USING ERRCODE = '0A000', HINT = 'Write STORED behind its expression.';
+            RAISE EXCEPTION 'coldfront: cannot add virtual generated column "%" to %', v_column.name, p_name
+                USING ERRCODE = '0A000', HINT = 'Declare the column as STORED.';
         END IF;
         IF v_column.generated AND NOT EXISTS (SELECT FROM coldfront._made_of(p_hot, v_column.name)) THEN
-            RAISE EXCEPTION 'coldfront: cannot add column "%" to %, because it is generated from no column that can be SET', v_column.name, p_name
+            RAISE EXCEPTION 'coldfront: cannot add generated column "%" to % because it does not depend on an updatable column', v_column.name, p_name
                 USING ERRCODE = '0A000', HINT = 'Give it a default, or compute it in a view.';
         END IF;
         IF EXISTS (SELECT FROM coldfront._columns(p_hot) AS o WHERE lower(o.name) = lower(v_column.name) AND o.name <> v_column.name) THEN
             RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', v_column.name, p_name
-                USING ERRCODE = '42701', HINT = 'The lake does not tell such names apart.';
+                USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
         END IF;
         PERFORM coldfront._refuse_reserved_column(v_column.name);
         PERFORM coldfront._add_lake_column(p_ref, v_column.name, v_column.storage);
@@ -208,11 +209,11 @@ BEGIN
                       JOIN coldfront._columns(p_cold) AS c USING (name) JOIN coldfront._storage_of(p_cold) AS o USING (name)
                      WHERE h.type <> c.type OR h."collation" IS DISTINCT FROM c."collation" LOOP
         IF v_column.other_order THEN
-            RAISE EXCEPTION 'coldfront: cannot change the collation of column "%" of %, because cold rows are ordered by the one it has',
-                v_column.name, p_name USING ERRCODE = '0A000', HINT = 'Name the collation in the queries that need it.';
+            RAISE EXCEPTION 'coldfront: cannot change the collation of column "%" of % because cold rows are ordered by the current one',
+                v_column.name, p_name USING ERRCODE = '0A000', HINT = 'Use a COLLATE clause in the queries that need a different collation.';
         END IF;
         IF NOT coldfront._is_promotion(v_column.old_type, v_column.type) THEN
-            RAISE EXCEPTION 'coldfront: cannot change column "%" of % from % to %, because its cold rows would keep the values they have',
+            RAISE EXCEPTION 'coldfront: cannot change column "%" of % from % to % because its cold rows would have to be rewritten',
                 v_column.name, p_name, v_column.old_type, v_column.type
                 USING ERRCODE = '0A000', HINT = 'Add a column of the new type, copy the values with UPDATE, and drop the old column.';
         END IF;
@@ -234,8 +235,8 @@ BEGIN
 END
 $$;
 
--- After ALTER TABLE on the hot table: added, dropped and retyped columns, and defaults. Returns the SQL that gives cold rows
--- the values of new columns, or NULL. It is for the caller, who gave the hot rows theirs.
+-- Propagates column and default changes after ALTER TABLE on the hot table. Returns the SQL that fills new columns in
+-- cold rows, or NULL. The caller runs it as the role that filled the hot rows.
 CREATE OR REPLACE FUNCTION coldfront._mirror_columns(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -264,13 +265,13 @@ BEGIN
 END
 $$;
 
--- Defaults of the hot table are those of the view and of the cold tier.
+-- Copies the defaults of the hot table to the view and the cold tier.
 CREATE OR REPLACE FUNCTION coldfront._mirror_defaults(p_hot regclass, p_cold regclass, p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_item record;
 BEGIN
-    -- What they computed stays.
+    -- Columns that are no longer generated keep their stored values.
     FOR v_item IN SELECT name FROM coldfront._columns(p_hot) AS h JOIN coldfront._columns(p_cold) AS c USING (name) WHERE c.generated AND NOT h.generated LOOP
         EXECUTE format('ALTER FOREIGN TABLE %s ALTER COLUMN %I DROP EXPRESSION', p_cold, v_item.name);
     END LOOP;
@@ -286,8 +287,8 @@ BEGIN
 END
 $$;
 
--- Changes of type after which every stored value is the same value of the new type, by what Iceberg promotes (files that
--- exist keep their type and are read as the wider one) and by what is text to it.
+-- Returns true if a type change preserves every stored value. These are Iceberg's type promotions, in which existing
+-- files are read as the wider type, and changes between types that Iceberg stores as strings.
 CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETURNS boolean
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     WITH t AS (SELECT regexp_match(p_from, '^numeric\((\d+),(\d+)\)$')::integer[] AS n, regexp_match(p_to, '^numeric\((\d+),(\d+)\)$')::integer[] AS m,
@@ -299,8 +300,8 @@ CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETUR
       FROM t;
 $$;
 
--- Gives the foreign table the columns and types of the hot table. The engine narrows a filter on a widened column to the
--- type of each file, so such a column is marked and its filters stay in PostgreSQL.
+-- Gives the foreign table the columns and types of the hot table. The engine casts a filter on a widened column to each
+-- file's narrower type, so such a column is marked to prevent pushdown of its filters.
 CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_hot regclass, p_cold regclass, p_widened name[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
@@ -309,7 +310,7 @@ DECLARE
 BEGIN
     FOR v_column IN SELECT c.name FROM coldfront._columns(p_cold) AS c
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_hot) AS h WHERE h.name = c.name) LOOP
-        -- A generated column may be gone with one that it was made of.
+        -- A generated column may already have been dropped with a column on which it depends.
         v_actions := v_actions || format('DROP COLUMN IF EXISTS %I CASCADE', v_column.name);
     END LOOP;
     FOR v_column IN SELECT h.name, h.type, h."collation", h.generated, c.type AS old_type FROM coldfront._columns(p_hot) AS h
@@ -328,7 +329,8 @@ BEGIN
 END
 $$;
 
--- What the foreign table lacks of the hot table's NOT NULL and CHECK, or has too much, and which cold rows are in the way.
+-- Returns the actions that give the foreign table the NOT NULL and CHECK constraints of the hot table, each with a
+-- predicate that finds violating rows.
 CREATE OR REPLACE FUNCTION coldfront._constraint_changes(p_hot regclass, p_cold regclass) RETURNS TABLE (name name, is_check boolean, action text, violated_by text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.name, false, format('ALTER COLUMN %I %s NOT NULL', h.name, CASE WHEN h.not_null THEN 'SET' ELSE 'DROP' END),
@@ -347,7 +349,7 @@ CREATE OR REPLACE FUNCTION coldfront._constraint_changes(p_hot regclass, p_cold 
        AND NOT EXISTS (SELECT FROM pg_constraint AS c WHERE c.conrelid = p_cold AND c.contype = 'c' AND c.conname = h.conname);
 $$;
 
--- Which rows of the view are cold, as a condition on it: all, where none can be hot.
+-- Returns a predicate that selects the cold rows of a view. It is "true" for a decoupled table.
 CREATE OR REPLACE FUNCTION coldfront._is_cold_row(p_view regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce((SELECT format('%I < %L::%s', w.partition_column, w.cutoff, k.type)
@@ -356,10 +358,11 @@ CREATE OR REPLACE FUNCTION coldfront._is_cold_row(p_view regclass) RETURNS text
                        JOIN coldfront._columns(p_view) AS k ON k.name = w.partition_column WHERE v.oid = p_view), 'true');
 $$;
 
--- The UPDATE by which new columns have their defaults in cold rows too, or what they are generated from; NULL for none.
+-- Returns the UPDATE that sets new columns to their default or generated values in cold rows, or NULL if none is
+-- needed.
 CREATE OR REPLACE FUNCTION coldfront._fill_cold_columns(p_view regclass, p_hot regclass, p_columns name[]) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    -- A generated column follows where one that it is made of is SET.
+    -- A generated column is recomputed when one of its inputs is set.
     SELECT format('UPDATE %s SET %s WHERE %s', p_view,
                   string_agg(format(CASE WHEN name = ANY (p_columns) THEN '%I = DEFAULT' ELSE '%I = %1$I' END, name), ', '), coldfront._is_cold_row(p_view))
       FROM coldfront._columns(p_hot)
@@ -367,8 +370,8 @@ CREATE OR REPLACE FUNCTION coldfront._fill_cold_columns(p_view regclass, p_hot r
     HAVING count(*) > 0;
 $$;
 
--- NOT NULL and CHECK of the hot table hold for cold rows too. This evaluates the owner's expressions, so it runs as the owner,
--- who reaches cold rows through the view alone.
+-- Validates the hot table's NOT NULL and CHECK constraints against the cold rows. This evaluates the owner's
+-- expressions, so it runs as the owner, who can access cold rows only through the view.
 CREATE OR REPLACE FUNCTION coldfront._check_cold_rows(p_hot regclass, p_cold regclass, p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -400,7 +403,7 @@ BEGIN
 END
 $$;
 
--- After RENAME COLUMN on the hot table.
+-- Propagates RENAME COLUMN from the hot table.
 CREATE OR REPLACE FUNCTION coldfront._mirror_rename(p_schema text, p_table text, p_old name, p_new name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -415,7 +418,7 @@ BEGIN
 END
 $$;
 
--- After OWNER TO on one of view, hot table and foreign table: the others follow, since the view reads them as its owner.
+-- Propagates OWNER TO between the view and its underlying tables, because the view reads them as its owner.
 CREATE OR REPLACE FUNCTION coldfront._mirror_owner(p_schema text, p_table text, p_changed regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -435,7 +438,7 @@ BEGIN
 END
 $$;
 
--- Sequences that belong to a relation get its owner, as those of a table do by themselves.
+-- Transfers a view's sequences to its owner. PostgreSQL does this automatically only for tables.
 CREATE OR REPLACE FUNCTION coldfront._hand_over_sequences(p_relation regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,8 +1,8 @@
--- Foreign keys of tiered relations. For hot rows PostgreSQL enforces the constraint of the hot table. For cold ones triggers do: on
--- the foreign table, whose rows need a parent, and on each table that is referred to, whose rows may have cold children.
--- Parents are locked as PostgreSQL locks them (FOR KEY SHARE), so a parent that goes and a child that comes wait for each other.
+-- Foreign keys of tiered tables. PostgreSQL enforces the hot table's constraint for hot rows. For cold rows it is
+-- enforced by triggers on the foreign table and on each referenced table. Like PostgreSQL, they lock referenced rows
+-- FOR KEY SHARE, so deleting a parent row and inserting a child row block each other.
 
--- The foreign keys of tiered relations, to one table or of one hot table.
+-- Returns the foreign keys of tiered tables that reference p_parent or are defined on p_hot.
 CREATE OR REPLACE FUNCTION coldfront._references(p_parent regclass, p_hot regclass DEFAULT NULL)
     RETURNS TABLE (conname name, view regclass, cold regclass, parent regclass, on_delete "char", on_update "char",
                    keys name[], columns name[], types text[], cleared name[])
@@ -21,20 +21,20 @@ CREATE OR REPLACE FUNCTION coldfront._references(p_parent regclass, p_hot regcla
             JOIN pg_attribute AS f ON (f.attrelid, f.attnum) = (k.conrelid, u.of_child)
             JOIN pg_attribute AS p ON (p.attrelid, p.attnum) = (k.confrelid, u.of_parent)) AS c
      WHERE k.contype = 'f' AND (k.confrelid = p_parent OR k.conrelid = p_hot)
-       -- PostgreSQL 18 has constraints that hold for no row.
+       -- Skip the NOT ENFORCED constraints of PostgreSQL 18.
        AND coalesce(to_jsonb(k) ->> 'conenforced', 'true') = 'true'
      ORDER BY k.conname;
 $$;
 
--- Runs a statement as the owner of a relation, with all guards up, and returns the first value.
+-- Runs a statement as the owner of a relation, with all guards enabled, and returns the first value.
 CREATE OR REPLACE FUNCTION coldfront._as_owner(p_relation regclass, p_statement text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_wrapper';
 
--- For each row that is written to the foreign table.
+-- Checks that each row written to the foreign table has its parent rows.
 CREATE OR REPLACE FUNCTION coldfront._need_parents() RETURNS trigger
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_need_parents';
 
--- What that looks for: places of the columns, and a query for the parent.
+-- Returns, for _need_parents, the columns of each foreign key and the query that finds the parent row.
 CREATE OR REPLACE FUNCTION coldfront._parents_of(p_cold regclass) RETURNS TABLE (conname text, relation text, parent text, columns text[], query text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
     SELECT r.conname::text, (SELECT relname FROM pg_class WHERE oid = r.view)::text, (SELECT relname FROM pg_class WHERE oid = r.parent)::text, r.columns::text[],
@@ -44,15 +44,16 @@ CREATE OR REPLACE FUNCTION coldfront._parents_of(p_cold regclass) RETURNS TABLE 
      WHERE format('coldfront_cold.%I', e.foreign_table) = p_cold::text AND r.cold = p_cold;
 $$;
 
--- What becomes of the cold children of parents that are gone or have other keys: p_children is the condition for them.
+-- Applies the referential action to the cold children of deleted or updated parent rows. The predicate p_children
+-- selects them.
 CREATE OR REPLACE FUNCTION coldfront._settle_children(p_view regclass, p_conname name, p_parent regclass, p_action "char", p_children text, p_columns name[], p_new text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_where text := format('%s AND %s', p_children, coldfront._is_cold_row(p_view));
     v_key   text;
 BEGIN
-    -- At READ COMMITTED this sees every child that is committed. A snapshot from before may miss some: the lock of the cold rows
-    -- gives 40001 then.
+    -- At READ COMMITTED this sees every committed child. An older snapshot may miss some, in which case locking the
+    -- cold rows raises serialization_failure.
     v_key := coldfront._as_owner(p_view, format('SELECT concat_ws('', '', %s) FROM %s WHERE %s LIMIT 1%s',
         (SELECT string_agg(quote_ident(c), ', ') FROM unnest(p_columns) AS c), p_view, v_where,
         CASE WHEN current_setting('transaction_isolation') <> 'read committed' THEN ' FOR KEY SHARE' ELSE '' END));
@@ -76,8 +77,8 @@ BEGIN
 END
 $$;
 
--- After DELETE on a table that cold rows refer to, once for the statement: PostgreSQL has looked for hot children by then, and
--- holds their partitions, so that none of them becomes cold meanwhile.
+-- The statement-level AFTER DELETE trigger of a referenced table. PostgreSQL has already checked the hot children and
+-- holds locks on their partitions, so none of them can be archived concurrently.
 CREATE OR REPLACE FUNCTION coldfront._parents_deleted() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -85,7 +86,7 @@ DECLARE
     v_lists text[];
 BEGIN
     FOR v_fk IN SELECT * FROM coldfront._references(TG_RELID) WHERE EXISTS (SELECT FROM gone) LOOP
-        -- A key that is there again has lost nobody.
+        -- Under NO ACTION, a key that has been inserted again leaves no orphans.
         EXECUTE format('SELECT ARRAY[%s] FROM gone AS g WHERE %s%s',
             (SELECT string_agg(format('array_agg(g.%I::%s)::text', key, type), ', ' ORDER BY at) FROM unnest(v_fk.keys, v_fk.types) WITH ORDINALITY AS u (key, type, at)),
             (SELECT string_agg(format('g.%I IS NOT NULL', key), ' AND ') FROM unnest(v_fk.keys) AS key),
@@ -105,7 +106,7 @@ BEGIN
 END
 $$;
 
--- After UPDATE of such a table, for each row with another key.
+-- The AFTER UPDATE trigger of a referenced table. It fires for each row whose key has changed.
 CREATE OR REPLACE FUNCTION coldfront._parent_updated() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -132,30 +133,31 @@ BEGIN
 END
 $$;
 
--- TRUNCATE … CASCADE would take the hot rows and leave the cold ones.
+-- TRUNCATE … CASCADE would remove the hot rows but not the cold rows.
 CREATE OR REPLACE FUNCTION coldfront._refuse_parent_truncate() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view regclass := (SELECT view FROM coldfront._references(TG_RELID) LIMIT 1);
 BEGIN
     IF v_view IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot truncate %, because rows of %, which is tiered, refer to it', TG_RELID::regclass, v_view
+        RAISE EXCEPTION 'coldfront: cannot truncate % because rows of tiered table % refer to it', TG_RELID::regclass, v_view
             USING ERRCODE = '0A000', HINT = 'Use DELETE.';
     END IF;
     RETURN NULL;
 END
 $$;
 
--- Whether the trigger of a foreign table was made here: it names the table's OID before the foreign keys. That of a dump names
--- another one.
+-- Returns true if a foreign table's trigger was created in this database. Its first argument is the table's OID, which
+-- no longer matches in a restored dump.
 CREATE OR REPLACE FUNCTION coldfront._is_of_this_database(p_trigger pg_trigger) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT strpos(pg_get_triggerdef(p_trigger.oid), format('(%L', p_trigger.tgrelid::oid)) > 0;
 $$;
 
--- Puts the triggers where the foreign keys of a tiered relation need them, and takes them away where none does any more. Foreign
--- keys that the trigger of the foreign table does not name are new, and have to hold for the cold rows that there are. SECURITY
--- DEFINER, since whoever made the foreign key was allowed to put PostgreSQL's own triggers there.
+-- Creates the triggers that the foreign keys of a tiered table need, and drops unneeded ones. A foreign key that the
+-- foreign table's trigger does not list is new, and is validated against the existing cold rows. SECURITY DEFINER is
+-- justified because the role that created the foreign key was allowed to create PostgreSQL's own triggers on the same
+-- tables.
 CREATE OR REPLACE FUNCTION coldfront._guard_references(p_hot regclass) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -188,14 +190,14 @@ BEGIN
             EXECUTE format('CREATE TRIGGER coldfront_children_deleted AFTER DELETE ON %s REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION coldfront._parents_deleted()', v_fk.parent);
             EXECUTE format('CREATE TRIGGER coldfront_children_truncated BEFORE TRUNCATE ON %s EXECUTE FUNCTION coldfront._refuse_parent_truncate()', v_fk.parent);
         END IF;
-        -- One for each set of columns that somebody refers to.
+        -- There is one trigger for each set of referenced columns.
         SELECT string_agg(DISTINCT format('OLD.%1$I IS DISTINCT FROM NEW.%1$I', key), ' OR ') INTO v_changes FROM coldfront._references(v_fk.parent) AS r, unnest(r.keys) AS key;
         IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = v_fk.parent AND tgname = 'coldfront_children_' || left(md5(v_changes), 8)) THEN
             EXECUTE format('CREATE TRIGGER %I AFTER UPDATE ON %s FOR EACH ROW WHEN (%s) EXECUTE FUNCTION coldfront._parent_updated()',
                 'coldfront_children_' || left(md5(v_changes), 8), v_fk.parent, v_changes);
         END IF;
     END LOOP;
-    -- In a restored dump the trigger is there before the foreign keys that it names, and stays as it is until the last one has come.
+    -- A restore creates the trigger before the foreign keys that it lists. Leave it unchanged until all of them exist.
     IF v_names IS NOT NULL AND (v_is_new OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = v_cold AND tgname = 'coldfront_parents'
                                                        AND (coldfront._is_of_this_database(pg_trigger) OR tgnargs <= v_count + 1))) THEN
         v_names := format('%L, %s', v_cold::oid, v_names);

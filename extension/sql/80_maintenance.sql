@@ -1,23 +1,23 @@
--- Maintenance of cold tables: what is configured, what coldfront-compactor last did and saw.
+-- Maintenance of cold tables: the configuration, and the latest results and statistics of coldfront-compactor.
 
--- One row for each table that differs from the defaults; NULL stands for the compactor's default.
+-- One row for each table with non-default settings. NULL selects the compactor's default.
 CREATE TABLE IF NOT EXISTS coldfront.maintenance_config (
     schema_name          name NOT NULL,
     table_name           name NOT NULL,
     enabled              boolean NOT NULL DEFAULT true,
-    -- Size that compaction aims at, and the size below which a file counts as small (default: three quarters of it).
+    -- The target file size, and the size below which a file counts as small (by default, three quarters of the target).
     target_file_bytes    bigint CHECK (target_file_bytes >= 1024),
     small_file_bytes     bigint CHECK (small_file_bytes >= 0),
-    -- Small files of a partition are left alone while there are fewer.
+    -- A partition's small files are compacted only when there are at least this many.
     min_input_files      integer CHECK (min_input_files >= 2),
-    -- A file is rewritten when this share of its rows is deleted, or when it has this many delete files.
+    -- A file is rewritten when this fraction of its rows is deleted, or when it has this many delete files.
     delete_ratio         double precision CHECK (delete_ratio > 0 AND delete_ratio <= 1),
     delete_files         integer CHECK (delete_files >= 1),
     -- Columns that rewritten files are sorted by.
     sort_by              text[],
     -- Manifests are rewritten when a snapshot has more than this many small ones.
     manifests_max        integer CHECK (manifests_max >= 1),
-    -- Snapshots older than this expire, except the last ones.
+    -- Snapshots older than snapshot_age expire, except for the latest snapshots_min.
     snapshot_age         interval CHECK (snapshot_age >= interval '0'),
     snapshots_min        integer CHECK (snapshots_min >= 1),
     -- Unreferenced objects older than this are removed.
@@ -33,11 +33,11 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_config (
 );
 COMMENT ON TABLE coldfront.maintenance_config IS 'How coldfront-compactor maintains each cold table';
 
--- A misspelt table or column would only be noticed by the compactor, at night.
+-- Validates the configuration immediately. Otherwise a misspelled name would go unnoticed until the compactor runs.
 CREATE OR REPLACE FUNCTION coldfront._check_maintenance() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- The lake's names.
+    -- The foreign table has the column names that the lake uses.
     v_relation regclass := (SELECT to_regclass(format('coldfront_cold.%I', t.foreign_table)) FROM coldfront.tiered_views AS t
                              WHERE (t.schema_name, t.table_name) = (NEW.schema_name, NEW.table_name));
     v_column   text;
@@ -45,21 +45,21 @@ DECLARE
 BEGIN
     IF v_relation IS NULL THEN
         RAISE EXCEPTION 'coldfront: %.% is not a cold table', quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
-            USING ERRCODE = '42P01', HINT = 'coldfront.tiered_views has the names of all.';
+            USING ERRCODE = '42P01', HINT = 'Cold tables are listed in coldfront.tiered_views.';
     END IF;
     SELECT c INTO v_column FROM unnest(NEW.sort_by) AS c
      WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = v_relation AND attname = c AND attnum > 0 AND NOT attisdropped);
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: %.% has no column % to sort by', quote_ident(NEW.schema_name), quote_ident(NEW.table_name),
-            coalesce(quote_ident(v_column), 'NULL') USING ERRCODE = '42703', HINT = 'sort_by takes names of columns as they are in the lake, without quotes.';
+            coalesce(quote_ident(v_column), 'NULL') USING ERRCODE = '42703', HINT = 'Specify the column names of the Iceberg table in sort_by, without quotes.';
     END IF;
-    -- Whether the numbers are within their bounds, only the compactor knows.
+    -- This checks only the syntax. The compactor checks the range of each field.
     SELECT s INTO v_schedule
       FROM unnest(ARRAY[NEW.compact_schedule, NEW.manifests_schedule, NEW.expire_schedule, NEW.orphans_schedule, NEW.metadata_schedule]) AS s
      WHERE s !~* '^(|@[a-z]+|[0-9*,/-]+( +[0-9*,/-]+){2} +[0-9*?,/-]+ +[0-9a-z*,/-]+ +[a-z*?,-]+(/[0-9]+[a-z,-]*)*( +[0-9*,/-]+)?)$';
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: "%" is not a schedule of coldfront-compactor', v_schedule USING ERRCODE = '22023',
-            HINT = 'It is second, minute, hour, day, month and day of the week by name, such as 0 30 2 * * Sun; the empty string means never.';
+        RAISE EXCEPTION 'coldfront: invalid compactor schedule "%"', v_schedule USING ERRCODE = '22023',
+            HINT = 'Specify second, minute, hour, day, month and weekday name, as in "0 30 2 * * Sun". To disable the task, use the empty string.';
     END IF;
     RETURN NEW;
 END
@@ -70,7 +70,7 @@ CREATE OR REPLACE TRIGGER check_maintenance BEFORE INSERT
     WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_maintenance();
 
--- What the compactor last saw of each table. Rows of this table belong to this node alone.
+-- The compactor's latest statistics for each table. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.maintenance_state (
     schema_name       name NOT NULL,
     table_name        name NOT NULL,
@@ -88,7 +88,7 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_state (
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
 );
 
--- The last run of each task. Rows of this table belong to this node alone.
+-- The latest run of each task. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.maintenance_run (
     schema_name name NOT NULL,
     table_name  name NOT NULL,
@@ -107,8 +107,8 @@ GRANT SELECT ON coldfront.maintenance_config TO PUBLIC;
 GRANT SELECT, INSERT, UPDATE, DELETE
     ON coldfront.maintenance_config, coldfront.maintenance_state, coldfront.maintenance_run TO coldfront_admin;
 
--- Snapshots of an Iceberg table that may not expire: an unfinished archive attempt names them, or a statement may still
--- have to read the table as it was then.
+-- Returns the snapshots that must not expire, because an unfinished archive attempt refers to them or a statement may
+-- still need to read them.
 CREATE OR REPLACE FUNCTION coldfront._pinned_snapshots(p_ref text) RETURNS SETOF bigint
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT a.snapshot_id::bigint FROM coldfront.archive_attempt AS a JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
@@ -118,10 +118,10 @@ CREATE OR REPLACE FUNCTION coldfront._pinned_snapshots(p_ref text) RETURNS SETOF
                                                   UNION ALL SELECT xmin FROM pg_replication_slots WHERE active) AS s (x)));
 $$;
 
--- A process whose transaction began before a moment and has a snapshot, so that it may read what the lake was then: of
--- whatever kind, as extensions name their workers themselves, but for autovacuum. A standby says by hot_standby_feedback which
--- transactions its readers may not see; p_committed is one of the moment. Runs as its owner, because a role that maintains
--- tables need not see what others do.
+-- Returns a process that may still read the lake as of p_before: its transaction started earlier and holds a snapshot.
+-- All backend types except autovacuum count, because extensions name their own workers. A standby reports its oldest
+-- snapshot through hot_standby_feedback; that is compared with p_committed, a transaction from the time p_before. The
+-- function is SECURITY DEFINER because the compactor's role may not be allowed to see other sessions.
 CREATE OR REPLACE FUNCTION coldfront._oldest_reader(p_before timestamptz, p_committed xid8) RETURNS integer
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT a.pid FROM pg_stat_activity AS a LEFT JOIN pg_replication_slots AS s ON s.active_pid = a.pid
@@ -149,4 +149,4 @@ CREATE OR REPLACE FUNCTION coldfront.maintenance_status()
      ORDER BY 1, 2;
 $$;
 COMMENT ON FUNCTION coldfront.maintenance_status IS
-    'Files, delete files, snapshots and reclaimable bytes of every cold table as coldfront-compactor last saw them';
+    'Files, delete files, snapshots and reclaimable bytes of every cold table, as last measured by coldfront-compactor';

@@ -1,6 +1,6 @@
--- What the roles of archiver and compactor may do.
+-- Privileges for the roles that run the archiver and the compactor.
 
--- The heap side of managed relations, partitions included, and whose each is. p_tables are to be managed too.
+-- Returns the heap tables and partitions of all managed relations, and of p_tables, with their owners.
 CREATE OR REPLACE FUNCTION coldfront._managed_relations(p_tables regclass[] DEFAULT '{}')
     RETURNS TABLE (relation regclass, level integer, schema_name name, owner name, is_superuser boolean)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -33,13 +33,13 @@ BEGIN
         RETURN;
     END IF;
     FOR v_owner IN SELECT * FROM coldfront._managed_relations(p_tables) WHERE is_superuser ORDER BY level LIMIT 1 LOOP
-        RAISE EXCEPTION 'coldfront: % belongs to %, a superuser, whose rights role % is not given', v_owner.relation,
+        RAISE EXCEPTION 'coldfront: % is owned by superuser %, whose privileges cannot be granted to role %', v_owner.relation,
             quote_ident(v_owner.owner), quote_ident(p_role) USING ERRCODE = '42501',
-            HINT = 'Give the table with its partitions to a role that is none: ALTER TABLE … OWNER TO …. Or let the programs connect as a superuser.';
+            HINT = 'Use ALTER TABLE … OWNER TO to transfer the table and its partitions to an ordinary role, or run the archiver and the compactor as a superuser.';
     END LOOP;
     EXECUTE format('GRANT coldfront_admin, pg_read_all_settings TO %I WITH INHERIT TRUE', p_role);
     EXECUTE format('GRANT SELECT ON coldfront.storage_secret TO %I', p_role);
-    -- Their tables are renamed, replaced by views and given partitions, all in their name.
+    -- The archiver renames tables, replaces them with views and creates partitions on behalf of their owners.
     FOR v_owner IN SELECT DISTINCT schema_name, owner FROM coldfront._managed_relations(p_tables) LOOP
         IF NOT pg_has_role(p_role, v_owner.owner, 'USAGE') OR NOT pg_has_role(p_role, v_owner.owner, 'SET') THEN
             EXECUTE format('GRANT %I TO %I WITH INHERIT TRUE, SET TRUE', v_owner.owner, p_role);
@@ -51,4 +51,4 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.grant_maintenance IS
-    'Gives a role what archiver and compactor need, for the tables that are managed and for those named, which are to be';
+    'Grants a role the privileges that the archiver and the compactor need on all managed tables and on the listed tables';

@@ -1,12 +1,12 @@
--- Watermarks: how new the state is that a server knows and has shown, and reads that ask for one. See extension/src/watermark.
+-- Watermarks identify how recent a state is, and let a read require a minimum state. See extension/src/watermark.
 
 CREATE OR REPLACE FUNCTION coldfront.last_watermark() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'last_watermark_wrapper';
-COMMENT ON FUNCTION coldfront.last_watermark IS 'A token for everything that the last committed transaction of this session wrote';
+COMMENT ON FUNCTION coldfront.last_watermark IS 'Returns a token that covers all writes of this session''s last committed transaction';
 
 CREATE OR REPLACE FUNCTION coldfront.watermark_covers(watermark text, other text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'watermark_covers_wrapper';
-COMMENT ON FUNCTION coldfront.watermark_covers IS 'Whether who sees what the first token stands for sees what the second one does';
+COMMENT ON FUNCTION coldfront.watermark_covers IS 'Returns true if the first token is at least as recent as the second';
 
 CREATE OR REPLACE FUNCTION coldfront._reach_watermark() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_reach_watermark_wrapper';
@@ -18,16 +18,16 @@ BEGIN
     PERFORM coldfront._reach_watermark();
 END
 $$;
-COMMENT ON FUNCTION coldfront.at_least IS 'For the rest of the transaction: sees at least what the token stands for';
+COMMENT ON FUNCTION coldfront.at_least IS 'Makes the rest of the transaction see at least the writes that the token covers';
 
 CREATE OR REPLACE FUNCTION coldfront.head(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_wrapper';
-COMMENT ON FUNCTION coldfront.head IS 'How far a relation is, as far as this server knows';
+COMMENT ON FUNCTION coldfront.head IS 'Returns the latest watermark of a relation that is known to this server';
 
 CREATE OR REPLACE FUNCTION coldfront.head_from_catalog(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_from_catalog_wrapper';
-COMMENT ON FUNCTION coldfront.head_from_catalog IS 'How far a relation is: asks the catalog or, on a standby, the primary';
+COMMENT ON FUNCTION coldfront.head_from_catalog IS 'Returns the latest watermark of a relation from the catalog or, on a standby, from the primary';
 
 CREATE OR REPLACE FUNCTION coldfront.served_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'served_watermark_wrapper';
-COMMENT ON FUNCTION coldfront.served_watermark IS 'How far the relation was that this session read last; NULL if it has not read it';
+COMMENT ON FUNCTION coldfront.served_watermark IS 'Returns the watermark at which this session last read a relation, or NULL if it has not read it';

@@ -1,6 +1,7 @@
--- What goes on, for people in psql. Nothing here contacts the lake.
+-- Monitoring views. None of them accesses the lake.
 
--- One row for each relation with a lifecycle or a cold part. Numbers of the cold part are those that the compactor saw last.
+-- One row for each relation that has a lifecycle or a cold tier. Cold tier statistics are from the compactor's latest
+-- run.
 CREATE OR REPLACE VIEW coldfront._stat_relations AS
     SELECT coalesce(v.schema_name, a.schema_name) AS schema_name, coalesce(v.table_name, a.table_name) AS table_name,
            CASE WHEN v.is_iceberg_only THEN 'decoupled' WHEN v.table_name IS NOT NULL THEN 'tiered' ELSE 'heap' END AS kind,
@@ -28,9 +29,10 @@ CREATE OR REPLACE FUNCTION coldfront._read_stat_relations() RETURNS SETOF coldfr
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'SELECT * FROM coldfront._stat_relations';
 
 CREATE OR REPLACE VIEW coldfront.stat_relations AS SELECT * FROM coldfront._read_stat_relations();
-COMMENT ON VIEW coldfront.stat_relations IS 'Every relation that ColdFront manages: its tiers, their sizes, what is due and what failed';
+COMMENT ON VIEW coldfront.stat_relations IS 'Tiers, sizes, pending work and failures of every relation that ColdFront manages';
 
--- Sessions that hold or await the write claim of a cold table, those that wait for the engine, and archiver and compactor.
+-- Sessions that hold or wait for a write lock, sessions that wait for the engine, and those of the archiver and the
+-- compactor.
 CREATE OR REPLACE VIEW coldfront.stat_activity AS
     WITH claims AS (
         SELECT l.pid, l.granted, l.waitstart, v.schema_name || '.' || v.table_name AS relation
@@ -49,5 +51,5 @@ CREATE OR REPLACE VIEW coldfront.stat_activity AS
      WHERE c.pid IS NOT NULL OR s.application_name IN ('coldfront-archiver', 'coldfront-compactor')
         OR (s.backend_type = 'client backend' AND s.state = 'active' AND s.wait_event_type = 'Extension')
      ORDER BY s.xact_start;
-COMMENT ON VIEW coldfront.stat_activity IS 'Who writes to cold tables, who waits for whom, and who waits for the engine';
+COMMENT ON VIEW coldfront.stat_activity IS 'Sessions that hold or wait for write locks on cold tables, or wait for the engine';
 GRANT SELECT ON coldfront.stat_relations, coldfront.stat_activity TO coldfront_admin, pg_monitor;

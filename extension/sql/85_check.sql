@@ -1,27 +1,28 @@
--- coldfront.check(): what is wrong with a set-up, and the command that mends it. Each part is a function _check_…() of its own,
--- and one that fails hides no other. This file looks at PostgreSQL, 86_check_lake.sql at the lake and the tables in it.
--- A line of a remedy is SQL if it ends with a semicolon, else a shell command for the server's user; <…> is to be filled in.
+-- coldfront.check() reports configuration problems and the commands that fix them. Each part is a separate function
+-- _check_…(), and a failure in one does not hide the others. This file checks PostgreSQL; the following files check the
+-- lake, the tables and the mesh. A remedy line is SQL if it ends with a semicolon, and otherwise a shell command for
+-- the server's operating system user. <…> marks a placeholder.
 
--- Of the library that the server runs.
+-- Returns the version of the loaded library.
 CREATE OR REPLACE FUNCTION coldfront._library_version() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_library_version_wrapper';
--- Bytes that are free on the disk of a path, and those that it has.
+-- Returns the free and total bytes of the file system that contains a path.
 CREATE OR REPLACE FUNCTION coldfront._disk_space(p_path text) RETURNS bigint[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_disk_space_wrapper';
 
--- p_wait is for how long each question to the lake may take.
+-- p_wait is the timeout for each request to the lake.
 CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
     RETURNS TABLE (severity text, part text, problem text, remedy text)
-    -- Settings and sessions of others are for superusers to see; nothing here runs what a user defined.
+    -- SECURITY DEFINER is needed to read settings and other sessions. No user-defined code runs here.
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
     v_part text;
     v_hint text;
     v_rows bigint;
-    -- NULL where the lake cannot be asked: then nothing is said about its tables.
+    -- NULL if the lake is unavailable, in which case its tables are not checked.
     v_wait interval;
 BEGIN
-    -- Without the library nothing else can be asked.
+    -- All other checks need the library.
     IF current_setting('shared_preload_libraries') !~ '(^|[ ,/"])coldfront("|,|$| )' THEN
         RETURN QUERY SELECT 'error', 'server', 'the server does not load coldfront, so no cold table can be used',
             format(E'ALTER SYSTEM SET shared_preload_libraries = %s;\n%s', (
@@ -46,9 +47,9 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON FUNCTION coldfront.check IS 'What is wrong with this set-up, and the command that mends it; no rows if nothing is';
+COMMENT ON FUNCTION coldfront.check IS 'Reports configuration problems and the commands that fix them; returns no rows if there are none';
 
--- Neither setting, or both: one alone is half a catalog.
+-- The lake is either embedded, or a REST catalog, which needs both settings.
 CREATE OR REPLACE FUNCTION coldfront._lake_is_configured() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_is_embedded() OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.lakekeeper_endpoint'));
@@ -64,7 +65,7 @@ CREATE OR REPLACE FUNCTION coldfront._restart_command() RETURNS text
     SELECT 'pg_ctl restart -D ' || coldfront._shell_quote(current_setting('data_directory'));
 $$;
 
--- The server's library, the objects in this database, and what is installed on disk.
+-- Compares the versions of the loaded library, the SQL objects and the installed files.
 CREATE OR REPLACE FUNCTION coldfront._check_versions() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -78,16 +79,16 @@ BEGIN
         v_library := 'an older version';
     END;
     IF v_library <> v_installed THEN
-        RETURN QUERY SELECT 'error', format('the server still runs %s of coldfront, and %s is installed', v_library, v_installed), coldfront._restart_command();
+        RETURN QUERY SELECT 'error', format('the server still runs %s of coldfront, but %s is installed', v_library, v_installed), coldfront._restart_command();
     END IF;
     IF v_objects <> v_installed THEN
-        RETURN QUERY SELECT 'error', format('the objects in this database are those of coldfront %s, and %s is installed', v_objects, v_installed),
+        RETURN QUERY SELECT 'error', format('the extension in this database is at version %s, but %s is installed', v_objects, v_installed),
             'ALTER EXTENSION coldfront UPDATE;';
     END IF;
 END
 $$;
 
--- How alike two names are, from 0 to 1: the share of pairs of letters that they have in common.
+-- Returns the similarity of two names, from 0 to 1, as the fraction of letter pairs that they share.
 CREATE OR REPLACE FUNCTION coldfront._likeness(p_a text, p_b text) RETURNS numeric
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH a AS (SELECT DISTINCT substr(p_a, i, 2) FROM generate_series(1, length(p_a) - 1) AS i),
@@ -101,8 +102,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
       FROM (VALUES ('coldfront.warehouse', '<name of the warehouse in the catalog>'), ('coldfront.lakekeeper_endpoint', 'http://<host>:<port>')) AS s (name, example)
      WHERE current_setting(s.name) = '' AND NOT coldfront._lake_is_configured()
     UNION ALL
-    -- Names that nobody knows. The server starts all the same, and only its log has a warning.
-    SELECT 'error', format('%s in line %s of %s is no setting%s', f.name, f.sourceline, f.sourcefile, '; it looks like ' || k.name),
+    -- An unrecognized setting does not prevent startup; the server only logs a warning.
+    SELECT 'error', format('unrecognized setting %s in line %s of %s%s', f.name, f.sourceline, f.sourcefile, '; perhaps you meant ' || k.name),
            format(E'sed -i ''%ss/%s/%s/'' %s\npg_ctl reload -D %s', f.sourceline, replace(f.name, '.', '\.'), coalesce(k.name, '# &'),
                   coldfront._shell_quote(f.sourcefile), coldfront._shell_quote(current_setting('data_directory')))
       FROM pg_file_settings AS f
@@ -111,7 +112,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
      WHERE f.name LIKE '%.%' AND (f.name ILIKE 'coldfront.%' OR k.name IS NOT NULL)
        AND NOT EXISTS (SELECT FROM pg_settings AS s WHERE lower(s.name) = lower(f.name))
     UNION ALL
-    SELECT 'error', format('the value of %s in line %s of %s is refused, so another one holds', f.name, f.sourceline, f.sourcefile),
+    SELECT 'error', format('the value of %s in line %s of %s is invalid and was ignored', f.name, f.sourceline, f.sourcefile),
            CASE WHEN f.name = 'coldfront.lakekeeper_endpoint' AND f.setting ~ '^https?://[^@?]+/v1/?$'
                 THEN format(E'ALTER SYSTEM SET %s = %L;\nSELECT pg_reload_conf();', f.name, regexp_replace(f.setting, '/v1/?$', ''))
                 ELSE format(E'sed -i ''%ss/^/# /'' %s\npg_ctl reload -D %s', f.sourceline, coldfront._shell_quote(f.sourcefile),
@@ -119,28 +120,29 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
       FROM pg_file_settings AS f WHERE f.name LIKE 'coldfront.%' AND f.error IS NOT NULL
        AND NOT EXISTS (SELECT FROM pg_settings AS s WHERE s.name = f.name AND s.pending_restart)
     UNION ALL
-    SELECT 'warning', format('%s was changed, and holds from the next start of the server', string_agg(s.name, ', ' ORDER BY s.name)), coldfront._restart_command()
+    SELECT 'warning', format('the change to %s takes effect at the next start of the server', string_agg(s.name, ', ' ORDER BY s.name)), coldfront._restart_command()
       FROM pg_settings AS s WHERE s.pending_restart AND (s.name LIKE 'coldfront.%' OR s.name = 'shared_preload_libraries') HAVING count(*) > 0
     UNION ALL
-    SELECT 'error', format('cold tables need encoding UTF8, and this database has %s', getdatabaseencoding()),
+    SELECT 'error', format('cold tables require database encoding UTF8, not %s', getdatabaseencoding()),
            format('CREATE DATABASE %I ENCODING ''UTF8'' LOCALE_PROVIDER builtin BUILTIN_LOCALE ''C.UTF-8'' TEMPLATE template0;', current_database() || '_utf8')
      WHERE getdatabaseencoding() <> 'UTF8';
 $$;
 
--- What the server is to run beside itself.
+-- Checks the programs that the server supervises.
 CREATE OR REPLACE FUNCTION coldfront._check_programs() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', format('the server is to run the %s, which %s', p.name, c.lacks),
+    SELECT 'error', format('the server is configured to run the %s, which %s', p.name, c.lacks),
            E'ALTER SYSTEM SET coldfront.config_file = ''<configuration file>'';\nSELECT pg_reload_conf();'
       FROM (SELECT string_agg(btrim(name), ' and the ' ORDER BY btrim(name)) AS name FROM string_to_table(current_setting('coldfront.supervise'), ',') AS name
              WHERE btrim(name) IN ('archiver', 'compactor')) AS p
       CROSS JOIN (SELECT CASE WHEN current_setting('coldfront.config_file') = '' THEN 'needs a schedule: coldfront.config_file is empty'
                               WHEN pg_stat_file(current_setting('coldfront.config_file'), true) IS NULL
-                              THEN format('needs a schedule: the file %s of coldfront.config_file is not there', current_setting('coldfront.config_file')) END AS lacks) AS c
+                              THEN format('needs a schedule: file %s (coldfront.config_file) does not exist', current_setting('coldfront.config_file')) END AS lacks) AS c
      WHERE p.name IS NOT NULL AND c.lacks IS NOT NULL;
 $$;
 
--- Roles of archiver and compactor: who may read the credentials, which nobody else needs, and who is connected as one.
+-- Checks the roles of the archiver and the compactor. They are recognized by their privilege to read the credentials,
+-- which no other role needs, or by their current connections.
 CREATE OR REPLACE FUNCTION coldfront._check_roles() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH program AS (
@@ -161,7 +163,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_roles() RETURNS TABLE (severity text
            format('SELECT coldfront.grant_maintenance(%L);', rolname)
       FROM lacking GROUP BY rolname
     UNION ALL
-    SELECT 'error', format('%s %s to the superuser %I, and role %I of the archiver is none', min(o.relation::text),
+    SELECT 'error', format('%s %s to superuser %I, but the archiver''s role %I is not a superuser', min(o.relation::text),
                            CASE count(DISTINCT o.relation) WHEN 1 THEN 'belongs' ELSE format('and %s others belong', count(DISTINCT o.relation) - 1) END, o.owner, min(p.rolname)),
            string_agg(DISTINCT format('ALTER TABLE %s OWNER TO <role of the application>;', o.relation), E'\n')
       FROM coldfront._managed_relations() AS o, program AS p WHERE o.is_superuser GROUP BY o.owner;
@@ -169,7 +171,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_publications() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'warning', format('publication %I sends the hot rows of %I.%I under the name %I, which subscribers need to have, and no cold ones',
+    SELECT 'warning', format('publication %I sends only the hot rows of %I.%I, and subscribers need a table named %I to receive them',
                              p.pubname, v.schema_name, v.table_name, v.hot_table),
            format('ALTER PUBLICATION %I DROP TABLE %I.%I;', p.pubname, v.schema_name, v.hot_table)
       FROM coldfront.tiered_views AS v
@@ -179,26 +181,26 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_replication() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    -- The compactor keeps the files that a query reads only if it hears of the query.
-    SELECT 'warning', 'this standby does not tell its primary what its queries read, so the compactor may remove files under them',
+    -- The compactor can keep the files that a standby query reads only if the primary knows about that query.
+    SELECT 'warning', 'hot_standby_feedback is off on this standby, so the compactor may remove files that its queries are reading',
            E'ALTER SYSTEM SET hot_standby_feedback = on;\nSELECT pg_reload_conf();'
      WHERE pg_is_in_recovery() AND current_setting('hot_standby_feedback') = 'off' AND EXISTS (SELECT FROM coldfront.tiered_views)
     UNION ALL
-    SELECT 'warning', format('nobody uses the replication slot %I, for which the server keeps %s of WAL', s.slot_name, pg_size_pretty(b.behind)),
+    SELECT 'warning', format('inactive replication slot %I retains %s of WAL', s.slot_name, pg_size_pretty(b.behind)),
            format('SELECT pg_drop_replication_slot(%L);', s.slot_name)
       FROM pg_replication_slots AS s
       CROSS JOIN LATERAL (SELECT pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, s.restart_lsn) AS behind) AS b
      WHERE NOT s.active AND NOT s.temporary AND s.slot_name !~ '^coldfront_\d+_\d+$' AND b.behind > pg_size_bytes(current_setting('max_wal_size'));
 $$;
 
--- The disks of PostgreSQL's data, of the engine's journal and spill files, and of a warehouse that is a directory.
+-- Checks the free space for PostgreSQL's data, the engine's journal and spill files, and a local warehouse.
 CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH place AS (
         SELECT d.path, coldfront._disk_space(d.path) AS bytes
           FROM (SELECT current_setting('data_directory') UNION SELECT regexp_replace(current_setting('coldfront.engine_socket'), '/[^/]*$', '')) AS d (path)
          WHERE (pg_stat_file(d.path, true)).size IS NOT NULL)
-    SELECT 'error', format('the disk of %s is full but for %s', min(path), pg_size_pretty(bytes[1])), format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
+    SELECT 'error', format('the disk of %s has only %s free', min(path), pg_size_pretty(bytes[1])), format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
       FROM place WHERE bytes[1] < 1024 ^ 3 GROUP BY bytes
     UNION ALL
     SELECT 'error', format('the disk of the warehouse %s is full or nearly full: %s are free', w.path, pg_size_pretty(bytes[1])),
@@ -215,10 +217,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text
      WHERE p.path <> current_setting('data_directory') AND l.bytes > p.bytes[2];
 $$;
 
--- Ages of snapshots and orphans are told by the clock, and so is what is due.
+-- The clock determines which partitions are due, and the age of snapshots and orphan files.
 CREATE OR REPLACE FUNCTION coldfront._check_clock() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', format('the clock was at %s before, and now it is %s', max(t.at), now()), 'timedatectl set-ntp true'
+    SELECT 'error', format('the system clock has moved backward from %s to %s', max(t.at), now()), 'timedatectl set-ntp true'
       FROM (SELECT max(finished_at) FROM coldfront.maintenance_run UNION ALL SELECT max(updated_at) FROM coldfront.archive_watermark
             UNION ALL SELECT max(created_at) FROM coldfront.tiered_views UNION ALL SELECT pg_postmaster_start_time()) AS t (at)
     HAVING max(t.at) > now() + interval '1 minute';

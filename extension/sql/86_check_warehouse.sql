@@ -1,4 +1,4 @@
--- The parts of coldfront.check() about the place of the warehouse, pending drops and lost metadata files.
+-- The parts of coldfront.check() that examine the warehouse location, pending drops and lost metadata files.
 
 CREATE OR REPLACE FUNCTION coldfront._check_warehouse() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

@@ -1,6 +1,7 @@
--- The part of coldfront.check() about managed tables: is each in the lake, and do archiver and compactor keep up?
+-- The part of coldfront.check() that verifies that each table exists in the lake, and that the archiver and the
+-- compactor keep up.
 
--- Whether a table has a partition for rows of a moment.
+-- Returns true if a table has a partition for rows with this timestamp.
 CREATE OR REPLACE FUNCTION coldfront._has_partition_for(p_config coldfront.partition_config, p_at timestamptz) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -14,7 +15,7 @@ BEGIN
 END
 $$;
 
--- Looks tables up in the catalog, one by one, for p_wait altogether.
+-- Looks up each table in the catalog, stopping once p_wait has elapsed.
 CREATE OR REPLACE FUNCTION coldfront._check_lake_tables(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -43,30 +44,30 @@ BEGIN
                 IF v_error.state IS NULL THEN
                     v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)', v_entry.iceberg_table), p_wait);
                 END IF;
-                RETURN QUERY SELECT 'error', format('%s. If this database is to go on in its place', v_error.message),
+                RETURN QUERY SELECT 'error', format('%s, of which this one is a copy. If this database replaces the original, take the table over', v_error.message),
                     format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name) WHERE v_error.state = '55000';
             END IF;
         END IF;
         IF clock_timestamp() > v_end THEN
-            RETURN QUERY SELECT 'warning', format('the catalog is slow: tables after %I.%I were not looked up in it', v_entry.schema_name, v_entry.table_name),
+            RETURN QUERY SELECT 'warning', format('the catalog is slow, so tables after %I.%I were not checked', v_entry.schema_name, v_entry.table_name),
                 'SELECT * FROM coldfront.check(''10 minutes'');';
             EXIT;
         END IF;
     END LOOP;
 
-    -- A catalog that knows none of them is more likely to be the wrong one, or an old copy.
+    -- If all tables are missing, this is probably the wrong catalog or an outdated copy of it.
     IF v_seen = 0 AND v_lost IS NOT NULL THEN
-        RETURN QUERY SELECT 'error', format('the catalog knows none of the tables of this database, such as %s: is it the right one?', v_lost[1].iceberg_table),
+        RETURN QUERY SELECT 'error', format('the catalog contains none of this database''s tables, such as %s; it may be the wrong catalog', v_lost[1].iceberg_table),
             format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';', current_database());
     ELSE
-        RETURN QUERY SELECT 'error', format('the lake has lost the table %s of %I.%I. Restore it in the catalog; or give its rows up',
+        RETURN QUERY SELECT 'error', format('Iceberg table %s of %I.%I is missing from the catalog. Restore it there, or drop the relation and lose its cold rows',
                                             l.iceberg_table, l.schema_name, l.table_name),
             format('SELECT coldfront.drop_iceberg_table(%L, %L, true);', l.schema_name, l.table_name) FROM unnest(v_lost) AS l;
     END IF;
 END
 $$;
 
--- Relations without a way to their rows, such as a restore that went on after an error leaves.
+-- Finds views that do not read their foreign table, which can result from a restore that continued after an error.
 CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', format('the view %I.%I does not read its table in the lake, so its rows are missing', e.schema_name, e.table_name),
@@ -78,7 +79,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
      ORDER BY e.schema_name, e.table_name;
 $$;
 
--- p_wait is NULL where the lake cannot be asked.
+-- p_wait is NULL if the lake is unavailable.
 CREATE OR REPLACE FUNCTION coldfront._check_tables(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -93,20 +94,20 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT 'warning', format('the archiver fails on %I.%I: %s', s.schema_name, s.table_name, s.trouble),
+        SELECT 'warning', format('the archiver failed on %I.%I: %s', s.schema_name, s.table_name, s.trouble),
                format('coldfront-archiver run --table %s', coldfront._shell_quote(format('%I.%I', s.schema_name, s.table_name)))
           FROM coldfront.archive_status() AS s WHERE s.trouble IS NOT NULL AND s.enabled
         UNION ALL
-        SELECT 'warning', format('the compactor fails on %I.%I: %s: %s', r.schema_name, r.table_name, r.task, r.outcome),
+        SELECT 'warning', format('the compactor failed on %I.%I: %s: %s', r.schema_name, r.table_name, r.task, r.outcome),
                format('coldfront-compactor run --table %s --task %s', coldfront._shell_quote(format('%I.%I', r.schema_name, r.table_name)), r.task)
           FROM coldfront.maintenance_run AS r WHERE r.failed
         UNION ALL
-        SELECT 'error', format('rows of %I.%I do not get to the lake: %s', d.schema_name, d.table_name, d.trouble),
+        SELECT 'error', format('rows of %I.%I are not reaching the lake: %s', d.schema_name, d.table_name, d.trouble),
                format('SELECT coldfront.drain(%L);', format('%I.%I', d.schema_name, d.table_name))
           FROM (SELECT schema_name, table_name, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble FROM coldfront.tiered_views) AS d
          WHERE d.trouble IS NOT NULL
         UNION ALL
-        SELECT 'warning', format('no compactor has worked on %s for a week, so its files and snapshots pile up',
+        SELECT 'warning', format('the compactor has not processed %s for a week, so files and snapshots are accumulating',
                                  string_agg(format('%I.%I', v.schema_name, v.table_name), ', ' ORDER BY v.schema_name, v.table_name)),
                'coldfront-compactor run --all'
           FROM coldfront.tiered_views AS v JOIN coldfront.maintenance_status() AS m USING (schema_name, table_name)
@@ -118,17 +119,17 @@ BEGIN
         BEGIN
             IF NOT coldfront._has_partition_for(v_config, now()) THEN
                 severity := 'error';
-                problem := format('%I.%I has no partition for rows of today, so they are refused', v_config.schema_name, v_config.table_name);
+                problem := format('%I.%I has no partition for the current time, so new rows are rejected', v_config.schema_name, v_config.table_name);
             ELSIF NOT coldfront._has_partition_for(v_config, v_next) THEN
                 severity := 'warning';
-                problem := format('%I.%I has no partition for rows of %s yet', v_config.schema_name, v_config.table_name, v_next::date);
+                problem := format('%I.%I has no partition for %s yet', v_config.schema_name, v_config.table_name, v_next::date);
             ELSE
                 CONTINUE;
             END IF;
             remedy := format('coldfront-archiver run --table %s', coldfront._shell_quote(format('%I.%I', v_config.schema_name, v_config.table_name)));
             RETURN NEXT;
         EXCEPTION WHEN OTHERS THEN
-            CONTINUE; -- archive_status tells what is wrong with the table
+            CONTINUE; -- archive_status reports the problem with this table.
         END;
     END LOOP;
 END

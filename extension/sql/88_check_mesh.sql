@@ -1,4 +1,4 @@
--- The part of coldfront.check() that looks at the servers which write the same tables.
+-- The part of coldfront.check() that examines the mesh.
 
 CREATE OR REPLACE FUNCTION coldfront._check_mesh() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -6,21 +6,21 @@ BEGIN
     RETURN QUERY SELECT 'error', 'synchronous_standby_names counts a mesh peer as a synchronous standby, so commits are confirmed before any standby has them',
                         E'ALTER SYSTEM SET synchronous_standby_names = ''<names of the real standbys>'';\nSELECT pg_reload_conf();'
                   WHERE coldfront._has_synchronous_peer();
-    -- Raises if a setting is missing.
+    -- This raises an error if a setting is missing.
     IF pg_is_in_recovery() OR NOT coldfront._bakery_armed() THEN
         RETURN;
     END IF;
-    -- Whether a server is lost or will come back, only its people know.
-    RETURN QUERY SELECT 'warning', format('server %s, which writes the same tables: %s (if it is lost for good, part from it with coldfront.mesh_leave)',
+    -- Only an administrator can decide whether an unreachable server will return.
+    RETURN QUERY SELECT 'warning', format('mesh server %s: %s (if it is permanently gone, remove it with coldfront.mesh_leave)',
                                           quote_ident(s.name), s.trouble),
                         CASE WHEN NOT m.is_enabled THEN format('ALTER SUBSCRIPTION coldfront_%s ENABLE;', s.node) END
                    FROM coldfront.mesh_status() AS s LEFT JOIN coldfront._mesh_links() AS m ON m.node = s.node WHERE s.trouble IS NOT NULL;
-    RETURN QUERY SELECT 'warning', format('%s is not what it is on other servers: %s', m.iceberg_table, m.trouble), coldfront._create_what_lacks(m)
+    RETURN QUERY SELECT 'warning', format('could not apply replicated definition of table %s: %s', m.iceberg_table, m.trouble), coldfront._create_what_lacks(m)
                    FROM coldfront.mesh_relations AS m WHERE m.trouble IS NOT NULL;
 END
 $$;
 
--- Roles and sequences that a relation needs and this server does not have.
+-- Returns statements that create the roles and sequences that a relation needs but this server lacks.
 CREATE OR REPLACE FUNCTION coldfront._create_what_lacks(p_news coldfront.mesh_relations) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT string_agg(statement, E'\n') FROM (

@@ -1,4 +1,4 @@
--- Privileges. Everything that reaches the engine directly is for superusers and coldfront_admin.
+-- Privileges. Only superusers and coldfront_admin may call functions that access the engine directly.
 
 GRANT USAGE ON SCHEMA coldfront TO PUBLIC;
 GRANT USAGE, CREATE ON SCHEMA coldfront_cold TO coldfront_admin;
@@ -11,7 +11,7 @@ GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations() TO pg_monitor;
 GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text), coldfront.at_least(text), coldfront._reach_watermark(),
     coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
--- Run as the owner of a table that is made or whose columns change; they do what the caller may do.
+-- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._refuse_for_iceberg(regclass, text), coldfront._refuse_part(text, text), coldfront._check_definition(oid, regclass),
     coldfront._check_cold_rows(regclass, regclass, regclass), coldfront._constraint_changes(regclass, regclass),
     coldfront._columns(regclass), coldfront._is_cold_row(regclass) TO PUBLIC;

@@ -1,4 +1,4 @@
--- The loopback is a superuser's session, and so are those on other servers: only superusers reach them by themselves.
+-- The loopback and remote connections are superuser sessions, so only superusers may use them directly.
 REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text), coldfront.mesh_leave(text)
     FROM coldfront_admin;
 REVOKE ALL ON PROCEDURE coldfront._release(text, bigint) FROM PUBLIC;
