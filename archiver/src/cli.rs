@@ -15,12 +15,12 @@ Examples:
   coldfront-archiver restore --table app.events --from 2026-01-01
 
 Exit codes:
-  0  done; also when another archiver works on a table
-  1  a table failed; the others were worked on
-  2  wrong arguments or configuration
-  3  the database cannot be reached, or the environment lacks something";
+  0  success, even if a table was skipped because another archiver is processing it
+  1  a table failed; the others were processed
+  2  invalid arguments or configuration
+  3  the database cannot be reached, or a prerequisite is missing";
 
-/// Moves old partitions to Iceberg, makes new ones, and deletes rows past retention.
+/// Moves old partitions to Iceberg, creates new ones, and deletes rows past their retention period.
 #[derive(Debug, Parser)]
 #[command(name = "coldfront-archiver", version, about, after_help = EXAMPLES, next_help_heading = "General options")]
 pub struct Cli {
@@ -30,22 +30,23 @@ pub struct Cli {
     /// Connection URL, for instance postgres://archiver@localhost/app [default: the PG* variables]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_DSN", hide_env_values = true)]
     pub dsn: Option<String>,
-    /// Tables that are worked on at a time [default: 1]
+    /// Number of tables to process concurrently [default: 1]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_JOBS")]
     pub jobs: Option<NonZeroUsize>,
-    /// Parts of a table that are exported at a time, each with a connection of its own [default: 2]
+    /// Number of parallel export workers per table, each with its own connection [default: 2]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_EXPORT_JOBS")]
     pub export_jobs: Option<NonZeroUsize>,
-    /// Seconds for which a lock on a busy table is tried again and again, or its writers are waited for [default: 600]
+    /// Seconds to keep retrying a lock on a busy table, or to wait for its writers [default: 600]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_LOCK_WAIT_S")]
     pub lock_wait_s: Option<u64>,
-    /// Cron expression with seconds for `serve`, which does not start without; days of the week by name, as in '0 30 2 * * Sun'
+    /// Cron expression with a seconds field, required by `serve`; write days of the week by name, as in '0 30 2 * *
+    /// Sun'
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_SCHEDULE")]
     pub schedule: Option<String>,
     /// Time zone of the schedule [default: UTC]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_TIME_ZONE")]
     pub time_zone: Option<String>,
-    /// Loopback address of /metrics, for `serve` [default: no metrics]
+    /// Loopback address of /metrics and /healthz, for `serve` [default: no metrics]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_METRICS_LISTEN")]
     pub metrics_listen: Option<String>,
     #[command(subcommand)]
@@ -54,11 +55,11 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Put a partitioned table under management
+    /// Register a partitioned table and its lifecycle
     Register(Register),
     /// Change the lifecycle of a table
     Set(Set),
-    /// Forget a table's lifecycle; its rows stay where they are
+    /// Unregister a table without moving or deleting any rows
     Remove(Remove),
     /// Show all lifecycles
     List,
@@ -66,19 +67,19 @@ pub enum Command {
     Import(Import),
     /// Write lifecycles as YAML or SQL
     Export(Export),
-    /// Work on all tables once
+    /// Process all tables once
     Run(Run),
-    /// Work on all tables whenever the schedule says
+    /// Process all tables on a schedule
     Serve,
-    /// Show cutoff, due partitions and lag of each table
+    /// Show the cutoff, due partitions and lag of each table
     Status,
     /// Bring cold rows back to heap partitions
     Restore(Restore),
-    /// Archive from this database from now on, and no longer from the one that it is a copy or a backup of
+    /// Make this database, a copy or a restored backup, the owner of a table's Iceberg data
     TakeOver(TakeOver),
 }
 
-/// A table as schema.table; parts that need it in double quotes.
+/// A table name in the form schema.table, with double quotes where SQL requires them.
 #[derive(Debug, Args)]
 pub struct TableName {
     /// The table, as schema.table
@@ -123,10 +124,10 @@ pub enum Expiration {
     Detach,
 }
 
-/// What a lifecycle consists of; what is not given stays as it is, or has its default.
+/// The options of a lifecycle. An omitted option keeps its current or default value.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LifecycleArgs {
-    /// Length of a partition
+    /// Time range of each partition
     #[arg(long)]
     pub period: Option<Period>,
     /// Rows older than this go to Iceberg, for instance '3 months'; 'none' manages partitions only
@@ -135,25 +136,25 @@ pub struct LifecycleArgs {
     /// Rows older than this are deleted; 'none' keeps them
     #[arg(long, allow_hyphen_values = true, value_parser = crate::period::with_unit)]
     pub retention_period: Option<String>,
-    /// Partitions made ahead of time, at most 1000
+    /// Number of future partitions to create, at most 1000
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(0..=1000))]
     pub premake: Option<i32>,
-    /// What the partition column holds
+    /// Whether the partition key is a timestamp or an ID
     #[arg(long)]
     pub part_mode: Option<PartMode>,
-    /// How the ids carry their time
+    /// How the IDs encode their timestamp
     #[arg(long)]
     pub id_scheme: Option<IdScheme>,
-    /// Moment that snowflake ids count from
+    /// Epoch of snowflake IDs
     #[arg(long)]
     pub id_epoch: Option<String>,
-    /// schema.table.column with the LIST values that need partitions; 'none' for none
+    /// Column (schema.table.column) with the LIST values that need partitions, or 'none'
     #[arg(long)]
     pub sub_partition_source: Option<String>,
-    /// What becomes of expired partitions of a table without a hot period
+    /// What to do with expired partitions of a table without a hot period
     #[arg(long)]
     pub expiration: Option<Expiration>,
-    /// Whether `run` and `serve` work on it
+    /// Whether `run` and `serve` process the table
     #[arg(long)]
     pub enabled: Option<bool>,
 }
@@ -213,10 +214,10 @@ pub struct Export {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct Run {
-    /// Work on this table only, also if it is disabled
+    /// Process only this table, even if it is disabled
     #[arg(long)]
     pub table: Option<String>,
-    /// Say what would be done, and do nothing
+    /// Show what would be done without doing it
     #[arg(long)]
     pub dry_run: bool,
     /// Print the SQL of a pass instead of running it
@@ -228,10 +229,11 @@ pub struct Run {
 pub struct Restore {
     #[command(flatten)]
     pub table: TableName,
-    /// Beginning of what comes back; a whole period is taken, and -infinity is everything
+    /// Start of the range to restore, rounded down to a whole period; -infinity restores everything
     #[arg(long, allow_hyphen_values = true)]
     pub from: String,
-    /// End of what comes back; not before the cutoff, since hot rows have no gap [default: the cutoff]
+    /// End of the range to restore; it cannot precede the cutoff, because hot rows must be contiguous [default: the
+    /// cutoff]
     #[arg(long)]
     pub to: Option<String>,
     #[command(flatten)]
@@ -248,10 +250,10 @@ pub struct TakeOver {
 }
 
 const TAKE_OVER_EXAMPLE: &str = "\
-Example, after a backup was restored in the place of a lost database:
+Example, after restoring a backup to replace a lost database:
   coldfront-archiver take-over --table app.events
 
-What the other database archived since the copy was made is removed by the next pass; the rows that this one holds count.";
+This database's rows take precedence: the next pass removes what the original archived after the copy was made.";
 
 #[cfg(test)]
 mod tests {

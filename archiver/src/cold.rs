@@ -1,4 +1,4 @@
-//! The Iceberg table behind a relation, for what the archiver does to it without the engine.
+//! Direct access to a relation's Iceberg table, for operations that bypass the engine.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::work::Work;
 pub const OWNER: &str = "coldfront.owner";
 
 pub struct Cold {
-    /// As the registry calls it.
+    /// The table's name in the registry.
     pub reference: String,
     pub table: TableId,
     pub catalog: Catalog,
@@ -35,39 +35,40 @@ pub struct Cold {
     pub key_column: String,
 }
 
-/// Makes sure that a relation's Iceberg table is this database's, and marks it as such: see `36_lake_owner.sql`.
-pub async fn hold(connection: &mut PgConnection, table: &Table) -> Result<()> {
+/// Checks that this database owns the relation's Iceberg table, and records that in it. See `36_lake_owner.sql`.
+pub async fn check_owner(connection: &mut PgConnection, table: &Table) -> Result<()> {
     sqlx::query("SELECT coldfront._hold_lake_table($1, $2)")
         .bind(&table.schema)
         .bind(&table.name)
         .execute(connection)
         .await
-        .during("making sure of the Iceberg table")?;
+        .during("checking the owner of the Iceberg table")?;
     Ok(())
 }
 
-/// Refuses a table that is another database's by now: one that does not know this one's claims may have taken it over.
-pub async fn refuse_foreign(connection: &mut PgConnection, reference: &str, head: &Loaded) -> Result<()> {
+/// Rejects a table that another database now owns. A database that does not share our write locks may have taken it
+/// over.
+pub async fn check_owner_token(connection: &mut PgConnection, reference: &str, head: &Loaded) -> Result<()> {
     sqlx::query("SELECT coldfront._refuse_foreign_token($1, $2)")
         .bind(reference)
         .bind(head.metadata.properties().get(OWNER))
         .execute(connection)
         .await
-        .during("making sure of the Iceberg table")?;
+        .during("checking the owner of the Iceberg table")?;
     Ok(())
 }
 
-/// Which rows are to go.
+/// The cold rows to remove.
 #[derive(Debug, Clone, Copy)]
 pub enum Rows {
-    /// What an earlier try of an archive attempt left.
+    /// Rows left by an earlier try of an archive attempt.
     Attempt(i64),
-    /// What is past retention.
+    /// Rows past the retention period.
     Expired,
 }
 
 impl Rows {
-    /// Their keys as things are now. None if there are no such rows, or if their keys are no numbers.
+    /// Returns their current key range, or `None` if there are no such rows or the keys are not numeric.
     async fn keys(self, connection: &mut PgConnection, table: &Table) -> Result<Option<Keys>> {
         let query = match self {
             Self::Attempt(attempt) => sqlx::query_as(
@@ -83,12 +84,12 @@ impl Rows {
             .bind(&table.name),
         };
         let (lower, upper): (Option<i64>, Option<i64>) =
-            query.fetch_one(connection).await.during("looking which cold rows are to go")?;
+            query.fetch_one(connection).await.during("finding the cold rows to remove")?;
         Ok(upper.map(|upper| Keys { lower, upper }))
     }
 }
 
-/// Keys from `lower` on and below `upper`, as Iceberg stores them: days, microseconds or plain numbers.
+/// The half-open key range `lower..upper` in Iceberg's representation: days, microseconds or integers.
 #[derive(Debug, Clone, Copy)]
 struct Keys {
     lower: Option<i64>,
@@ -120,13 +121,13 @@ impl Cold {
 
     async fn remove_files(&self, work: &mut Work<'_>, rows: Rows, keys: Keys) -> Result<u64> {
         let Some(id) = self.head.metadata.current_schema().field_id_by_name(&self.key_column) else { return Ok(0) };
-        // Mostly there is nothing, and nobody need wait for that; otherwise the manifests are at hand afterwards.
+        // Check without the write lock first, because usually nothing matches. This also caches the manifests.
         if self.files_in(&self.head, keys, id).await?.paths.is_empty() {
             return Ok(0);
         }
-        hold(&mut work.connection, &work.table).await?;
+        check_owner(&mut work.connection, &work.table).await?;
         let mut claim = Claim::take(&mut work.connection, &work.table.to_string(), &self.reference).await?;
-        // Others may have had the claim for long, and retention may have changed meanwhile.
+        // The retention period may have changed while we waited for the lock.
         let removed = match rows.keys(claim.connection(), &work.table).await? {
             Some(keys) => self.commit_without(&mut claim, keys, id).await?,
             None => 0,
@@ -139,7 +140,7 @@ impl Cold {
         let mut commits = Commits::new(&self.catalog, &self.table, &self.reader);
         loop {
             let head = self.catalog.load(&self.table, false).await?;
-            refuse_foreign(claim.connection(), &self.reference, &head).await?;
+            check_owner_token(claim.connection(), &self.reference, &head).await?;
             let Found { manifests, touched, paths: removed, rows } = self.files_in(&head, keys, id).await?;
             if removed.is_empty() {
                 return Ok(0);
@@ -165,7 +166,7 @@ impl Cold {
         let (mut paths, mut touched, mut rows) = (HashSet::new(), HashSet::new(), 0);
         for manifest in manifests.iter().filter(|m| m.content == ManifestContentType::Data) {
             for entry in self.reader.manifest(manifest).await?.entries.iter().filter(|entry| entry.is_alive()) {
-                if keys.hold(&entry.data_file, id) {
+                if keys.contain(&entry.data_file, id) {
                     rows += entry.data_file.record_count();
                     paths.insert(entry.data_file.file_path().to_owned());
                     touched.insert(manifest.manifest_path.clone());
@@ -176,8 +177,8 @@ impl Cold {
     }
 }
 
-/// Removes the data files that hold nothing but rows that are to go, by a commit that reads none of them; rows of other files
-/// are left to statements. Returns how many rows the files had.
+/// Removes the data files that contain only such rows, with a metadata-only commit. SQL statements delete the remaining
+/// rows. Returns the row count of the removed files.
 pub async fn remove_files(work: &mut Work<'_>, rows: Rows) -> Result<i64> {
     let Some(keys) = rows.keys(&mut work.connection, &work.table).await? else { return Ok(0) };
     let removed = Cold::open(work).await?.remove_files(work, rows, keys).await?;
@@ -186,17 +187,18 @@ pub async fn remove_files(work: &mut Work<'_>, rows: Rows) -> Result<i64> {
 
 /// Files of a snapshot whose keys lie in a range.
 struct Found {
-    /// All of the snapshot.
+    /// All manifests of the snapshot.
     manifests: Vec<ManifestFile>,
-    /// Paths of those that hold the files.
+    /// The paths of the manifests that list the files.
     touched: HashSet<String>,
     paths: HashSet<String>,
     rows: u64,
 }
 
 impl Keys {
-    /// Whether every row of a file has its key in here, by the bounds in its manifest. They are exact for numbers and times.
-    fn hold(self, file: &DataFile, id: i32) -> bool {
+    /// Whether all keys of a file lie in this range, according to its manifest. Bounds are exact for numbers and
+    /// timestamps.
+    fn contain(self, file: &DataFile, id: i32) -> bool {
         let number = |bounds: &HashMap<i32, iceberg::spec::Datum>| match bounds.get(&id)?.literal() {
             PrimitiveLiteral::Int(value) => Some(i64::from(*value)),
             PrimitiveLiteral::Long(value) => Some(*value),
@@ -204,7 +206,7 @@ impl Keys {
         };
         let (Some(low), Some(high)) = (number(file.lower_bounds()), number(file.upper_bounds())) else { return false };
         file.content_type() == DataContentType::Data
-            // A file that does not tell may have rows without a key, which are in no range.
+            // A file without a null count may have NULL keys, which lie in no range.
             && file.null_value_counts().get(&id) == Some(&0)
             && self.lower.is_none_or(|lower| lower <= low)
             && high < self.upper

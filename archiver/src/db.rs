@@ -1,4 +1,4 @@
-//! Connections, and transactions that take locks only for as long as nobody has to queue behind them.
+//! Database connections, and lock retries with short timeouts so that other sessions never queue for long.
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +12,15 @@ use coldfront_program::database::{self, DatabaseError};
 use crate::error::{Error, Result};
 use crate::settings::Settings;
 
-/// First and longest pause between tries for a lock.
+/// The initial and the maximum delay between lock attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// For how long others may have to queue behind a lock. Where statements are always under way that take longer, it
-/// doubles after some tries.
+/// The initial lock timeout, which bounds how long others queue behind our request. It doubles every few attempts, in
+/// case longer statements are always running.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
-/// Below PostgreSQL's deadlock_timeout, so that it is the archiver that gives way and nobody's statement that fails.
+/// This is below PostgreSQL's `deadlock_timeout`, so the archiver backs off before a user's statement can fail.
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_millis(800);
-/// Where nothing is held while waiting, so that there can be no deadlock.
+/// The limit for a transaction's first lock. No other lock is held then, so there can be no deadlock.
 const FIRST_LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const TRIES_BEFORE_DOUBLING: u32 = 3;
 
@@ -28,18 +28,18 @@ pub async fn connect(settings: &Settings) -> Result<PgConnection> {
     Ok(database::open(&settings.connection, settings.lock_wait).await?)
 }
 
-/// What tries wait for.
+/// The locks that an operation waits for.
 pub enum Queue {
     /// Several locks, one after the other.
     Locks,
-    /// First a table's own, behind everybody who uses it or one of its partitions, then the others briefly.
+    /// A table's lock, behind all users of the table or its partitions, and then further locks with a short timeout.
     Table { schema: String, table: String },
-    /// A partition's, behind whoever writes it.
+    /// A partition's lock, behind its writers.
     Partition(Oid),
 }
 
-/// Tries for a lock: how long each may take, and the pause after it.
-pub struct Tries {
+/// The retry state for a lock: the timeout of the next attempt and the delay after it.
+pub struct LockRetries {
     queue: Queue,
     began: Instant,
     wait: Duration,
@@ -47,8 +47,8 @@ pub struct Tries {
     pause: Duration,
 }
 
-impl Tries {
-    /// They end `wait` from now.
+impl LockRetries {
+    /// Allows retries for the duration `wait`.
     pub fn new(queue: Queue, wait: Duration) -> Self {
         Self { queue, began: Instant::now(), wait, failed: 0, pause: PAUSE }
     }
@@ -61,9 +61,12 @@ impl Tries {
         (LOCK_TIMEOUT * 2_u32.saturating_pow(self.failed / TRIES_BEFORE_DOUBLING)).min(longest)
     }
 
-    /// Who makes a try hopeless: a transaction that has used the table for longer than the try would wait will probably do
-    /// so for as long again, and others need not queue for that.
-    pub async fn hopeless(&self, connection: &mut PgConnection) -> std::result::Result<Option<String>, sqlx::Error> {
+    /// Describes a transaction that has held the table for longer than the next attempt would wait. It will probably
+    /// hold it for as long again, so the attempt would only block other sessions.
+    pub async fn long_blocker(
+        &self,
+        connection: &mut PgConnection,
+    ) -> std::result::Result<Option<String>, sqlx::Error> {
         let query = match &self.queue {
             Queue::Locks => return Ok(None),
             Queue::Table { schema, table } => {
@@ -83,7 +86,7 @@ impl Tries {
         }))
     }
 
-    /// Sets the lock_timeout of the transaction that tries next.
+    /// Sets `lock_timeout` for the next attempt's transaction.
     pub async fn limit(&self, transaction: &mut PgConnection) -> std::result::Result<(), sqlx::Error> {
         sqlx::query("SELECT set_config('lock_timeout', $1, true)")
             .bind(format!("{}ms", self.timeout().as_millis()))
@@ -96,15 +99,14 @@ impl Tries {
         self.failed
     }
 
-    /// Pauses after a try that failed, or says that it was the last.
+    /// Sleeps after a failed attempt, or returns an error if the deadline has passed.
     pub async fn pause(&mut self, what: &str, why: &sqlx::Error) -> Result<()> {
         let pause = self.pause;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         self.pause_for(pause, what, database::describe(why)).await
     }
 
-    /// Pauses instead of a try that would be hopeless, or says that there will be none. Nobody was made to queue, so this
-    /// is shorter.
+    /// Like [`Self::pause`], for an attempt that was skipped. The delay is shorter, because no session was blocked.
     pub async fn skip(&mut self, what: &str, why: String) -> Result<()> {
         self.pause_for((self.timeout() / 2).min(PAUSE_MAX), what, why).await
     }
@@ -114,24 +116,24 @@ impl Tries {
             return Err(Error::Busy { what: what.to_owned(), waited_s: self.wait.as_secs(), last: why });
         }
         self.failed += 1;
-        // Half to one and a half times the pause, so that two that wait for each other part.
+        // Add jitter of ±50%, so that two competing sessions do not retry in lockstep.
         let factor = 0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
         tokio::time::sleep(pause.mul_f64(factor)).await;
         Ok(())
     }
 }
 
-/// Runs `work` in a transaction with a short lock_timeout, again and again while a lock is in the way.
-pub async fn briefly<T>(
+/// Runs `work` in a transaction with a short `lock_timeout`, and retries while it is blocked.
+pub async fn with_lock_retries<T>(
     connection: &mut PgConnection,
     what: &str,
     queue: Queue,
     wait: Duration,
     mut work: impl AsyncFnMut(&mut Transaction<'_, Postgres>) -> std::result::Result<T, sqlx::Error>,
 ) -> Result<T> {
-    let mut tries = Tries::new(queue, wait);
+    let mut tries = LockRetries::new(queue, wait);
     loop {
-        if let Some(why) = tries.hopeless(connection).await.during(what)? {
+        if let Some(why) = tries.long_blocker(connection).await.during(what)? {
             tries.skip(what, why).await?;
             continue;
         }
@@ -145,14 +147,14 @@ pub async fn briefly<T>(
         .await;
         match outcome {
             Ok(value) => return Ok(value),
-            Err(source) if gives_way(&source) => tries.pause(what, &source).await?,
+            Err(source) if is_retryable(&source) => tries.pause(what, &source).await?,
             Err(source) => return Err(DatabaseError::new(what, source).into()),
         }
     }
 }
 
-/// A lock that was not to be had, a deadlock or a lost race: the same may work in a moment.
-pub fn gives_way(error: &sqlx::Error) -> bool {
+/// Returns true for a lock timeout, a deadlock or a serialization failure.
+pub fn is_retryable(error: &sqlx::Error) -> bool {
     error
         .as_database_error()
         .and_then(|e| e.code().map(|code| matches!(code.as_ref(), "55P03" | "40P01" | "40001")))

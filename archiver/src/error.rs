@@ -1,4 +1,4 @@
-//! What can go wrong, and the exit code it means.
+//! The archiver's errors and their exit codes.
 
 use coldfront_lake::LakeError;
 use coldfront_program::database::{self, DatabaseError};
@@ -12,7 +12,7 @@ pub enum Error {
     Program(#[from] ProgramError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    /// The database has a reason against what was asked for.
+    /// The database rejected the arguments.
     #[error(transparent)]
     Refused(DatabaseError),
     #[error(
@@ -20,27 +20,27 @@ pub enum Error {
     )]
     Busy { what: String, waited_s: u64, last: String },
     #[error("{0}")]
-    Kept(String),
+    Incomplete(String),
     #[error(transparent)]
     Lake(#[from] LakeError),
-    #[error("the registry has a wrong entry for {0}")]
+    #[error("the registry has an invalid entry for {0}")]
     Registry(String),
     #[error("{0}")]
     Protocol(String),
-    #[error("a part of the work ended unexpectedly")]
+    #[error("a worker task ended unexpectedly")]
     Task(#[from] tokio::task::JoinError),
     #[error("another part of the export failed")]
     Stopped,
-    #[error("cannot read {path}")]
+    #[error("could not read {path}")]
     Read { path: String, source: std::io::Error },
-    #[error("{path} does not hold lifecycles as `export` writes them")]
+    #[error("{path} is not a lifecycle file in the format of `export`")]
     Parse { path: String, source: Box<serde_saphyr::Error> },
-    #[error("cannot write the lifecycles as YAML")]
+    #[error("could not write the lifecycles as YAML")]
     Write(#[source] Box<serde_saphyr::ser_error::Error>),
 }
 
 impl Error {
-    /// What was asked for cannot be.
+    /// Creates an error for invalid arguments.
     pub fn usage(text: impl Into<String>) -> Self {
         ProgramError::Usage(text.into()).into()
     }

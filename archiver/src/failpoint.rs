@@ -1,9 +1,9 @@
-//! Places at which a crash test can stop the archiver: it waits there until it is killed.
+//! Failpoints for crash tests. The archiver pauses at the selected one until it is killed.
 
 /// Set to one of the names below.
 const VARIABLE: &str = "COLDFRONT_ARCHIVER_PAUSE_AT";
 
-/// In the order in which a pass meets them.
+/// The failpoints are listed in the order in which a pass reaches them.
 pub const PREPARED: &str = "prepared";
 pub const CONVERTING: &str = "converting";
 pub const OPENED: &str = "opened";

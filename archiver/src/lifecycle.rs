@@ -1,4 +1,4 @@
-//! A table's lifecycle as it is configured: between the command line, YAML and `coldfront.partition_config`.
+//! Converts a table's lifecycle between command-line options, YAML and `coldfront.partition_config`.
 
 use coldfront_core::quote::literal;
 use coldfront_program::table::Table;
@@ -59,7 +59,7 @@ fn default_enabled() -> bool {
     true
 }
 
-/// Columns in the order of the table, as text where they have a type of their own.
+/// Selects the columns in table order, casting PostgreSQL-specific types to text.
 const SELECT: &str = "\
 SELECT schema_name::text, table_name::text, period, hot_period::text, retention_period::text, premake, part_mode, \
 id_scheme, (id_epoch AT TIME ZONE 'UTC')::text || '+00', sub_partition_source, expiration, enabled \
@@ -71,13 +71,14 @@ impl Lifecycle {
         Ok(rows.iter().map(Self::from_row).collect::<Result<_, sqlx::Error>>().during("reading the lifecycles")?)
     }
 
-    /// A table's, if it is registered.
+    /// Returns the lifecycle of a table, if it is registered.
     pub async fn of(connection: &mut PgConnection, table: &Table) -> Result<Option<Self>> {
         Ok(Self::all(connection).await?.into_iter().find(|lifecycle| lifecycle.name() == *table))
     }
 
-    /// As it is now, unless it was removed or switched off since. One that was asked for by name may have rested before.
-    pub async fn renewed(&self, connection: &mut PgConnection) -> Result<Option<Self>> {
+    /// Reloads the lifecycle. Returns `None` if it has since been removed or disabled. One that was already disabled is
+    /// still returned, because the user selected it by name.
+    pub async fn reload(&self, connection: &mut PgConnection) -> Result<Option<Self>> {
         Ok(Self::of(connection, &self.name()).await?.filter(|now| now.enabled || !self.enabled))
     }
 
@@ -102,7 +103,7 @@ impl Lifecycle {
         Table { schema: self.schema.clone(), name: self.table.clone() }
     }
 
-    /// All of it as column and value, for a complete INSERT.
+    /// Returns all columns with their values as SQL literals.
     fn assignments(&self) -> Vec<(&'static str, String)> {
         let text = |value: &Option<String>| value.as_deref().map_or_else(|| "NULL".to_owned(), literal);
         vec![
@@ -121,7 +122,7 @@ impl Lifecycle {
         ]
     }
 
-    /// An INSERT that replaces what is there.
+    /// Returns an INSERT that replaces any existing row.
     pub fn upsert(&self) -> String {
         let all = self.assignments();
         let set: Vec<String> = all[2..].iter().map(|(column, _)| format!("{column} = EXCLUDED.{column}")).collect();
@@ -129,7 +130,7 @@ impl Lifecycle {
     }
 }
 
-/// An INSERT of what the command line gave, the rest being defaults.
+/// Returns an INSERT for the given options. Other columns get their defaults.
 pub fn insert(table: &Table, lifecycle: &cli::LifecycleArgs) -> String {
     let mut all = vec![("schema_name", literal(&table.schema)), ("table_name", literal(&table.name))];
     all.extend(given(lifecycle));
@@ -142,7 +143,7 @@ fn insert_into(all: &[(&'static str, String)]) -> String {
     format!("INSERT INTO coldfront.partition_config ({}) VALUES ({})", columns.join(", "), values.join(", "))
 }
 
-/// An UPDATE of what the command line gave; None if it gave nothing.
+/// Returns an UPDATE for the given options, or `None` if there are none.
 pub fn update(table: &Table, lifecycle: &cli::LifecycleArgs) -> Option<String> {
     let set: Vec<String> = given(lifecycle).into_iter().map(|(column, value)| format!("{column} = {value}")).collect();
     (!set.is_empty())
@@ -164,7 +165,7 @@ fn given(lifecycle: &cli::LifecycleArgs) -> Vec<(&'static str, String)> {
     let text = |value: &Option<String>| {
         value.as_deref().map(|v| if v.eq_ignore_ascii_case("none") { "NULL".to_owned() } else { literal(v) })
     };
-    // A scheme says the mode.
+    // An ID scheme implies the mode `id`.
     let part_mode = lifecycle.part_mode.or(lifecycle.id_scheme.map(|_| cli::PartMode::Id));
     [
         ("period", word(lifecycle.period)),

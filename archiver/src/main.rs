@@ -1,4 +1,4 @@
-//! `coldfront-archiver`: moves partitions of tiered tables to Iceberg, and manages partitions. Arguments, start, stop.
+//! The entry point of `coldfront-archiver`, which manages partitions and moves those of tiered tables to Iceberg.
 
 mod cli;
 mod cold;
@@ -26,7 +26,7 @@ use cli::{Cli, Command};
 use error::Result;
 use settings::Settings;
 
-/// Buffers up to this size are kept by the allocator: batches and columns in the making, in bytes.
+/// The allocator retains freed buffers up to this size, which covers batches and column buffers.
 const KEPT_BUFFER_BYTES: i32 = 8 * 1024 * 1024;
 
 fn main() -> ExitCode {

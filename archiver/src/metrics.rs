@@ -1,4 +1,4 @@
-//! Names, units and meanings of the archiver's metrics, all in one place. All but the last have the label `table`.
+//! The names and help texts of the archiver's metrics. All except [`PASSES_TOTAL`] have the label `table`.
 
 use coldfront_program::http::{Described, Metrics};
 
@@ -8,16 +8,15 @@ pub const CHANGES_TOTAL: &str = "coldfront_archiver_replayed_changes_total";
 pub const EXPIRED_ROWS_TOTAL: &str = "coldfront_archiver_expired_rows_total";
 pub const PARTITIONS_TOTAL: &str = "coldfront_archiver_partitions_total";
 pub const FAILURES_TOTAL: &str = "coldfront_archiver_failures_total";
-/// Label: `phase` too.
+/// This metric also has the label `phase`.
 pub const PHASE_SECONDS: &str = "coldfront_archiver_phase_seconds";
 pub const LAG_SECONDS: &str = "coldfront_archiver_lag_seconds";
 pub const LAST_SUCCESS: &str = "coldfront_archiver_last_success_timestamp_seconds";
 pub const PASSES_TOTAL: &str = "coldfront_archiver_passes_total";
 
-/// All of them.
 pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS };
 
-/// Where the counters of a table's first pass begin: a rate misses the event that a series begins with.
+/// Initialises a table's counters to zero, because `rate()` misses the event that creates a series.
 pub fn from_zero(table: &str) {
     for name in [ROWS_TOTAL, BYTES_TOTAL, CHANGES_TOTAL, EXPIRED_ROWS_TOTAL, FAILURES_TOTAL] {
         ::metrics::counter!(name, "table" => table.to_owned()).increment(0);
@@ -30,14 +29,14 @@ pub fn from_zero(table: &str) {
 const COUNTERS: &[Described] = &[
     (ROWS_TOTAL, "Rows moved to Iceberg"),
     (BYTES_TOTAL, "Heap bytes of the partitions moved to Iceberg"),
-    (CHANGES_TOTAL, "Changes of partitions that were captured during their export and applied to it"),
+    (CHANGES_TOTAL, "Row changes captured during an export and replayed in Iceberg"),
     (EXPIRED_ROWS_TOTAL, "Cold rows deleted because they were past retention"),
-    (PARTITIONS_TOTAL, "Partitions by what was done with them (label done: made, archived, expired)"),
-    (FAILURES_TOTAL, "Passes over a table that failed; without the label, passes that came to no table"),
+    (PARTITIONS_TOTAL, "Partitions processed, by action (label done: made, archived, expired)"),
+    (FAILURES_TOTAL, "Failed passes over a table; without the label, passes that failed before reaching any table"),
     (PASSES_TOTAL, "Passes over all tables"),
 ];
 const GAUGES: &[Described] = &[
-    (LAG_SECONDS, "For how long the oldest partition that is still hot has been past its hot period"),
-    (LAST_SUCCESS, "When a pass over the table last succeeded, in seconds since 1970"),
+    (LAG_SECONDS, "How long the oldest hot partition has been past its hot period"),
+    (LAST_SUCCESS, "Unix time of the last successful pass over the table"),
 ];
-const HISTOGRAMS: &[Described] = &[(PHASE_SECONDS, "Seconds that a phase of a table's pass took")];
+const HISTOGRAMS: &[Described] = &[(PHASE_SECONDS, "Duration of each phase of a pass, in seconds")];

@@ -1,14 +1,14 @@
-//! Periods of a lifecycle as somebody writes them. PostgreSQL reads a number without a unit as seconds, which nobody means
-//! here, and which would archive or delete everything.
+//! Validates the intervals of a lifecycle. PostgreSQL reads a number without a unit as seconds, which is never intended
+//! here and would archive or delete everything.
 
 use serde::{Deserialize, Deserializer};
 
-/// Gives a period back as it is, unless its unit is missing.
+/// Returns the interval unchanged, or an error if it has no unit.
 pub fn with_unit(text: &str) -> Result<String, String> {
     let number = text.trim().trim_start_matches(['+', '-']);
-    // Nothing is nothing in every unit, and refused for that.
+    // Zero needs no unit. It is rejected later for its value.
     if number.chars().all(|c| c.is_ascii_digit() || c == '.') && number.parse::<f64>().is_ok_and(|n| n > 0.0) {
-        return Err(format!("{text} has no unit: say, for instance, '{number} days'"));
+        return Err(format!("{text} has no unit: write, for example, '{number} days'"));
     }
     Ok(text.to_owned())
 }

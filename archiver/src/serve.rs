@@ -1,5 +1,5 @@
-//! `serve`: a pass whenever the schedule says, in the schedule's time zone. A pass that takes longer than the schedule's
-//! interval is followed by the next moment that lies ahead.
+//! `serve` runs passes on a schedule, in the configured time zone. Scheduled times that fall within a running pass are
+//! skipped.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use coldfront_program::error::ProgramError;
 use coldfront_program::http;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
-use coldfront_program::standby::{self, Rest};
+use coldfront_program::standby::{self, StandbyMonitor};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::Run;
@@ -23,13 +23,13 @@ pub async fn run(settings: &Settings) -> Result<()> {
     let (schedule, zone) = parse(settings)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(ProgramError::Runtime)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ProgramError::Runtime)?;
-    let (outage, mut rest, mut retry) = (Outage::default(), Rest::default(), None);
+    let (outage, mut monitor, mut retry) = (Outage::default(), StandbyMonitor::default(), None);
     if let Some(listen) = settings.metrics_listen {
         http::start(listen, &metrics::ALL, outage.clone()).await.map_err(ProgramError::from)?;
     }
     loop {
         let Some(next) = schedule::next(&schedule, zone, Utc::now()) else {
-            return Err(Error::usage("the schedule has no moment that lies ahead"));
+            return Err(Error::usage("the schedule has no future occurrence"));
         };
         let wait = (next.with_timezone(&Utc) - Utc::now()).to_std().unwrap_or_default();
         let wait = match retry {
@@ -41,9 +41,9 @@ pub async fn run(settings: &Settings) -> Result<()> {
         };
         let pass = async {
             tokio::time::sleep(wait).await;
-            once(settings, &outage, &mut rest).await
+            once(settings, &outage, &mut monitor).await
         };
-        // A pass that is cut short is finished by the next one, so a stop need not wait.
+        // The next pass completes an interrupted one, so shutdown does not have to wait.
         tokio::select! {
             pause = pass => retry = pause,
             _ = terminate.recv() => break,
@@ -54,15 +54,15 @@ pub async fn run(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// A pass. Returns the pause before the next try if it came to no table at all.
-async fn once(settings: &Settings, outage: &Outage, rest: &mut Rest) -> Option<Duration> {
-    match choose(settings, rest).await {
+/// Runs one pass. Returns a retry delay if it did not reach any table.
+async fn once(settings: &Settings, outage: &Outage, monitor: &mut StandbyMonitor) -> Option<Duration> {
+    match choose(settings, monitor).await {
         Ok(None) => {
             outage.over();
-            Some(standby::LOOK)
+            Some(standby::POLL_INTERVAL)
         }
         Ok(Some(chosen)) => {
-            // /healthz goes on to tell of the last pass while this one is under way.
+            // `/healthz` keeps reporting the previous pass until this one ends.
             match pass::all(&chosen, settings).await {
                 failed if failed > 0 && failed == chosen.len() => outage.failed_everywhere(failed),
                 _ => outage.over(),
@@ -73,9 +73,9 @@ async fn once(settings: &Settings, outage: &Outage, rest: &mut Rest) -> Option<D
     }
 }
 
-/// The lifecycles that a pass is for; none while the server is a standby.
-async fn choose(settings: &Settings, rest: &mut Rest) -> Result<Option<Vec<Lifecycle>>> {
-    if rest.is_due(&mut db::connect(settings).await?).await? {
+/// Selects the lifecycles to process, or returns `None` while the server is a standby.
+async fn choose(settings: &Settings, monitor: &mut StandbyMonitor) -> Result<Option<Vec<Lifecycle>>> {
+    if monitor.is_standby(&mut db::connect(settings).await?).await? {
         return Ok(None);
     }
     pass::choose(&Run::default(), settings).await.map(Some)
@@ -83,7 +83,7 @@ async fn choose(settings: &Settings, rest: &mut Rest) -> Result<Option<Vec<Lifec
 
 fn parse(settings: &Settings) -> Result<(Schedule, Tz)> {
     let text = settings.schedule.as_deref().ok_or_else(|| {
-        Error::usage("serve needs a schedule: give --schedule, COLDFRONT_ARCHIVER_SCHEDULE, or schedule in the configuration file")
+        Error::usage("serve needs a schedule: set --schedule, COLDFRONT_ARCHIVER_SCHEDULE, or schedule in the configuration file")
     })?;
     Ok((schedule::parse(text)?, schedule::time_zone(&settings.time_zone)?))
 }

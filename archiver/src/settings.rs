@@ -1,4 +1,4 @@
-//! What the archiver runs with: command line and environment over configuration file over defaults.
+//! The archiver's effective settings. Precedence: command line, environment, configuration file, default.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -31,7 +31,7 @@ impl Cli {
         let dsn = self.dsn.as_deref().or(file.dsn.as_deref());
         let listen = self.metrics_listen.as_deref().or(file.metrics_listen.as_deref());
         Ok(Settings {
-            // Statements that take long are what this program is for.
+            // Slow statements are normal here, so the driver should not log them.
             connection: settings::connection(dsn, "coldfront-archiver")?.disable_statement_logging(),
             jobs: self.jobs.or(file.jobs).map_or(1, NonZeroUsize::get),
             export_jobs: self.export_jobs.or(file.export_jobs).map_or(EXPORT_JOBS, NonZeroUsize::get),

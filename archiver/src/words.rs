@@ -1,4 +1,4 @@
-//! Words of a lifecycle in a YAML file: any case, and refused with those that there are.
+//! Parses the keyword values of a YAML lifecycle, ignoring case. An error lists the valid values.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de::Error};
@@ -8,7 +8,7 @@ pub fn one_of<'de, D: Deserializer<'de>, T: ValueEnum>(from: D) -> Result<String
     known::<T>(&String::deserialize(from)?).map_err(D::Error::custom)
 }
 
-/// The same where the key may be absent or empty.
+/// Like [`one_of`], but the key may be absent or empty.
 pub fn one_of_or_none<'de, D: Deserializer<'de>, T: ValueEnum>(from: D) -> Result<Option<String>, D::Error> {
     let text = Option::<String>::deserialize(from)?;
     text.as_deref().map(known::<T>).transpose().map_err(D::Error::custom)
@@ -18,6 +18,6 @@ fn known<T: ValueEnum>(text: &str) -> Result<String, String> {
     let name = |value: &T| value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
     T::from_str(text.trim(), true).map(|value| name(&value)).map_err(|_| {
         let names: Vec<String> = T::value_variants().iter().map(name).collect();
-        format!("\"{text}\" is none of {}", names.join(", "))
+        format!("\"{text}\" is not one of {}", names.join(", "))
     })
 }

@@ -1,4 +1,4 @@
-//! A table that is worked on, and how the steps say what they did.
+//! The context for processing one table, with helpers that record its metrics.
 
 use std::time::Instant;
 
@@ -16,8 +16,8 @@ pub struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Says how long a phase took.
-    pub fn took(&self, phase: &'static str, since: Instant) {
+    /// Records the duration of a phase.
+    pub fn record_phase(&self, phase: &'static str, since: Instant) {
         ::metrics::histogram!(metrics::PHASE_SECONDS, "table" => self.table.to_string(), "phase" => phase)
             .record(since.elapsed().as_secs_f64());
     }

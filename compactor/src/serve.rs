@@ -10,7 +10,7 @@ use coldfront_program::error::ProgramError;
 use coldfront_program::http;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
-use coldfront_program::standby::{self, Rest};
+use coldfront_program::standby::{self, StandbyMonitor};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{PolicyArgs, Task};
@@ -21,7 +21,7 @@ use crate::run::Session;
 use crate::settings::Settings;
 
 /// How often it is looked what is due.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn run(settings: &Settings) -> Result<()> {
     let zone = schedule::time_zone(&settings.time_zone)?;
@@ -48,14 +48,14 @@ pub async fn run(settings: &Settings) -> Result<()> {
         http::start(listen, &metrics::ALL, outage.clone()).await.map_err(ProgramError::from)?;
     }
     let work = async {
-        let (mut due, mut session, mut rest) = (Due::new(settings, zone), None, Rest::default());
-        let mut pause = LOOK;
+        let (mut due, mut session, mut monitor) = (Due::new(settings, zone), None, StandbyMonitor::default());
+        let mut pause = POLL_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
-            pause = match round(settings, &mut session, &mut due, &mut rest).await {
+            pause = match round(settings, &mut session, &mut due, &mut monitor).await {
                 Ok(None) => {
                     outage.over();
-                    standby::LOOK
+                    standby::POLL_INTERVAL
                 }
                 Ok(Some(done)) => {
                     match done {
@@ -63,7 +63,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
                         Done { tables, failed } if failed == tables => outage.failed_everywhere(failed),
                         Done { .. } => outage.over(),
                     }
-                    LOOK
+                    POLL_INTERVAL
                 }
                 Err(error) => {
                     session = None;
@@ -94,14 +94,14 @@ async fn round<'a>(
     settings: &'a Settings,
     session: &mut Option<Session<'a>>,
     due: &mut Due<'_>,
-    rest: &mut Rest,
+    monitor: &mut StandbyMonitor,
 ) -> Result<Option<Done>> {
     let mut done = Done::default();
     let session = match session {
         Some(session) => session,
         None => session.insert(Session::open(settings).await?),
     };
-    if rest.is_due(&mut session.connection).await? {
+    if monitor.is_standby(&mut session.connection).await? {
         return Ok(None);
     }
     for relation in session.relations().await?.iter().filter(|relation| relation.enabled) {

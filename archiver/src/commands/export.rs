@@ -1,4 +1,4 @@
-//! `export`: all lifecycles as YAML, for `import`, or as SQL.
+//! `export` prints all lifecycles as SQL, or as YAML for `import`.
 
 use coldfront_program::output;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::lifecycle::Lifecycle;
 use crate::settings::Settings;
 
-/// The file.
+/// The structure of the YAML file.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Document {

@@ -1,4 +1,4 @@
-//! `import`: lifecycles from a YAML file replace those of the same tables.
+//! `import` reads lifecycles from a YAML file, replacing those of the same tables.
 
 use std::io::Read;
 

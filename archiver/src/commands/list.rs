@@ -1,4 +1,4 @@
-//! `list`: all lifecycles.
+//! `list` prints all lifecycles.
 
 use crate::db;
 use crate::error::Result;

@@ -18,18 +18,18 @@ use crate::db::{self, Queue};
 use crate::error::{Error, Result};
 use crate::settings::Settings;
 
-/// Runs statements in one transaction, or prints them. Returns the rows changed, None when they were printed.
+/// Runs statements in one transaction and returns the number of changed rows, or prints them and returns `None`.
 async fn write(statements: &[String], what: &str, print: &PrintSql, settings: &Settings) -> Result<Option<u64>> {
     if print.print_sql {
         output::line(statements.join("\n"));
         return Ok(None);
     }
     let mut connection = db::connect(settings).await?;
-    // Ending the captures of an attempt that nobody will finish locks its partitions.
-    let changed = db::briefly(&mut connection, what, Queue::Locks, settings.lock_wait, async |transaction| {
+    // A change may abandon an attempt, and stopping its change capture locks the partitions.
+    let changed = db::with_lock_retries(&mut connection, what, Queue::Locks, settings.lock_wait, async |transaction| {
         let mut changed = 0;
         for statement in statements {
-            // Built by the quoting module from names and values.
+            // All names and values in the statement went through the quoting module.
             let done = sqlx::query(AssertSqlSafe(statement.as_str())).execute(&mut **transaction).await?;
             changed += done.rows_affected();
         }
@@ -40,20 +40,22 @@ async fn write(statements: &[String], what: &str, print: &PrintSql, settings: &S
     Ok(Some(changed))
 }
 
-/// Tells what the database has against the arguments from what it has against the table.
+/// Reclassifies a database error as a usage error if the arguments caused it.
 fn refused(error: Error) -> Error {
     match error {
-        Error::Database(error) if error.sqlstate().is_some_and(|code| blames_arguments(&code)) => Error::Refused(error),
+        Error::Database(error) if error.sqlstate().is_some_and(|code| is_argument_error(&code)) => {
+            Error::Refused(error)
+        }
         other => other,
     }
 }
 
-/// Values that are wrong or break a rule, and names of nothing.
-fn blames_arguments(sqlstate: &str) -> bool {
+/// Returns true for invalid values, constraint violations, and undefined tables or schemas.
+fn is_argument_error(sqlstate: &str) -> bool {
     ["22", "23", "42P01", "3F000"].iter().any(|wrong| sqlstate.starts_with(wrong))
 }
 
-/// Prints rows under a heading, each column as wide as it needs.
+/// Prints a table with aligned columns.
 fn print_table(heading: &[&str], rows: &[Vec<String>]) {
     let width = |i: usize| rows.iter().map(|row| row[i].chars().count()).chain([heading[i].len()]).max().unwrap_or(0);
     let widths: Vec<usize> = (0..heading.len()).map(width).collect();

@@ -1,4 +1,4 @@
-//! `register`: a table comes under management.
+//! `register` creates the lifecycle of a table.
 
 use coldfront_program::output;
 use coldfront_program::table::Table;
@@ -14,7 +14,7 @@ pub async fn run(args: &Register, settings: &Settings) -> Result<()> {
     let mut lifecycle = args.lifecycle.clone();
     lifecycle.period.get_or_insert(Period::Monthly);
     let statement = lifecycle::insert(&table, &lifecycle);
-    // Looked at first: of a table that is registered, the checks of a new one would blame something else.
+    // Check this first, because validating a table that is already registered would give a misleading error.
     if !args.print.print_sql && Lifecycle::of(&mut db::connect(settings).await?, &table).await?.is_some() {
         return Err(Error::usage(format!("{table} is registered already: change it with `set`")));
     }

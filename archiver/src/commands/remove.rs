@@ -1,4 +1,4 @@
-//! `remove`: forgets a lifecycle. A tiered table stays one; nothing moves any more.
+//! `remove` deletes a lifecycle. A tiered table stays tiered, but no more rows are archived.
 
 use coldfront_program::output;
 use coldfront_program::table::Table;

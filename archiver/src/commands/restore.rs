@@ -1,4 +1,4 @@
-//! `restore`: cold rows come back to heap partitions. Hot rows have no gap, so the range always ends at the cutoff.
+//! `restore` moves cold rows back to heap partitions. Hot rows must be contiguous, so the range ends at the cutoff.
 
 use coldfront_core::quote::literal;
 use coldfront_program::output;
@@ -25,12 +25,12 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     }
     let mut connection = db::connect(settings).await?;
     let Some(lock) = lock::take(&mut connection, &table).await.map_err(super::refused)? else {
-        return Err(Error::Kept(format!("another archiver works on {table}: try again when it is done")));
+        return Err(Error::Incomplete(format!("another archiver is processing {table}: try again when it is done")));
     };
     if let Some(to) = &args.to {
         check_end(&mut connection, &table, to).await?;
     }
-    cold::hold(&mut connection, &table).await?;
+    cold::check_owner(&mut connection, &table).await?;
     sqlx::query(
         "SELECT coldfront.drain(pg_catalog.format('%I.%I', schema_name, table_name)) FROM coldfront.tiered_views \
          WHERE schema_name = $1 AND table_name = $2 AND coldfront._delta(foreign_table) IS NOT NULL",
@@ -61,8 +61,8 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
         .bind(&table.name)
         .execute(&mut connection)
         .await
-        .during(format!("{what}: the rows are back; removing them from Iceberg is left to the next run"))?;
-    lock.give_back(&mut connection).await;
+        .during(format!("{what}: the rows were restored, and the next run will remove them from Iceberg"))?;
+    lock.release(&mut connection).await;
     output::line(format_args!("restored {rows} rows of {table} to {} partitions", partitions.unwrap_or(0)));
     if rows > 0 && is_archived(&mut connection, &table).await {
         output::line("the next run archives them again unless the hot period covers them: see `set --hot-period`");
@@ -70,7 +70,7 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Whether runs work on the table. The restore has succeeded whatever the answer.
+/// Whether the table's lifecycle is enabled. Errors are ignored, because the restore has already succeeded.
 async fn is_archived(connection: &mut sqlx::PgConnection, table: &Table) -> bool {
     sqlx::query_scalar(
         "SELECT EXISTS (SELECT FROM coldfront.partition_config WHERE schema_name = $1 AND table_name = $2 AND enabled)",
@@ -100,7 +100,7 @@ async fn check_end(connection: &mut sqlx::PgConnection, table: &Table, to: &str)
     match cutoff {
         None => Ok(()),
         Some(cutoff) => Err(Error::usage(format!(
-            "rows of {table} are cold up to {cutoff}, and hot rows have no gap: leave --to out, or give {cutoff}"
+            "rows of {table} are cold up to {cutoff}, and hot rows can have no gap: omit --to, or set it to {cutoff}"
         ))),
     }
 }

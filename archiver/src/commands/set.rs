@@ -1,4 +1,4 @@
-//! `set`: changes a lifecycle.
+//! `set` changes a lifecycle.
 
 use coldfront_program::output;
 use coldfront_program::table::Table;
@@ -11,7 +11,7 @@ use crate::settings::Settings;
 pub async fn run(args: &Set, settings: &Settings) -> Result<()> {
     let table = Table::parse(&args.table.table)?;
     let statement = lifecycle::update(&table, &args.lifecycle)
-        .ok_or_else(|| Error::usage("nothing to set: give at least one of the lifecycle options"))?;
+        .ok_or_else(|| Error::usage("nothing to set: specify at least one of the lifecycle options"))?;
     match super::write(&[statement], &format!("changing {table}"), &args.print, settings).await? {
         Some(0) => Err(Error::usage(format!("{table} is not registered"))),
         Some(_) => {

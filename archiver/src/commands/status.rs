@@ -1,4 +1,4 @@
-//! `status`: cutoff, due partitions and lag of every table.
+//! `status` prints the cutoff, due partitions and lag of every table.
 
 use coldfront_program::table::Table;
 use sqlx::Row;

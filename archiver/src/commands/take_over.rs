@@ -1,4 +1,4 @@
-//! `take-over`: a copy or a restored backup goes on with the lake in the place of the database that it was made from.
+//! `take-over` makes a copy or a restored backup the owner of an Iceberg table, in place of the original database.
 
 use coldfront_core::quote::literal;
 use coldfront_program::output;
@@ -13,7 +13,7 @@ pub async fn run(args: &TakeOver, settings: &Settings) -> Result<()> {
     let statement = format!("SELECT coldfront.take_over({}, {});", literal(&table.schema), literal(&table.name));
     if super::write(&[statement], &format!("taking over {table}"), &args.print, settings).await?.is_some() {
         output::line(format_args!(
-            "the Iceberg table of {table} is this database's; any other one is refused from now on"
+            "this database now owns the Iceberg table of {table}; other databases can no longer archive to it"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Adds the files of an export to the Iceberg table, under its write claim.
+//! Commits the files of an export to the Iceberg table while holding its write lock.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,11 +13,11 @@ use crate::cold::{self, Cold};
 use crate::db::During;
 use crate::error::{Error, Result};
 
-/// Commits the files, or removes them. The claim ends with the transaction.
+/// Commits the files, or removes them on failure. The write lock is held until the transaction ends.
 pub async fn commit(export: &Export, transaction: &mut Transaction<'_, Postgres>, files: Vec<NewFile>) -> Result<()> {
     let mut in_doubt = false;
     let outcome = try_commit(export, transaction, &files, &mut in_doubt).await;
-    // Where the catalog did not say no, they may be part of the table.
+    // Unless the catalog rejected the commit, the files may be part of the table.
     if outcome.is_err() && !in_doubt {
         export.remove(&files).await;
     }
@@ -31,7 +31,7 @@ async fn try_commit(
     in_doubt: &mut bool,
 ) -> Result<()> {
     let Cold { reference, table, catalog, reader, .. } = &export.cold;
-    // Changed rows that are not in the lake yet name files, which an append leaves where they are.
+    // No drain is needed: undrained changes refer to existing files, which an append does not touch.
     sqlx::query("SELECT coldfront._reject_on_standby(), coldfront._claim_iceberg_lock($1)")
         .bind(reference)
         .execute(&mut **transaction)
@@ -45,7 +45,7 @@ async fn try_commit(
     let mut commits = Commits::new(catalog, table, reader);
     loop {
         let head = catalog.load(table, false).await?;
-        cold::refuse_foreign(transaction, reference, &head).await?;
+        cold::check_owner_token(transaction, reference, &head).await?;
         if head.metadata.current_schema_id() != export.cold.head.metadata.current_schema_id()
             || head.metadata.default_partition_spec_id() != export.cold.head.metadata.default_partition_spec_id()
         {
@@ -62,7 +62,7 @@ async fn try_commit(
         };
         let prepared = commit::build(reader, table, &head, &manifests, |_| false, change).await?;
         let prepared = prepared.with_property(cold::OWNER, token.clone());
-        // With its connection ends the transaction, and with it the claim.
+        // If the connection is alive, the transaction still holds the lock.
         let held = async { Ok(sqlx::query("SELECT 1").execute(&mut **transaction).await.during(WHAT).map(drop)?) };
         match commits.send(prepared, held).await {
             Ok(None) => {}

@@ -15,11 +15,11 @@ use super::{Export, WHAT};
 use crate::db::{self, During};
 use crate::error::{Error, Result};
 
-/// Bytes of a batch.
+/// The target size of a batch.
 const BATCH_BYTES: i32 = 2 * 1024 * 1024;
-/// Batches that wait to be written.
-const AHEAD: usize = 1;
-/// What the server may use to sort a piece.
+/// The number of batches that may be queued for the writer.
+const QUEUED_BATCHES: usize = 1;
+/// The `work_mem` for sorting a piece.
 const SORT_MEMORY: &str = "64MB";
 
 /// Rows, or the end of a piece.
@@ -29,18 +29,18 @@ pub enum Read {
         bytes: usize,
     },
     EndOfPiece,
-    /// Of all pieces.
+    /// The end of all pieces.
     End,
 }
 
-/// A reader in the background, which ends with this.
+/// A background reader, which is aborted on drop.
 pub struct Reading {
     rows: Receiver<Result<Read>>,
     task: JoinHandle<()>,
 }
 
 impl Reading {
-    /// What comes next. A reader that is gone without having come to the end has failed.
+    /// Returns the next item. It is an error if the reader exits without sending [`Read::End`].
     pub async fn next(&mut self) -> Result<Read> {
         self.rows
             .recv()
@@ -57,11 +57,11 @@ impl Drop for Reading {
 
 /// Reads pieces in the background until there is none left.
 pub fn pieces(export: &Arc<Export>) -> Reading {
-    let (sender, rows) = channel(AHEAD);
+    let (sender, rows) = channel(QUEUED_BATCHES);
     let export = Arc::clone(export);
     let task = tokio::spawn(async move {
         let last = read_all(&export, &sender).await.map(|()| Read::End);
-        // Nobody waits for it any more if the writer failed first.
+        // The receiver is gone if the writer failed first.
         let _ = sender.send(last).await;
     });
     Reading { rows, task }
@@ -92,7 +92,7 @@ async fn read_all(export: &Export, sender: &Sender<Result<Read>>) -> Result<()> 
     Ok(())
 }
 
-/// Reads one piece; false if nobody wants the rest.
+/// Reads one piece. Returns false if the receiver is gone.
 async fn read(connection: &mut PgConnection, query: &str, sender: &Sender<Result<Read>>) -> Result<bool> {
     let declare = format!("DECLARE piece NO SCROLL CURSOR FOR {query}");
     sqlx::raw_sql(AssertSqlSafe(declare)).execute(&mut *connection).await.during(WHAT)?;
@@ -113,9 +113,9 @@ async fn read(connection: &mut PgConnection, query: &str, sender: &Sender<Result
     Ok(sender.send(Ok(Read::EndOfPiece)).await.is_ok())
 }
 
-/// Decodes a stream with one batch, whose buffers stay where they are.
+/// Decodes a stream with one batch, without copying its buffers.
 fn decode(message: Vec<u8>) -> Result<RecordBatch> {
     let mut buffer = Buffer::from_vec(message);
-    let batch = StreamDecoder::new().decode(&mut buffer).in_arrow("cannot read the server's rows")?;
+    let batch = StreamDecoder::new().decode(&mut buffer).in_arrow("could not decode the rows sent by the server")?;
     batch.ok_or_else(|| Error::Protocol("the server sent rows without a batch".to_owned()))
 }

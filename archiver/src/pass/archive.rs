@@ -1,5 +1,5 @@
-//! A range on its way to Iceberg: capture, purge, export, replay, verify, cut over, drop. Up to the cutover nothing of it
-//! is visible, so whatever fails is begun again by removing what it left.
+//! Archives one range: capture, purge, export, replay, verify, cut over and drop. Nothing is visible before the
+//! cutover, so a failed attempt is retried by removing its rows and starting again.
 
 use coldfront_lake::LakeError;
 use coldfront_program::progress::Progress;
@@ -9,31 +9,31 @@ use super::cutover;
 use super::replay::{replay, verify};
 use crate::cold::{self, Rows};
 use crate::copy;
-use crate::db::{During, Queue, briefly};
+use crate::db::{During, Queue, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
 use crate::metrics;
 use crate::work::Work;
 
-/// How often a range is exported when Iceberg turns out to hold something else than the heap.
+/// The maximum number of exports of a range, if verification keeps finding differences.
 const EXPORTS_MAX: usize = 3;
-/// Changes that are few enough to stop replaying and verify.
+/// Verification starts once a replay applies no more than this many changes.
 const SHORT_TAIL: i64 = 1_000;
-/// Rounds of replay before verification, however long the tail.
+/// The maximum number of replays before verification, regardless of the backlog.
 const REPLAYS_MAX: usize = 8;
 
-/// Steps of a range that a person is shown.
+/// The number of steps in the progress bar.
 const STEPS: u64 = 7;
 
-/// What came of a range.
+/// The result of archiving a range.
 pub struct Archived {
     pub partitions: usize,
     /// Why its detached partitions were kept, if they were.
     pub kept: Option<String>,
 }
 
-/// Archives up to `upper`. None if the lifecycle was removed or switched off before it was done.
+/// Archives up to `upper`. Returns `None` if the lifecycle was removed or disabled meanwhile.
 pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> Result<Option<Archived>> {
     let progress = Progress::start(format!("{} up to {upper}", work.table), STEPS);
     let mut tries = 0;
@@ -47,8 +47,8 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
             Ok(attempt) => break attempt,
             Err(error) => error,
         };
-        // Whoever ended it has given up the attempt, so this one fails in one way or another.
-        if matches!(lifecycle.renewed(&mut work.connection).await, Ok(None)) {
+        // Removing or disabling the lifecycle abandons the attempt, so any error is expected then.
+        if matches!(lifecycle.reload(&mut work.connection).await, Ok(None)) {
             tracing::debug!(table = %work.table, upper, "stopped: {}", error.chain());
             return Ok(None);
         }
@@ -66,13 +66,13 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
     Ok(Some(Archived { partitions, kept }))
 }
 
-/// Iceberg and heap differ, or somebody else was quicker. A lock that was waited for in vain is no reason to copy again.
+/// Returns true if verification failed or a concurrent change conflicted. A lock timeout does not justify a new export.
 fn may_repeat(error: &Error) -> bool {
     matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01"))
         || matches!(error, Error::Lake(LakeError::Conflict { .. }))
 }
 
-/// Everything before the cutover. Returns the attempt, exported and verified.
+/// Runs all steps before the cutover, and returns the ID of the verified attempt.
 async fn prepare(work: &mut Work<'_>, upper: &str, progress: &Progress) -> Result<i64> {
     progress.step("capturing changes");
     let attempt = open(work, upper).await?;
@@ -100,14 +100,20 @@ async fn prepare(work: &mut Work<'_>, upper: &str, progress: &Progress) -> Resul
 
 async fn open(work: &mut Work<'_>, upper: &str) -> Result<i64> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    briefly(&mut work.connection, "beginning to archive", Queue::Locks, work.settings.lock_wait, async |t| {
-        sqlx::query_scalar("SELECT coldfront._attempt_open($1, $2, $3)")
-            .bind(&schema)
-            .bind(&name)
-            .bind(upper)
-            .fetch_one(&mut **t)
-            .await
-    })
+    with_lock_retries(
+        &mut work.connection,
+        "starting an archive attempt",
+        Queue::Locks,
+        work.settings.lock_wait,
+        async |t| {
+            sqlx::query_scalar("SELECT coldfront._attempt_open($1, $2, $3)")
+                .bind(&schema)
+                .bind(&name)
+                .bind(upper)
+                .fetch_one(&mut **t)
+                .await
+        },
+    )
     .await
 }
 
@@ -122,19 +128,19 @@ async fn watch(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     .during("listing partitions")?;
     for (leaf, _) in &leaves {
         let queue = Queue::Partition(*leaf);
-        briefly(&mut work.connection, "capturing changes", queue, work.settings.lock_wait, async |t| {
+        with_lock_retries(&mut work.connection, "capturing changes", queue, work.settings.lock_wait, async |t| {
             sqlx::query("SELECT coldfront._attempt_watch($1, $2)").bind(attempt).bind(*leaf).execute(&mut **t).await
         })
         .await?;
     }
     work.count(metrics::BYTES_TOTAL, leaves.iter().map(|(_, bytes)| bytes).sum());
-    work.took("watch", began);
+    work.record_phase("watch", began);
     Ok(())
 }
 
 async fn purge(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
-    let what = "removing what an earlier attempt left in Iceberg";
+    let what = "removing the rows of an earlier attempt from Iceberg";
     let mut removed = cold::remove_files(work, Rows::Attempt(attempt)).await?;
     removed += sqlx::query_scalar::<_, i64>("SELECT coldfront._attempt_purge($1)")
         .bind(attempt)
@@ -144,7 +150,7 @@ async fn purge(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     if removed > 0 {
         tracing::info!(table = %work.table, rows = removed, "removed what an earlier attempt left in Iceberg");
     }
-    work.took("purge", began);
+    work.record_phase("purge", began);
     Ok(())
 }
 
@@ -152,16 +158,16 @@ async fn export(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
     let rows = copy::run(work, attempt).await?;
     work.count(metrics::ROWS_TOTAL, i64::try_from(rows).unwrap_or(i64::MAX));
-    work.took("export", began);
+    work.record_phase("export", began);
     tracing::info!(table = %work.table, rows, seconds = began.elapsed().as_secs_f64(), "exported");
     Ok(())
 }
 
-/// Drops the partitions of a range that is cold; on a connection that sees the committed cutover.
+/// Drops the partitions of an archived range. The connection must see the committed cutover.
 async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>> {
     let began = Instant::now();
-    cold::hold(&mut work.connection, &work.table).await?;
-    let dropped: Vec<String> = briefly(
+    cold::check_owner(&mut work.connection, &work.table).await?;
+    let dropped: Vec<String> = with_lock_retries(
         &mut work.connection,
         "dropping archived partitions",
         Queue::Locks,
@@ -178,14 +184,15 @@ async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>>
     for partition in &dropped {
         tracing::info!(table = %work.table, partition, "archived and dropped");
     }
-    work.took("drop", began);
+    work.record_phase("drop", began);
     Ok(dropped)
 }
 
-/// Drops what earlier runs cut over and did not get to drop, and captures that came with a dump. Returns why some of it stays.
+/// Drops partitions that earlier runs cut over but did not drop, and change captures restored from a dump. Returns the
+/// errors for those that remain.
 pub async fn finish_earlier(work: &mut Work<'_>) -> Result<Vec<String>> {
-    let what = "removing captures of no attempt";
-    let strays = briefly(&mut work.connection, what, Queue::Locks, work.settings.lock_wait, async |t| {
+    let what = "removing orphaned change captures";
+    let strays = with_lock_retries(&mut work.connection, what, Queue::Locks, work.settings.lock_wait, async |t| {
         sqlx::query("SELECT coldfront._drop_stray_captures()").execute(&mut **t).await
     })
     .await;
@@ -198,7 +205,7 @@ pub async fn finish_earlier(work: &mut Work<'_>) -> Result<Vec<String>> {
     .bind(&work.table.name)
     .fetch_all(&mut work.connection)
     .await
-    .during("looking for what earlier runs left")?;
+    .during("looking for unfinished attempts")?;
     for attempt in attempts {
         if let Err(error) = drop_detached(work, attempt).await {
             kept.push(error.chain());

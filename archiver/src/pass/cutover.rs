@@ -1,4 +1,5 @@
-//! The cutover: a short lock, nothing left to apply, then watermark, view and DETACH in one transaction.
+//! The cutover. Under a brief lock, and with no changes left to replay, one transaction advances the watermark,
+//! replaces the view and detaches the partitions.
 
 use coldfront_program::progress::Progress;
 use std::time::{Duration, Instant};
@@ -6,23 +7,23 @@ use std::time::{Duration, Instant};
 use sqlx::{Connection, PgConnection};
 
 use super::replay;
-use crate::db::{self, During, Queue, Tries, gives_way};
+use crate::db::{self, During, LockRetries, Queue, is_retryable};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::settings::Settings;
 use crate::work::Work;
 
-/// Tries that let go of the lock when there is something left to apply. After them it is applied under the lock.
+/// The number of tries that release the lock to replay remaining changes. Later tries replay while holding it.
 const OPEN_TRIES: usize = 3;
-/// Nobody is kept out for what takes longer to apply.
+/// Changes are not replayed under the lock if the last replay took longer than this.
 const LOCKED_REPLAY_MAX: Duration = Duration::from_secs(10);
 
 /// How a try ended.
 enum Try {
     Flipped,
-    /// Somebody uses the relation.
+    /// Another session holds a conflicting lock.
     Locked(sqlx::Error),
-    /// Changes came in the meantime.
+    /// New changes have been captured.
     Behind,
 }
 
@@ -31,10 +32,10 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
     note_snapshot(&mut work.connection, attempt).await?;
     let began = Instant::now();
     let queue = Queue::Table { schema: work.table.schema.clone(), table: work.table.name.clone() };
-    let mut tries = Tries::new(queue, work.settings.lock_wait);
+    let mut tries = LockRetries::new(queue, work.settings.lock_wait);
     let (mut behind, mut took) = (0, Duration::ZERO);
     loop {
-        if let Some(why) = tries.hopeless(&mut work.connection).await.during("cutting over")? {
+        if let Some(why) = tries.long_blocker(&mut work.connection).await.during("cutting over")? {
             tries.skip("cutting over", why).await?;
             continue;
         }
@@ -42,12 +43,12 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
             Try::Flipped => break,
             Try::Locked(source) => {
                 tries.pause("cutting over", &source).await?;
-                // What could not be applied under the lock is applied without it.
+                // The replay under the lock failed, so do the next one without it.
                 behind = behind.min(OPEN_TRIES - 1);
             }
             Try::Behind => {
                 if behind >= OPEN_TRIES {
-                    tries.skip("cutting over", "changes come faster than they are applied".to_owned()).await?;
+                    tries.skip("cutting over", "changes arrive faster than they can be replayed".to_owned()).await?;
                 }
                 behind += 1;
                 let since = Instant::now();
@@ -57,13 +58,13 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
             }
         }
     }
-    work.took("cutover", began);
+    work.record_phase("cutover", began);
     tracing::info!(table = %work.table, seconds = began.elapsed().as_secs_f64(), "cut over");
     Ok(())
 }
 
-/// One try.
-async fn once(work: &mut Work<'_>, attempt: i64, tries: &Tries, last: bool) -> Result<Try> {
+/// LockRetries the cutover once.
+async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool) -> Result<Try> {
     let what = "cutting over";
     let mut transaction = work.connection.begin().await.during(what)?;
     tries.limit(&mut transaction).await.during(what)?;
@@ -77,8 +78,8 @@ async fn once(work: &mut Work<'_>, attempt: i64, tries: &Tries, last: bool) -> R
             transaction.rollback().await.during(what)?;
             Ok(Try::Behind)
         }
-        // Somebody has the relation, its registry row, or the claim.
-        Err(Error::Database(error)) if gives_way(error.cause()) => {
+        // Another session holds the relation, its registry row or its write lock.
+        Err(Error::Database(error)) if is_retryable(error.cause()) => {
             transaction.rollback().await.during(what)?;
             Ok(Try::Locked(error.into_cause()))
         }
@@ -86,13 +87,13 @@ async fn once(work: &mut Work<'_>, attempt: i64, tries: &Tries, last: bool) -> R
     }
 }
 
-/// Locks and flips; false if changes remain. With `last`, those are applied by a second session while this one keeps writers
-/// out: they are committed in Iceberg before the cutover is.
+/// Takes the lock and cuts over. Returns false if changes remain. With `last`, a second session replays them while this
+/// one blocks writers, so that they are committed in Iceberg before the cutover commits.
 async fn flip(
     transaction: &mut PgConnection,
     settings: &Settings,
     attempt: i64,
-    tries: &Tries,
+    tries: &LockRetries,
     last: bool,
 ) -> Result<bool> {
     let what = "cutting over";
@@ -108,7 +109,7 @@ async fn flip(
     }
     if waiting > 0 {
         let mut second = db::connect(settings).await?;
-        // A writer may hold the claim and wait for the relation.
+        // A writer may hold the write lock while it waits for the relation.
         sqlx::query("SET lock_timeout = '500ms'").execute(&mut second).await.during(what)?;
         replay::apply(&mut second, attempt).await?;
         note_snapshot(&mut second, attempt).await?;
@@ -122,6 +123,6 @@ async fn note_snapshot(connection: &mut PgConnection, attempt: i64) -> Result<()
         .bind(attempt)
         .execute(connection)
         .await
-        .during("asking the catalog for the snapshot")?;
+        .during("reading the current snapshot from the catalog")?;
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! Retention: cold rows are deleted, partitions of tables without a cold part are dropped or detached.
+//! Enforces retention. Cold rows are deleted, and partitions of tables without a cold tier are dropped or detached.
 
 use std::time::Instant;
 
 use crate::cold::{self, Rows};
-use crate::db::{During, Queue, briefly};
+use crate::db::{During, Queue, with_lock_retries};
 use crate::error::Result;
 use crate::metrics;
 use crate::work::Work;
@@ -12,7 +12,7 @@ pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
     let began = Instant::now();
     let what = "deleting cold rows past retention";
     let mut rows = cold::remove_files(work, Rows::Expired).await?;
-    // What shares its file with rows that stay.
+    // Delete the expired rows that share a file with newer ones.
     rows += sqlx::query_scalar::<_, i64>("SELECT coldfront._expire_cold($1, $2)")
         .bind(&work.table.schema)
         .bind(&work.table.name)
@@ -23,7 +23,7 @@ pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
         tracing::info!(table = %work.table, rows, "deleted cold rows past retention");
     }
     work.count(metrics::EXPIRED_ROWS_TOTAL, rows);
-    work.took("expire", began);
+    work.record_phase("expire", began);
     Ok(())
 }
 
@@ -39,17 +39,23 @@ pub async fn partitions(work: &mut Work<'_>) -> Result<usize> {
             .await
             .during("looking for expired partitions")?;
     for (leaf, partition) in &expired {
-        briefly(&mut work.connection, "expiring a partition", Queue::Locks, work.settings.lock_wait, async |t| {
-            sqlx::query("SELECT coldfront._expire_partition($1, $2, $3)")
-                .bind(&schema)
-                .bind(&name)
-                .bind(*leaf)
-                .execute(&mut **t)
-                .await
-        })
+        with_lock_retries(
+            &mut work.connection,
+            "expiring a partition",
+            Queue::Locks,
+            work.settings.lock_wait,
+            async |t| {
+                sqlx::query("SELECT coldfront._expire_partition($1, $2, $3)")
+                    .bind(&schema)
+                    .bind(&name)
+                    .bind(*leaf)
+                    .execute(&mut **t)
+                    .await
+            },
+        )
         .await?;
         tracing::info!(table = %work.table, partition, "expired");
     }
-    work.took("expire", began);
+    work.record_phase("expire", began);
     Ok(expired.len())
 }

@@ -1,4 +1,4 @@
-//! One archiver per table, on whatever machine: a session-level advisory lock, which ends with the connection.
+//! Ensures that only one archiver processes a table at a time, with a session-level advisory lock.
 
 use coldfront_program::table::Table;
 use sqlx::PgConnection;
@@ -6,12 +6,12 @@ use sqlx::PgConnection;
 use crate::db::During;
 use crate::error::Result;
 
-/// A table's lock. Its key is the table's OID, which stays when the table gets another name or a view in its place.
+/// A held lock. Its key derives from the hot table's OID, which survives a rename and the conversion to a view.
 pub struct Lock {
     key: i64,
 }
 
-/// None if another session has it.
+/// Takes the lock, or returns `None` if another session holds it.
 pub async fn take(connection: &mut PgConnection, table: &Table) -> Result<Option<Lock>> {
     let what = format!("locking {table} against other archivers");
     let key: i64 =
@@ -27,11 +27,11 @@ pub async fn take(connection: &mut PgConnection, table: &Table) -> Result<Option
 }
 
 impl Lock {
-    /// Gives it back at once, rather than when the server notices that the session is over. Where that fails, it is.
-    pub async fn give_back(self, connection: &mut PgConnection) {
+    /// Releases the lock without waiting for the server to notice the end of the session.
+    pub async fn release(self, connection: &mut PgConnection) {
         let unlock = sqlx::query("SELECT pg_advisory_unlock($1)").bind(self.key);
         if let Err(error) = unlock.execute(connection).await {
-            tracing::debug!(%error, "the lock ends with the session");
+            tracing::debug!(%error, "could not release the lock; it will be released when the session ends");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One pass: every table by itself, so that one that fails does not keep the others from their turn.
+//! Runs one pass. Tables are processed independently, so one failure does not affect the others.
 
 mod archive;
 mod cutover;
@@ -23,10 +23,10 @@ use crate::lifecycle::Lifecycle;
 use crate::metrics;
 use crate::settings::Settings;
 
-/// What became of a table.
+/// The result of processing a table.
 pub enum Outcome {
     Done,
-    /// Another archiver works on it.
+    /// Another archiver is processing it.
     Elsewhere,
 }
 
@@ -56,7 +56,7 @@ fn exit(failed: usize) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) }
 }
 
-/// The lifecycles a run is for.
+/// Selects the lifecycles to process.
 pub async fn choose(args: &Run, settings: &Settings) -> Result<Vec<Lifecycle>> {
     let mut connection = db::connect(settings).await?;
     let Some(wanted) = &args.table else {
@@ -69,7 +69,7 @@ pub async fn choose(args: &Run, settings: &Settings) -> Result<Vec<Lifecycle>> {
     }
 }
 
-/// Works on tables, as many at a time as configured. Returns how many failed.
+/// Processes the tables with the configured concurrency, and returns how many failed.
 pub async fn all(chosen: &[Lifecycle], settings: &Settings) -> usize {
     let outcomes: Vec<bool> = stream::iter(chosen)
         .map(|lifecycle| async move { one(lifecycle, settings).await })
@@ -87,7 +87,7 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
     metrics::from_zero(&name);
     let outcome = table::run(lifecycle, settings).await;
     if let Err(error) = note(lifecycle, &outcome, settings).await {
-        tracing::warn!(table = name, "`status` will not show how this pass ended: {}", error.chain());
+        tracing::warn!(table = name, "could not record the outcome for `status`: {}", error.chain());
     }
     match outcome {
         Ok(Outcome::Done) => {
@@ -97,7 +97,7 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
             true
         }
         Ok(Outcome::Elsewhere) => {
-            tracing::warn!(table = name, "another archiver works on it");
+            tracing::warn!(table = name, "skipping the table while another archiver works on it");
             true
         }
         Err(error) => {
@@ -108,7 +108,7 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
     }
 }
 
-/// Remembers for `status` how a pass ended.
+/// Records the outcome of a pass for `status`.
 async fn note(lifecycle: &Lifecycle, outcome: &Result<Outcome>, settings: &Settings) -> Result<()> {
     let error = match outcome {
         Ok(Outcome::Done) => None,
@@ -122,6 +122,6 @@ async fn note(lifecycle: &Lifecycle, outcome: &Result<Outcome>, settings: &Setti
         .bind(error)
         .execute(&mut db::connect(settings).await?)
         .await
-        .during(format!("remembering the pass over {table}"))?;
+        .during(format!("recording the pass over {table}"))?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a pass would do: shown by `run --dry-run`, and as SQL by `run --print-sql`.
+//! Previews a pass for `run --dry-run` and `run --print-sql`.
 
 use coldfront_core::quote::literal;
 use coldfront_program::output;
@@ -14,15 +14,15 @@ use crate::work::Work;
 pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
     let table = lifecycle.name();
     let mut work = Work { table, settings, connection: db::connect(settings).await? };
-    let mut transaction = work.connection.begin().await.during("looking at the plan")?;
-    sqlx::query("SET LOCAL lock_timeout = '2s'").execute(&mut *transaction).await.during("looking at the plan")?;
+    let mut transaction = work.connection.begin().await.during("planning the pass")?;
+    sqlx::query("SET LOCAL lock_timeout = '2s'").execute(&mut *transaction).await.during("planning the pass")?;
     let made: Vec<String> = sqlx::query_scalar("SELECT coldfront._premake($1, $2)")
         .bind(&lifecycle.schema)
         .bind(&lifecycle.table)
         .fetch_all(&mut *transaction)
         .await
         .during("planning partitions")?;
-    transaction.rollback().await.during("looking at the plan")?;
+    transaction.rollback().await.during("planning the pass")?;
     for partition in made {
         output::line(format_args!("{}: would make {partition}", work.table));
     }
@@ -44,7 +44,7 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
             .bind(&lifecycle.table)
             .fetch_one(&mut work.connection)
             .await
-            .during("looking at the plan")?;
+            .during("planning the pass")?;
         let shown = with_timestamp(&mut work, lifecycle, &expiry.unwrap_or_default()).await?;
         output::line(format_args!("{}: would delete cold rows before {shown}", work.table));
     }
@@ -66,7 +66,7 @@ async fn with_timestamp(work: &mut Work<'_>, lifecycle: &Lifecycle, key: &str) -
     .bind(&lifecycle.id_epoch)
     .fetch_one(&mut work.connection)
     .await
-    .during("looking at the plan")?;
+    .during("planning the pass")?;
     Ok(format!("{key} ({timestamp} UTC)"))
 }
 
@@ -120,7 +120,7 @@ pub fn as_sql(lifecycle: &Lifecycle) -> String {
         "SELECT coldfront._attempt_purge(:attempt);".to_owned(),
         "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT coldfront._attempt_snapshot(:attempt);".to_owned(),
         "-- The archiver writes the rows of these queries to Parquet files, and adds the files to the Iceberg table in one \
-         commit under its claim:"
+         commit under its write lock:"
             .to_owned(),
         "SELECT coldfront._attempt_pieces(:attempt, 2);".to_owned(),
         "SELECT coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront._attempt(:attempt);".to_owned(),
@@ -131,7 +131,7 @@ pub fn as_sql(lifecycle: &Lifecycle) -> String {
         "BEGIN; SELECT coldfront._attempt_lock(:attempt); SELECT coldfront._attempt_flip(:attempt); COMMIT;".to_owned(),
         hold,
         "SELECT coldfront._attempt_drop(:attempt);".to_owned(),
-        "-- In the end:".to_owned(),
+        "-- Finally:".to_owned(),
         format!("SELECT * FROM coldfront._stranded({table});"),
         format!("SELECT coldfront._purge_invisible({table});"),
     ]);

@@ -1,4 +1,4 @@
-//! Changes of the range's rows that were captured during the export, applied to Iceberg; and the proof that both hold the same.
+//! Replays the changes captured during an export in Iceberg, and verifies that it then matches the heap.
 
 use std::time::Instant;
 
@@ -10,21 +10,21 @@ use crate::failpoint;
 use crate::metrics;
 use crate::work::Work;
 
-/// Applies what was captured until now. Returns how many changes that were.
+/// Replays the changes captured so far, and returns their number.
 pub async fn replay(work: &mut Work<'_>, attempt: i64) -> Result<i64> {
     let began = Instant::now();
     let changes = apply(&mut work.connection, attempt).await?;
     work.count(metrics::CHANGES_TOTAL, changes);
     if changes > 0 {
-        tracing::info!(table = %work.table, changes, "applied what changed during the export");
+        tracing::info!(table = %work.table, changes, "replayed the changes made during the export");
     }
-    work.took("replay", began);
+    work.record_phase("replay", began);
     Ok(changes)
 }
 
 pub async fn verify(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
-    let what = "verifying what Iceberg holds";
+    let what = "verifying the rows in Iceberg";
     let mut transaction = work.connection.begin().await.during(what)?;
     let (changes, rows, checksum): (i64, i64, String) =
         sqlx::query_as("SELECT changes, row_count, checksum::text FROM coldfront._attempt_replay($1, true)")
@@ -42,11 +42,11 @@ pub async fn verify(work: &mut Work<'_>, attempt: i64) -> Result<()> {
         .await
         .during(what)?;
     work.count(metrics::CHANGES_TOTAL, changes);
-    work.took("verify", began);
+    work.record_phase("verify", began);
     Ok(())
 }
 
-/// Applies captured changes, on whichever connection. Returns how many.
+/// Replays the captured changes on the given connection, and returns their number.
 pub async fn apply(connection: &mut sqlx::PgConnection, attempt: i64) -> Result<i64> {
     let changes = sqlx::query_scalar("SELECT changes FROM coldfront._attempt_replay($1, false)")
         .bind(attempt)

@@ -1,10 +1,11 @@
-//! The pass over one table, in order: premake, conversion, what earlier runs left, due ranges, retention.
+//! The pass over one table: create future partitions, convert the table, finish earlier runs, archive due ranges, and
+//! enforce retention.
 
 use std::time::Instant;
 
 use super::{Outcome, archive, expire, lock};
 use crate::cold;
-use crate::db::{self, During, Queue, briefly};
+use crate::db::{self, During, Queue, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -16,24 +17,24 @@ pub async fn run(lifecycle: &Lifecycle, settings: &Settings) -> Result<Outcome> 
     let table = lifecycle.name();
     let mut work = Work { table, settings, connection: db::connect(settings).await? };
     let Some(lock) = lock::take(&mut work.connection, &work.table).await? else { return Ok(Outcome::Elsewhere) };
-    // Its turn may have come late.
-    let outcome = match lifecycle.renewed(&mut work.connection).await {
+    // The lifecycle may have changed while other tables were processed.
+    let outcome = match lifecycle.reload(&mut work.connection).await {
         Ok(Some(now)) => perform(&mut work, &now).await,
-        Ok(None) => Ok(left_alone(&work)),
+        Ok(None) => Ok(skipped(&work)),
         Err(error) => Err(error),
     };
-    // Above all when the pass failed, for then it grows.
+    // Report the lag after a failure too, because that is when it grows.
     if lifecycle.hot_period.is_some()
         && let Err(error) = report_lag(&mut work).await
     {
-        tracing::warn!(table = %work.table, "the lag is not known: {}", error.chain());
+        tracing::warn!(table = %work.table, "could not determine the lag: {}", error.chain());
     }
-    lock.give_back(&mut work.connection).await;
+    lock.release(&mut work.connection).await;
     outcome
 }
 
-fn left_alone(work: &Work<'_>) -> Outcome {
-    tracing::info!(table = %work.table, "left alone: its lifecycle was removed or switched off meanwhile");
+fn skipped(work: &Work<'_>) -> Outcome {
+    tracing::info!(table = %work.table, "table left alone, because its lifecycle was removed or disabled during the pass");
     Outcome::Done
 }
 
@@ -45,41 +46,46 @@ async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> 
         return Ok(Outcome::Done);
     }
     convert(work).await?;
-    cold::hold(&mut work.connection, &work.table).await?;
-    // What cannot be finished is told at the end: new ranges do not depend on it.
-    let mut trouble = archive::finish_earlier(work).await?;
+    cold::check_owner(&mut work.connection, &work.table).await?;
+    // Report these errors at the end, because they do not prevent archiving new ranges.
+    let mut errors = archive::finish_earlier(work).await?;
     let lifecycle = loop {
-        let Some(now) = lifecycle.renewed(&mut work.connection).await? else { return Ok(left_alone(work)) };
+        let Some(now) = lifecycle.reload(&mut work.connection).await? else { return Ok(skipped(work)) };
         let Some(upper) = next_cutoff(work, None).await? else { break now };
         let Some(archived) = archive::range(work, &now, &upper).await? else { continue };
         work.partitions("archived", archived.partitions);
-        trouble.extend(archived.kept);
+        errors.extend(archived.kept);
     };
-    trouble.extend(stranded(work).await?);
+    errors.extend(stranded(work).await?);
     purge_invisible(work).await?;
     if lifecycle.retention_period.is_some() {
         expire::cold_rows(work).await?;
     }
-    if trouble.is_empty() { Ok(Outcome::Done) } else { Err(Error::Kept(trouble.join("; "))) }
+    if errors.is_empty() { Ok(Outcome::Done) } else { Err(Error::Incomplete(errors.join("; "))) }
 }
 
 async fn premake(work: &mut Work<'_>) -> Result<()> {
     let began = Instant::now();
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    let made: Vec<String> =
-        briefly(&mut work.connection, "making partitions", Queue::Locks, work.settings.lock_wait, async |t| {
+    let made: Vec<String> = with_lock_retries(
+        &mut work.connection,
+        "creating partitions",
+        Queue::Locks,
+        work.settings.lock_wait,
+        async |t| {
             sqlx::query_scalar("SELECT coldfront._premake($1, $2)").bind(&schema).bind(&name).fetch_all(&mut **t).await
-        })
-        .await?;
+        },
+    )
+    .await?;
     for partition in &made {
-        tracing::info!(table = %work.table, partition, "made");
+        tracing::info!(table = %work.table, partition, "created");
     }
     work.partitions("made", made.len());
-    work.took("premake", began);
+    work.record_phase("premake", began);
     Ok(())
 }
 
-/// Puts the view in the place of the table, once.
+/// Replaces the table with the tiered view, unless that has already been done.
 async fn convert(work: &mut Work<'_>) -> Result<()> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
     sqlx::query("SELECT coldfront._tier_prepare($1, $2)")
@@ -90,29 +96,30 @@ async fn convert(work: &mut Work<'_>) -> Result<()> {
         .during("preparing the conversion")?;
     failpoint::reach(failpoint::PREPARED).await;
     let began = Instant::now();
-    // Of a table that is converted already only the definition is looked at.
+    // For a table that is already converted, this only checks the definition.
     let queue = match is_tiered(work).await? {
         true => Queue::Locks,
         false => Queue::Table { schema: schema.clone(), table: name.clone() },
     };
-    let converted = briefly(&mut work.connection, "converting the table", queue, work.settings.lock_wait, async |t| {
-        let converted: bool = sqlx::query_scalar("SELECT coldfront._tier_convert($1, $2)")
-            .bind(&schema)
-            .bind(&name)
-            .fetch_one(&mut **t)
-            .await?;
-        failpoint::reach(failpoint::CONVERTING).await;
-        Ok(converted)
-    })
-    .await?;
+    let converted =
+        with_lock_retries(&mut work.connection, "converting the table", queue, work.settings.lock_wait, async |t| {
+            let converted: bool = sqlx::query_scalar("SELECT coldfront._tier_convert($1, $2)")
+                .bind(&schema)
+                .bind(&name)
+                .fetch_one(&mut **t)
+                .await?;
+            failpoint::reach(failpoint::CONVERTING).await;
+            Ok(converted)
+        })
+        .await?;
     if converted {
-        tracing::info!(table = %work.table, "converted: a view over hot and cold rows stands in its place");
-        work.took("convert", began);
+        tracing::info!(table = %work.table, "converted to a view over hot and cold rows");
+        work.record_phase("convert", began);
     }
     Ok(())
 }
 
-/// Whether the view stands in the place of the table.
+/// Whether the table has been replaced with the tiered view.
 pub async fn is_tiered(work: &mut Work<'_>) -> Result<bool> {
     let tiered = sqlx::query_scalar(
         "SELECT EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = $1 AND table_name = $2)",
@@ -121,7 +128,7 @@ pub async fn is_tiered(work: &mut Work<'_>) -> Result<bool> {
     .bind(&work.table.name)
     .fetch_one(&mut work.connection)
     .await
-    .during("looking at the registry")?;
+    .during("reading the registry")?;
     Ok(tiered)
 }
 
@@ -133,7 +140,7 @@ pub async fn next_cutoff(work: &mut Work<'_>, after: Option<&str>) -> Result<Opt
         .bind(after)
         .fetch_one(&mut work.connection)
         .await
-        .during("looking for what is due")?;
+        .during("looking for due partitions")?;
     Ok(next)
 }
 
@@ -151,7 +158,7 @@ async fn report_lag(work: &mut Work<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Rows that somebody put where nobody reads them are kept and told.
+/// Reports heap rows below the cutoff, which the view does not read. They are never deleted.
 async fn stranded(work: &mut Work<'_>) -> Result<Vec<String>> {
     let rows: Vec<(String, i64)> = sqlx::query_as("SELECT leaf, row_count FROM coldfront._stranded($1, $2)")
         .bind(&work.table.schema)
@@ -159,13 +166,13 @@ async fn stranded(work: &mut Work<'_>) -> Result<Vec<String>> {
         .fetch_all(&mut work.connection)
         .await
         .during("looking for stranded rows")?;
-    let tell = |(leaf, count): (String, i64)| {
+    let describe = |(leaf, count): (String, i64)| {
         format!(
-            "partition {leaf} holds {count} rows below the cutoff, which nobody reads: insert them through {} and drop it",
+            "partition {leaf} holds {count} rows below the cutoff, which queries do not see: insert them through {} and drop it",
             work.table
         )
     };
-    Ok(rows.into_iter().map(tell).collect())
+    Ok(rows.into_iter().map(describe).collect())
 }
 
 async fn purge_invisible(work: &mut Work<'_>) -> Result<()> {
@@ -174,9 +181,9 @@ async fn purge_invisible(work: &mut Work<'_>) -> Result<()> {
         .bind(&work.table.name)
         .fetch_one(&mut work.connection)
         .await
-        .during("removing what a restore left in Iceberg")?;
+        .during("removing restored rows from Iceberg")?;
     if removed > 0 {
-        tracing::info!(table = %work.table, rows = removed, "removed from Iceberg what is hot again");
+        tracing::info!(table = %work.table, rows = removed, "removed restored rows from Iceberg");
     }
     Ok(())
 }

@@ -1,22 +1,22 @@
-//! Deadlocks over several tables and servers. PostgreSQL finds those of one server by itself.
+//! Detects deadlocks that span several servers. PostgreSQL detects those within one server.
 
 use std::collections::BTreeSet;
 
 use crate::Ticket;
 
-/// A claim, and what its transaction is up to.
+/// A claim with the wait state of its transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting<'a> {
     pub table: &'a str,
     pub ticket: Ticket,
-    /// The first ticket of its transaction, by which a transaction is known.
+    /// The transaction's first ticket, which identifies it.
     pub transaction: Ticket,
-    /// Transactions that wait for this one on its own server, for whatever lock.
+    /// The transactions on the same server that wait for any lock held by this one.
     pub holds_up: &'a [Ticket],
 }
 
-/// Whether a transaction that waits for its turn is in a deadlock and the one to give way: the youngest of those that wait for
-/// a turn. One that waits for a lock of its own server cannot look.
+/// Whether a transaction that waits for a claim is deadlocked and must abort. The victim is the youngest of those that
+/// wait for a claim, because a transaction blocked on a local lock cannot run this check.
 pub fn must_give_way(claims: &[Waiting], transaction: Ticket) -> bool {
     let waits_for = |waiting: Ticket| -> BTreeSet<Ticket> {
         let locally: BTreeSet<Ticket> =
@@ -30,14 +30,14 @@ pub fn must_give_way(claims: &[Waiting], transaction: Ticket) -> bool {
             .filter(|other| *other != waiting)
             .collect()
     };
-    let can_look = |other: Ticket| !claims.iter().any(|claim| claim.holds_up.contains(&other));
+    let can_check = |other: Ticket| !claims.iter().any(|claim| claim.holds_up.contains(&other));
     let (mut seen, mut next) = (BTreeSet::new(), vec![transaction]);
     while let Some(one) = next.pop() {
         for other in waits_for(one) {
             if other == transaction {
                 return true;
             }
-            let is_older = other < transaction || !can_look(other);
+            let is_older = other < transaction || !can_check(other);
             if is_older && seen.insert(other) {
                 next.push(other);
             }
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_youngest_of_a_circle_gives_way() {
+    fn the_youngest_of_a_cycle_gives_way() {
         // 1 has a and wants b, 2 has b and wants a.
         let claims = [claim("a", 1, 1, &[]), claim("b", 2, 2, &[]), claim("b", 3, 1, &[]), claim("a", 4, 2, &[])];
         assert!(must_give_way(&claims, t(2)));
@@ -67,13 +67,13 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_no_circle() {
+    fn a_queue_is_no_cycle() {
         let claims = [claim("a", 1, 1, &[]), claim("a", 2, 2, &[]), claim("a", 3, 3, &[]), claim("b", 4, 1, &[])];
         assert!([1, 2, 3].into_iter().all(|one| !must_give_way(&claims, t(one))));
     }
 
     #[test]
-    fn a_circle_may_go_through_the_locks_of_servers() {
+    fn a_cycle_may_go_through_the_locks_of_servers() {
         // 5 has a and waits for a lock of 2, which wants b; 3 has b and wants a.
         let locked = [t(5)];
         let claims = [claim("a", 5, 5, &[]), claim("b", 3, 3, &[]), claim("b", 6, 2, &locked), claim("a", 7, 3, &[])];
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_behind_a_circle_stays() {
+    fn who_waits_behind_a_cycle_stays() {
         let claims = [
             claim("a", 1, 1, &[]),
             claim("b", 2, 2, &[]),

@@ -1,4 +1,4 @@
-//! Whether a peer lives: by signs of life whose meaning does not matter, only that they change. No two clocks are compared.
+//! Detects failed peers by their heartbeats. Only a change of the value matters, so no clocks are compared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,22 +7,22 @@ use std::{
 
 use crate::Node;
 
-/// The last sign of each peer, and since when it has been the last.
+/// The latest heartbeat of each peer, and when it was first seen.
 #[derive(Debug, Default)]
 pub struct Patience {
     seen: BTreeMap<Node, (i64, Instant)>,
 }
 
 impl Patience {
-    /// Takes in what is known of the peers now, and returns those that have given no new sign for `window`. Whoever asks keeps
-    /// them busy meanwhile, so that they have something to answer.
-    pub fn silent(&mut self, signs: &[(Node, i64)], now: Instant, window: Duration) -> BTreeSet<Node> {
-        self.seen.retain(|node, _| signs.iter().any(|(known, _)| known == node));
+    /// Records the current heartbeats, and returns the peers whose heartbeat has not changed for `window`. The caller
+    /// must keep sending them messages to respond to.
+    pub fn silent(&mut self, heartbeats: &[(Node, i64)], now: Instant, window: Duration) -> BTreeSet<Node> {
+        self.seen.retain(|node, _| heartbeats.iter().any(|(known, _)| known == node));
         let mut silent = BTreeSet::new();
-        for &(node, sign) in signs {
-            let last = self.seen.entry(node).or_insert((sign, now));
-            if last.0 != sign {
-                *last = (sign, now);
+        for &(node, heartbeat) in heartbeats {
+            let last = self.seen.entry(node).or_insert((heartbeat, now));
+            if last.0 != heartbeat {
+                *last = (heartbeat, now);
             }
             if now.saturating_duration_since(last.1) >= window {
                 silent.insert(node);
@@ -31,7 +31,7 @@ impl Patience {
         silent
     }
 
-    /// Begins to watch anew: whoever did not ask for a while cannot tell silence from nothing to say.
+    /// Resets the detector. After an idle period, an unchanged heartbeat does not indicate a failure.
     pub fn begin(&mut self) {
         self.seen.clear();
     }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_lasts_from_the_last_new_sign() {
+    fn silence_lasts_from_the_last_new_heartbeat() {
         let node = |number| Node::new(number).expect("a node's number");
         let (start, window) = (Instant::now(), Duration::from_secs(5));
         let after = |seconds| start + Duration::from_secs(seconds);
@@ -50,7 +50,7 @@ mod tests {
         assert!(patience.silent(&[(node(2), 7), (node(3), 7)], start, window).is_empty());
         assert!(patience.silent(&[(node(2), 7), (node(3), 8)], after(4), window).is_empty());
         assert_eq!(patience.silent(&[(node(2), 7), (node(3), 8)], after(5), window), BTreeSet::from([node(2)]));
-        // An older sign is a new one too: the peer's clock was set back.
+        // A lower value also counts as a change, because the peer's clock may have been set back.
         assert!(patience.silent(&[(node(2), 6)], after(6), window).is_empty());
         patience.begin();
         assert!(patience.silent(&[(node(2), 6)], after(60), window).is_empty());

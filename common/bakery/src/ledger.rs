@@ -1,4 +1,4 @@
-//! What a server's tables say about one Iceberg table, and how they change.
+//! One server's protocol state for one Iceberg table, and the changes to it.
 
 use std::collections::BTreeSet;
 
@@ -7,37 +7,38 @@ use crate::{Node, Ticket};
 /// Rows of `coldfront.claims`, `claim_acks` and `deferred_acks` about one Iceberg table, as one server has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Ledger {
-    /// Claims of all servers, as far as they have arrived.
+    /// The claims of all servers that have been replicated here so far.
     pub claims: BTreeSet<Ticket>,
-    /// Own claims that went ahead without the ack of a silent peer.
+    /// Local claims that proceeded without the ack of an unresponsive peer.
     pub ahead: BTreeSet<Ticket>,
-    /// Acks to own claims, and own acks to those of others.
+    /// Acks received for local claims, and acks sent for remote ones.
     pub acks: BTreeSet<(Ticket, Node)>,
-    /// Acks that were taken back; they do not return.
+    /// Acks that have been revoked. Revocation is permanent.
     pub taken_back: BTreeSet<(Ticket, Node)>,
-    /// Claims of others that get their ack when the own one before them is gone.
+    /// Remote claims whose ack is deferred until the preceding local claim is withdrawn.
     pub deferred: BTreeSet<Ticket>,
 }
 
-/// A change of the tables. All but `Defer` travel to the other servers.
+/// A change to the ledger. All except `Defer` are replicated to the other servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
     /// A new claim.
     Claim(Ticket),
-    /// An own claim goes, with all acks to it and to older ones.
+    /// Withdraws a local claim, together with the acks for it and for older ones.
     Withdraw(Ticket),
-    /// Another server's claim gets this one's ack.
+    /// Acknowledges a remote claim.
     Ack(Ticket),
-    /// It will get it later.
+    /// Defers the ack for a remote claim.
     Defer(Ticket),
-    /// The ack to a claim of a silent peer is void: whoever works under that claim is refused at its COMMIT.
+    /// Revokes the ack for an unresponsive peer's claim. The transaction that holds the claim fails at COMMIT.
     TakeBack(Ticket),
-    /// An own claim goes ahead of a silent peer, and so of all claims that this peer may yet make in ignorance of it.
+    /// Lets a local claim overtake an unresponsive peer, including any claims that the peer makes before it learns of
+    /// this one.
     GoAhead(Ticket),
 }
 
 impl Ledger {
-    /// What a change of its own does to the tables of server `me`.
+    /// Applies a local change to the ledger of server `me`.
     pub fn apply(&mut self, me: Node, change: Change) {
         match change {
             Change::Claim(ticket) => drop(self.claims.insert(ticket)),
@@ -58,7 +59,7 @@ impl Ledger {
         }
     }
 
-    /// Another server's claim is gone, and with it what this one had to say to it.
+    /// Removes a withdrawn remote claim and this server's acks for it.
     pub fn forget(&mut self, ticket: Ticket) {
         self.claims.remove(&ticket);
         self.deferred.remove(&ticket);
@@ -71,7 +72,7 @@ impl Ledger {
         self.claims.iter().copied().filter(move |ticket| ticket.node() == Some(node))
     }
 
-    /// Whether an own claim comes before one of another server.
+    /// Whether a local claim has priority over a remote one.
     pub fn precedes(&self, own: Ticket, other: Ticket) -> bool {
         own < other || self.ahead.contains(&own)
     }

@@ -1,9 +1,9 @@
-//! Who may commit to an Iceberg table that several PostgreSQL servers write: Lamport's bakery with Ricart and Agrawala's
-//! deferred answers. `docs/bakery.md` tells it as a story.
+//! Mutual exclusion for Iceberg tables that several PostgreSQL servers write: Lamport's bakery algorithm with the
+//! deferred replies of Ricart and Agrawala. `docs/internals/bakery.md` describes the protocol.
 //!
-//! Only decisions are here: plain functions from what a server's tables say, and what has happened, to what has to change in
-//! them. The extension runs them inside PostgreSQL, where logical replication carries the changes to the other servers;
-//! `tests/model.rs` runs them in every order that there is.
+//! This crate contains only pure functions, which map a server's state and an event to state changes. The extension
+//! calls them inside PostgreSQL, and logical replication carries the changes to the other servers. `tests/model.rs`
+//! model-checks their interleavings.
 
 mod deadlock;
 mod failure_detector;

@@ -1,23 +1,23 @@
-//! The decisions. Each is taken in one transaction that keeps every other decision of the same server out, and its changes are
-//! committed together.
+//! The rules of the protocol. Each rule runs in one transaction, which excludes all other rules on the same server and
+//! commits its changes atomically.
 //!
-//! Writers of one server queue on a lock of that server first, so of its claims on a table at most one has an owner: whoever
-//! has the lock, or could have it, knows that all others are left-overs.
+//! The writers of a server first queue on a local lock, so at most one of its claims on a table has an owner. A session
+//! that holds that lock, or could take it, knows that all other local claims are stale.
 
 use std::collections::BTreeSet;
 
 use crate::{Change, Ledger, Node, Ticket};
 
-/// A writer, who has the table's lock on its server, claims the table. What stands there of its server is a left-over.
+/// Creates a claim for the writer that holds the table's local lock, and withdraws the server's stale claims.
 pub fn claim(me: Node, ledger: &Ledger, ticket: Ticket) -> Vec<Change> {
     let mut changes = withdraw(me, ledger, ledger.claims_of(me).collect());
     changes.push(Change::Claim(ticket));
     changes
 }
 
-/// A claim of another server arrives, or asks again. `has_owner` says whether somebody on this server has the table's lock.
+/// Responds to a new or repeated remote claim. `has_owner` says whether a session holds the table's local lock.
 pub fn answer(me: Node, ledger: &Ledger, ticket: Ticket, has_owner: bool) -> Vec<Change> {
-    // Whoever asks again has not heard it.
+    // A repeated claim means that the peer missed our response, so send it again.
     if ledger.taken_back.contains(&(ticket, me)) {
         return vec![Change::TakeBack(ticket)];
     }
@@ -38,12 +38,12 @@ pub fn answer(me: Node, ledger: &Ledger, ticket: Ticket, has_owner: bool) -> Vec
     changes
 }
 
-/// A writer's transaction has ended, or it waits no longer.
+/// Releases a claim when its transaction ends or stops waiting.
 pub fn release(me: Node, ledger: &Ledger, ticket: Ticket) -> Vec<Change> {
     if ledger.claims.contains(&ticket) { withdraw(me, ledger, BTreeSet::from([ticket])) } else { Vec::new() }
 }
 
-/// Own claims go, and others get the acks that were put off because of them.
+/// Withdraws local claims, and sends the acks that they had deferred.
 fn withdraw(me: Node, ledger: &Ledger, gone: BTreeSet<Ticket>) -> Vec<Change> {
     let left: Vec<Ticket> = ledger.claims_of(me).filter(|own| !gone.contains(own)).collect();
     let is_free = |ticket: &Ticket| !left.iter().any(|own| ledger.precedes(*own, *ticket));
@@ -51,19 +51,20 @@ fn withdraw(me: Node, ledger: &Ledger, gone: BTreeSet<Ticket>) -> Vec<Change> {
     gone.iter().copied().map(Change::Withdraw).chain(acks).collect()
 }
 
-/// Where a claim stands.
+/// The status of a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Turn {
     /// The writer may commit, once these changes are made.
     Yours(Vec<Change>),
-    /// These have yet to ack.
+    /// These peers have not acknowledged the claim yet.
     Wait(BTreeSet<Node>),
-    /// Others took this server for dead and went on. A writer that waits claims anew, one that has written is refused.
+    /// Peers considered this server dead and overtook it. A waiting writer claims again, and one that has written
+    /// fails.
     Lost,
 }
 
-/// Whether it is a claim's turn. `peers` are the servers that hear of this one's claims, `silent` those of them that give no
-/// sign of life.
+/// Returns the status of a claim. `peers` are the servers that receive this server's claims, and `silent` are those
+/// without a recent heartbeat.
 pub fn turn(me: Node, ledger: &Ledger, ticket: Ticket, peers: &BTreeSet<Node>, silent: &BTreeSet<Node>) -> Turn {
     if !has_turn(ledger, ticket) {
         return Turn::Lost;
@@ -81,7 +82,7 @@ pub fn turn(me: Node, ledger: &Ledger, ticket: Ticket, peers: &BTreeSet<Node>, s
     Turn::Yours(std::iter::once(Change::GoAhead(ticket)).chain(take_back).collect())
 }
 
-/// Whether nobody has gone past a claim, as far as is known here.
+/// Whether a claim exists and, as far as this server knows, has not been overtaken.
 pub fn has_turn(ledger: &Ledger, ticket: Ticket) -> bool {
     ledger.claims.contains(&ticket) && !ledger.taken_back.iter().any(|(of, _)| *of == ticket)
 }
@@ -90,7 +91,7 @@ pub fn has_turn(ledger: &Ledger, ticket: Ticket) -> bool {
 mod tests {
     use super::*;
 
-    /// A ticket by place in the order and server.
+    /// Builds a ticket from a queue position and a node number.
     fn t(place: i64, node: i32) -> Ticket {
         Ticket::of_number(place << 10 | i64::from(node))
     }
@@ -99,7 +100,7 @@ mod tests {
         Node::new(number).expect("a node's number")
     }
 
-    /// The tables of server 1 after these changes, with these claims of others.
+    /// Returns the ledger of server 1 with the given remote claims and local changes.
     fn ledger(others: &[Ticket], changes: &[Change]) -> Ledger {
         let mut ledger = Ledger { claims: others.iter().copied().collect(), ..Ledger::default() };
         changes.iter().for_each(|change| ledger.apply(node(1), *change));

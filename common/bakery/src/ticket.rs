@@ -1,4 +1,4 @@
-//! Tickets: numbers that grow, on every server and across all of them.
+//! Tickets, which increase monotonically on each server and are ordered across all servers.
 
 /// Number of a server in its mesh, 1 to 1023.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,8 +16,8 @@ impl Node {
     }
 }
 
-/// A writer's place in the queue for a table; the smallest is served first. As a number it has, from the top, milliseconds
-/// since 2025, a counter, and the server that gave it out.
+/// A writer's position in the queue for a table. The smallest ticket is served first. From the high bits down, it holds
+/// the milliseconds since 2025, a counter and the issuing node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(i64);
 
@@ -25,7 +25,7 @@ const NODE_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
 /// 2025-01-01 in Unix milliseconds.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// A clock that shows a date after 2059 is not believed: its tickets would use the numbers up, on every server.
+/// Clock values are capped in 2059. A clock that is far ahead would otherwise exhaust the tickets of every server.
 const CLOCK_MAX_MS: u64 = 1 << 40;
 
 impl Ticket {
@@ -37,17 +37,17 @@ impl Ticket {
         self.0
     }
 
-    /// The server that gave it out; None for a number that is no ticket.
+    /// Returns the issuing node, or `None` if the number is not a valid ticket.
     pub fn node(self) -> Option<Node> {
         Node::new((self.0 & i64::from(Node::MAX)) as i32)
     }
 
-    /// The next ticket of a server: above `highest`, the highest one that it has seen of any server, whatever its clock shows.
-    /// A clock that is behind or set back only makes the counter run.
+    /// Issues a ticket above `highest`, the largest that this server has seen from any server. If the clock is behind
+    /// or was set back, the counter advances instead.
     pub fn next(node: Node, unix_ms: u64, highest: Self) -> Self {
         let clock = unix_ms.saturating_sub(EPOCH_MS).min(CLOCK_MAX_MS) << COUNTER_BITS;
-        let place = (clock as i64).max((highest.0 >> NODE_BITS) + 1);
-        Self(place << NODE_BITS | i64::from(node.0))
+        let position = (clock as i64).max((highest.0 >> NODE_BITS) + 1);
+        Self(position << NODE_BITS | i64::from(node.0))
     }
 }
 

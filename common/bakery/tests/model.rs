@@ -1,19 +1,19 @@
-//! A few servers with their writers, the crate's decisions, and everything that may happen to them, in every order.
+//! Model-checks the protocol with a few servers and writers, over all interleavings of steps and faults.
 //!
-//! Each change that a server makes travels to each other one in a queue of its own, as logical replication carries it. The
-//! decisions are the crate's own; only the tables, the queues and the faults are made here.
+//! Each pair of servers has a FIFO queue in each direction, as with logical replication. The model calls the crate's
+//! real rules, and simulates only the tables, the queues and the faults.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use coldfront_bakery::{Change, Ledger, Node, Ticket, Turn, answer, claim, has_turn, release, turn};
 use stateright::{Checker, Model, Property, UniformChooser};
 
-/// What is tried, and how often each fault may happen in one run.
+/// The configuration of a run, including how often each fault may occur.
 #[derive(Clone)]
 struct Mesh {
     servers: usize,
     writers: usize,
-    /// Whether left-over claims are removed.
+    /// Whether stale claims are removed.
     reaper: bool,
     /// Clocks of the servers, far apart.
     clocks_ms: [u64; 3],
@@ -38,10 +38,10 @@ struct Faults {
 enum Writer {
     Idle,
     Waits(Ticket),
-    /// Read the table when it had so many commits.
+    /// The writer read the table when it had this many commits.
     Writes(Ticket, u8),
     Committed,
-    /// The catalog, or its own server, told it that another one came first.
+    /// The catalog or the writer's own server reported a conflict.
     Refused,
     Gone,
 }
@@ -53,7 +53,7 @@ enum Power {
     Off,
 }
 
-/// A row, or a change of one, on its way to another server.
+/// A row change in flight to another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Row {
     Claim(Ticket),
@@ -77,9 +77,9 @@ struct State {
     /// From one server to another: `queues[from][to]`.
     queues: Vec<Vec<VecDeque<Row>>>,
     commits: u8,
-    /// Tickets that a server had acked before it took theirs for dead and went past.
+    /// Tickets that a server acknowledged and later overtook, because it considered their server dead.
     recalled: BTreeSet<Ticket>,
-    /// Tickets that it went past without having heard of them, while their writers wrote: those had gone past it before.
+    /// Tickets of active writers that a server overtook without having received them. They had overtaken it earlier.
     unheard: BTreeSet<Ticket>,
     left: Faults,
 }
@@ -88,10 +88,10 @@ struct State {
 enum Action {
     Claim(usize, usize),
     Deliver(usize, usize),
-    /// A writer whose claim is not answered asks a peer again, which hears of it before anything else happens.
+    /// A writer repeats an unanswered claim, and the peer receives it immediately.
     Ask(usize, usize, usize),
     Enter(usize, usize),
-    /// The same without those that are off or stopped.
+    /// Like `Enter`, without waiting for crashed or paused servers.
     EnterWithoutTheSilent(usize, usize),
     Commit(usize, usize),
     Cancel(usize, usize),
@@ -116,7 +116,7 @@ impl State {
                 Change::Claim(t) => (Row::Claim(t), None),
                 Change::Withdraw(t) => (Row::Withdrawn(t), None),
                 Change::GoAhead(t) => (Row::Asks(t), None),
-                // Others than the one that it is for pay no attention.
+                // All servers except the addressee ignore an ack.
                 Change::Ack(t) => (Row::Ack(t, node(server)), t.node()),
                 Change::TakeBack(t) => (Row::TakenBack(t, node(server)), t.node()),
                 Change::Defer(_) => continue,
@@ -172,7 +172,7 @@ impl State {
         Some(())
     }
 
-    /// Notes whom a server takes for dead.
+    /// Records the tickets that a server overtakes.
     fn pass(&mut self, server: usize, silent: &BTreeSet<Node>) {
         for other in (0..self.servers.len()).filter(|other| silent.contains(&node(*other))) {
             for writer in &self.servers[other].writers {
@@ -207,7 +207,7 @@ fn ticket_of(writer: &Writer) -> Option<Ticket> {
 }
 
 impl Mesh {
-    /// What servers and writers do by themselves.
+    /// Lists the possible actions that are not faults.
     fn steps(&self, state: &State, actions: &mut Vec<Action>) {
         let is_on = |server: usize| state.servers[server].power == Power::On;
         for server in (0..self.servers).filter(|server| is_on(*server)) {
@@ -231,7 +231,7 @@ impl Mesh {
         }
     }
 
-    fn misfortunes(&self, state: &State, actions: &mut Vec<Action>) {
+    fn fault_actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (from, queues) in state.queues.iter().enumerate().filter(|_| state.left.lost_acks > 0) {
             let is_ack = |queue: &VecDeque<Row>| matches!(queue.front(), Some(Row::Ack(..)));
             let some = queues.iter().enumerate().filter(|(_, queue)| is_ack(queue));
@@ -255,7 +255,7 @@ impl Mesh {
         }
     }
 
-    /// Nothing that can happen by itself brings anybody on, and somebody waits.
+    /// Whether a writer is waiting and no action other than a fault can change the state.
     fn is_stuck(&self, state: &State) -> bool {
         let waits = |(server, writer): (usize, &Writer)| {
             state.servers[server].power == Power::On && matches!(writer, Writer::Idle | Writer::Waits(_))
@@ -266,13 +266,13 @@ impl Mesh {
             && !steps.into_iter().any(|step| self.next_state(state, step).is_some_and(|next| next != *state))
     }
 
-    /// All orders, the shortest first, until so many states were seen.
+    /// Explores interleavings breadth-first, up to the given number of states.
     fn all_orders(&self, states: usize) -> impl Checker<Self> + use<> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         self.clone().checker().threads(threads).target_state_count(states).spawn_bfs().join()
     }
 
-    /// Random orders to their end.
+    /// Simulates random interleavings to completion.
     fn random_orders(&self, states: usize, seed: u64) -> impl Checker<Self> + use<> {
         self.clone().checker().target_state_count(states).spawn_simulation(seed, UniformChooser).join()
     }
@@ -281,7 +281,7 @@ impl Mesh {
         println!("{what}: {} states, up to {} steps", checker.state_count(), checker.max_depth());
         for property in self.properties().iter().filter(|property| property.name != "everybody commits") {
             if let Some(path) = checker.discovery(property.name) {
-                panic!("{what}: not so: {}\n{:#?}", property.name, path.into_actions());
+                panic!("{what}: property violated: {}\n{:#?}", property.name, path.into_actions());
             }
         }
     }
@@ -310,7 +310,7 @@ impl Model for Mesh {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         self.steps(state, actions);
-        self.misfortunes(state, actions);
+        self.fault_actions(state, actions);
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
@@ -398,7 +398,7 @@ impl Model for Mesh {
                 state.writers().all(|(server, writer)| ticket_of(writer).is_none_or(|ticket| has_claim(server, ticket)))
             }),
             Property::always("nobody waits for ever", |mesh: &Mesh, state: &State| !mesh.is_stuck(state)),
-            Property::always("who was passed hears of it", |_, state: &State| {
+            Property::always("an overtaken writer is notified", |_, state: &State| {
                 let is_told = |server: usize| state.queues.iter().all(|from| from[server].is_empty());
                 let has_turn = |server: usize, t| has_turn(&state.servers[server].tables, t);
                 let is_passed = |writer: &Writer| ticket_of(writer).filter(|t| state.recalled.contains(t));

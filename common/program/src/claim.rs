@@ -1,26 +1,26 @@
-//! The write claim of a table, held by a transaction for the length of a catalog commit.
+//! A table's write lock, which a transaction holds for the duration of a catalog commit.
 
 use sqlx::postgres::Postgres;
 use sqlx::{Connection, PgConnection, Transaction};
 
 use crate::database::{DatabaseError, During};
 
-/// A held claim. Dropping it gives it back.
+/// A held write lock. Dropping it releases the lock.
 pub struct Claim<'a> {
     transaction: Transaction<'a, Postgres>,
     what: String,
 }
 
 impl<'a> Claim<'a> {
-    /// Waits for its turn among the writers of `relation`, whose Iceberg table the registry calls `reference`.
+    /// Waits for the write lock of `relation`, whose Iceberg table is named `reference` in the registry.
     pub async fn take(
         connection: &'a mut PgConnection,
         relation: &str,
         reference: &str,
     ) -> Result<Self, DatabaseError> {
-        let what = format!("claiming {relation} for a commit");
-        // Changed rows that PostgreSQL has may name files of the table. They go to the lake first, in a transaction of its own;
-        // where others come before the claim is there, it is not given.
+        let what = format!("locking {relation} for a commit");
+        // Undrained changes may refer to the table's files, so drain them first in a separate transaction. The lock is
+        // refused if new changes arrive in between.
         sqlx::query("SELECT coldfront._drain_changes($1)")
             .bind(reference)
             .execute(&mut *connection)
@@ -40,18 +40,18 @@ impl<'a> Claim<'a> {
         &mut self.transaction
     }
 
-    /// Fails if the claim is lost: with the connection ends the transaction, and with it the claim.
+    /// Fails if the lock has been lost with its connection.
     pub async fn assert_held(&mut self) -> Result<(), DatabaseError> {
         sqlx::query("SELECT 1").execute(&mut *self.transaction).await.during(&self.what).map(drop)
     }
 
-    /// The same for a commit that waits for the answer.
+    /// Like [`Self::assert_held`], with the caller's error type.
     pub async fn is_held<E: From<DatabaseError>>(&mut self) -> Result<(), E> {
         Ok(self.assert_held().await?)
     }
 
-    /// Gives it back.
+    /// Releases the lock.
     pub async fn release(self) -> Result<(), DatabaseError> {
-        self.transaction.commit().await.during("releasing a claim")
+        self.transaction.commit().await.during("releasing the write lock")
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to the database, and its errors, told with what was being done.
+//! Opens database connections, and adds context to their errors.
 
 use std::time::Duration;
 
@@ -8,21 +8,20 @@ use sqlx::{AssertSqlSafe, Connection};
 use crate::error::ProgramError;
 use crate::{keepalive, pooler};
 
-/// How often the server looks whether a session's program is still there while it works for it: what a killed one left
-/// running must not hold locks against the next.
+/// How often the server checks that the client is still connected. A statement of a killed program must not keep locks
+/// that its successor needs.
 const ALIVE_CHECK: &str = "5s";
-/// What a database or role may have set otherwise. What waits for a lock has to see what was committed meanwhile, and work
-/// takes as long as it takes. Only locks, such as a table's write claim, are waited for no longer than the program is told.
-const EXPECTED: &str = "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
+/// Overrides settings of the database or role. After a lock wait, statements must see newly committed rows, and they
+/// may run for any length of time. Only lock waits have a timeout.
+const SESSION_SETTINGS: &str = "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
                         SET standard_conforming_strings = on; \
                         SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', \
                         'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')";
 
-/// How a program's role gets what it has to be allowed.
-const PRIVILEGES: &str = "as a superuser, run SELECT coldfront.grant_maintenance('role'), which gives this program's role \
-                          what it needs";
+/// The hint for missing privileges.
+const PRIVILEGES_HINT: &str = "as a superuser, run SELECT coldfront.grant_maintenance('role') for this program's role";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
-const LOCKED: &str = "another transaction holds a lock for long: look for those that are idle in pg_stat_activity, and in \
+const LOCK_HINT: &str = "another transaction is holding a lock: look for transactions that are idle in pg_stat_activity or listed in \
                       pg_prepared_xacts";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
@@ -42,15 +41,15 @@ pub async fn open(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgC
     }
 }
 
-/// Opens a session that ends soon after this program, whatever it is doing then, and waits for a lock for `lock_wait`.
+/// Opens a session with the lock timeout `lock_wait`. It ends soon after this program exits, even during a statement.
 pub async fn connect(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
-    // Zero would be for ever.
+    // Zero would disable the timeout.
     let lock_ms = lock_wait.as_millis().clamp(1, i32::MAX as u128);
     let begin = async {
         let relayed = keepalive::relay(options).await?;
         let mut connection = PgConnection::connect_with(relayed.as_ref().unwrap_or(options)).await?;
         let check = format!(
-            "SET client_connection_check_interval = '{ALIVE_CHECK}'; SET lock_timeout = '{lock_ms}ms'; {EXPECTED}"
+            "SET client_connection_check_interval = '{ALIVE_CHECK}'; SET lock_timeout = '{lock_ms}ms'; {SESSION_SETTINGS}"
         );
         sqlx::raw_sql(AssertSqlSafe(check)).execute(&mut connection).await?;
         Ok(connection)
@@ -62,7 +61,7 @@ fn unreachable(options: &PgConnectOptions, error: &sqlx::Error) -> ProgramError 
     ProgramError::Connect { to: target(options), why: describe(error) }
 }
 
-/// Which database it is, and as whom.
+/// Describes the database and the user, for error messages.
 fn target(options: &PgConnectOptions) -> String {
     let user = options.get_username();
     let host = options.get_socket().map_or_else(|| options.get_host().into(), |socket| socket.to_string_lossy());
@@ -74,7 +73,7 @@ fn target(options: &PgConnectOptions) -> String {
 #[error("{what}: {}", describe(.driver))]
 pub struct DatabaseError {
     pub what: String,
-    // Not named `source`: the message says it all, and nothing is to be told after it.
+    // This is not named `source`, because the message already includes it.
     driver: Box<sqlx::Error>,
 }
 
@@ -98,7 +97,7 @@ impl DatabaseError {
     }
 }
 
-/// Says what was being done when a statement failed.
+/// Adds the current activity to the error of a statement.
 pub trait During<T> {
     fn during(self, what: impl Into<String>) -> Result<T, DatabaseError>;
 }
@@ -109,17 +108,17 @@ impl<T> During<T> for Result<T, sqlx::Error> {
     }
 }
 
-/// The server's message with its detail, hint and SQLSTATE; where privileges or a lock lack, with what to do about it.
+/// Formats the server's message, detail, hint and SQLSTATE. Privilege and lock errors get a default hint.
 pub fn describe(error: &sqlx::Error) -> String {
     let Some(server) = error.as_database_error() else { return error.to_string() };
     let mut text = server.message().to_owned();
     if let Some(postgres) = server.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() {
-        let lacking = match postgres.code() {
-            INSUFFICIENT_PRIVILEGE => Some(PRIVILEGES),
-            LOCK_NOT_AVAILABLE => Some(LOCKED),
+        let default_hint = match postgres.code() {
+            INSUFFICIENT_PRIVILEGE => Some(PRIVILEGES_HINT),
+            LOCK_NOT_AVAILABLE => Some(LOCK_HINT),
             _ => None,
         };
-        for more in [postgres.detail(), postgres.hint().or(lacking)].into_iter().flatten() {
+        for more in [postgres.detail(), postgres.hint().or(default_hint)].into_iter().flatten() {
             text = format!("{text} ({more})");
         }
         text = format!("{text} [{}]", postgres.code());

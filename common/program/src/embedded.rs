@@ -1,4 +1,4 @@
-//! The catalog of the embedded lake, as the programs reach it: a table of the database.
+//! Accesses the embedded lake's catalog, which is a table in the database.
 
 use std::time::Duration;
 
@@ -17,26 +17,27 @@ use crate::database;
 
 /// How long a commit waits for another one to the same table. A backend holds the row at the end of its COMMIT only.
 const LOCK_WAIT: Duration = Duration::from_secs(60);
-/// Files go on the strength of what was committed here, so that has to be on disk.
+/// Files are removed on the basis of these commits, so they must be durable.
 const DURABLE: &str =
     "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// The catalog of a lake, whichever it has.
+/// Returns the lake's catalog, which is either embedded or a REST catalog.
 pub fn catalog(lake: &Lake, options: &PgConnectOptions) -> Result<Catalog, LakeError> {
     match lake.is_embedded() {
-        true => Catalog::embedded(lake, Box::new(Rows { options: options.clone(), session: Mutex::default() })),
+        true => Catalog::embedded(lake, Box::new(CatalogTable { options: options.clone(), session: Mutex::default() })),
         false => Catalog::new(lake),
     }
 }
 
-/// `coldfront_catalog.iceberg_tables`, on a session of its own: commits do not wait for the transactions that prepare them.
-struct Rows {
+/// Accesses `coldfront_catalog.iceberg_tables` in a separate session, so that a catalog commit does not wait for the
+/// end of the transaction that prepared it.
+struct CatalogTable {
     options: PgConnectOptions,
     session: Mutex<Option<PgConnection>>,
 }
 
-impl Rows {
-    /// The session, opened if need be.
+impl CatalogTable {
+    /// Returns the session, opening it if necessary.
     async fn open(&self) -> Result<MutexGuard<'_, Option<PgConnection>>, LakeError> {
         let mut session = self.session.lock().await;
         if session.is_none() {
@@ -49,8 +50,8 @@ impl Rows {
     }
 }
 
-/// Passes on what a statement gave. After an error, the next one has a new session.
-fn told<T>(session: &mut Option<PgConnection>, result: sqlx::Result<T>) -> Result<T, LakeError> {
+/// Converts the result of a statement. An error discards the session, so that the next statement reconnects.
+fn reset_on_error<T>(session: &mut Option<PgConnection>, result: sqlx::Result<T>) -> Result<T, LakeError> {
     result.map_err(|error| {
         *session = None;
         unreachable(error.to_string())
@@ -61,7 +62,7 @@ fn unreachable(cause: String) -> LakeError {
     LakeError::Unreachable { at: "coldfront_catalog.iceberg_tables".to_owned(), cause }
 }
 
-impl Pointers for Rows {
+impl Pointers for CatalogTable {
     fn get<'a>(&'a self, table: &'a TableId) -> BoxFuture<'a, Result<Option<String>, LakeError>> {
         async move {
             let mut session = self.open().await?;
@@ -72,7 +73,7 @@ impl Pointers for Rows {
             );
             let query = query.bind(CATALOG_ALIAS).bind(table.namespace.join(".")).bind(&table.name);
             let found = query.fetch_optional(connection).await;
-            told(&mut session, found).map(Option::flatten)
+            reset_on_error(&mut session, found).map(Option::flatten)
         }
         .boxed()
     }
@@ -87,7 +88,7 @@ impl Pointers for Rows {
             );
             let query = query.bind(CATALOG_ALIAS).bind(table.namespace.join(".")).bind(&table.name).bind(from).bind(to);
             let changed = query.execute(connection).await;
-            told(&mut session, changed).map(|changed| changed.rows_affected() == 1)
+            reset_on_error(&mut session, changed).map(|changed| changed.rows_affected() == 1)
         }
         .boxed()
     }
@@ -100,7 +101,7 @@ impl Pointers for Rows {
                 "SELECT table_namespace, table_name FROM coldfront_catalog.iceberg_tables WHERE catalog_name = $1",
             );
             let found = query.bind(CATALOG_ALIAS).fetch_all(connection).await;
-            let tables = told(&mut session, found)?;
+            let tables = reset_on_error(&mut session, found)?;
             Ok(tables.iter().map(|(namespace, name)| TableId::new(namespace, name)).collect())
         }
         .boxed()

@@ -1,4 +1,4 @@
-//! What can keep a program from beginning its work, and the exit codes.
+//! Startup errors and exit codes.
 
 use coldfront_core::address::AddressError;
 use coldfront_core::config::ConfigError;
@@ -9,7 +9,7 @@ use crate::lake::LakeSettingsError;
 
 /// Work on a table failed.
 pub const EXIT_FAILED: u8 = 1;
-/// Wrong arguments or configuration; also what clap uses.
+/// The arguments or the configuration are invalid. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
 /// The database cannot be reached, or something in the environment is missing.
 pub const EXIT_ENVIRONMENT: u8 = 3;
@@ -20,7 +20,7 @@ pub enum ProgramError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     LogFilter(#[from] FilterError),
-    #[error("the DSN is no connection string, such as postgres://me@localhost/app or host=localhost dbname=app")]
+    #[error("the DSN is not a connection string, such as postgres://me@localhost/app or host=localhost dbname=app")]
     Dsn,
     #[error("metrics_listen {0}")]
     MetricsListen(AddressError),
@@ -40,15 +40,15 @@ pub enum ProgramError {
     )]
     OtherVersion { database: String, version: String },
     #[error(
-        "the connection leads through a pooler that shares server connections (pool_mode = transaction), which loses this \
-         program's locks: give a DSN that leads to the server itself, or to a pool with pool_mode = session"
+        "the connection goes through a pooler that shares server connections (pool_mode = transaction), which loses this \
+         program's locks: connect directly to the server, or to a pool with pool_mode = session"
     )]
     Pooler,
     #[error("the server is a standby, whose tables can only be read: run this on its primary, or promote it")]
     Standby,
     #[error(transparent)]
     NoLake(#[from] LakeSettingsError),
-    #[error("cannot start")]
+    #[error("could not start")]
     Runtime(#[source] std::io::Error),
     #[error(transparent)]
     Http(#[from] HttpError),

@@ -1,8 +1,8 @@
-//! Connections over a network that notice when the other end has gone.
+//! Adds TCP keepalive to remote database connections.
 //!
-//! The driver's sockets have no TCP keepalive: where a server vanishes without a word, or a firewall forgets a connection
-//! that was quiet during a long statement, the program would wait for ever. So the connection is made here, and the driver
-//! gets a local socket from which everything is passed on.
+//! The driver does not enable keepalive. If the server disappears, or a firewall drops a connection that is idle during
+//! a long statement, the program would wait forever. This module therefore opens the TCP connection itself and relays
+//! it to a Unix socket for the driver.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,17 +12,17 @@ use socket2::{SockRef, TcpKeepalive};
 use sqlx::postgres::PgConnectOptions;
 use tokio::net::{TcpStream, UnixListener};
 
-/// Quiet for so long, the other end is asked whether it is there, and so often without an answer it is not.
-const QUIET: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_secs(15);
-const QUESTIONS: u32 = 4;
-/// For how long what was sent may remain without a sign that it arrived.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(120);
+/// Probes start after this idle time, and the connection fails after [`PROBES`] unanswered ones.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+const PROBES: u32 = 4;
+/// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`).
+const USER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Options for a connection through a socket with keepalive; none where the server is on this machine.
+/// Starts a relay and returns the options for connecting through it, or `None` if the server is local.
 pub async fn relay(options: &PgConnectOptions) -> io::Result<Option<PgConnectOptions>> {
     let host = options.get_host().trim_matches(['[', ']']);
-    if options.get_socket().is_some() || host.starts_with('/') || is_here(host) {
+    if options.get_socket().is_some() || host.starts_with('/') || is_local(host) {
         return Ok(None);
     }
     let mut server = connect(host, options.get_port()).await?;
@@ -33,14 +33,14 @@ pub async fn relay(options: &PgConnectOptions) -> io::Result<Option<PgConnectOpt
         let driver = listener.accept().await;
         drop((listener, directory));
         if let Ok((mut driver, _)) = driver {
-            // Either end closes the other; the driver tells why the connection ended.
+            // Closing either side closes the other, and the driver reports the error.
             let _ = tokio::io::copy_bidirectional(&mut driver, &mut server).await;
         }
     });
     Ok(Some(through))
 }
 
-fn is_here(host: &str) -> bool {
+fn is_local(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
@@ -48,8 +48,10 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let server = TcpStream::connect((host, port)).await?;
     server.set_nodelay(true)?;
     let socket = SockRef::from(&server);
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(QUIET).with_interval(PAUSE).with_retries(QUESTIONS))?;
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))?;
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(IDLE_TIME).with_interval(PROBE_INTERVAL).with_retries(PROBES),
+    )?;
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
     Ok(server)
 }
 
@@ -58,12 +60,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_quiet_server_is_asked_whether_it_is_there() {
+    async fn keepalive_is_enabled() {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let server = connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
         let socket = SockRef::from(&server);
         assert!(socket.keepalive().unwrap());
-        assert_eq!((socket.tcp_keepalive_time().unwrap(), socket.tcp_keepalive_retries().unwrap()), (QUIET, QUESTIONS));
+        assert_eq!(
+            (socket.tcp_keepalive_time().unwrap(), socket.tcp_keepalive_retries().unwrap()),
+            (IDLE_TIME, PROBES)
+        );
     }
 
     #[tokio::test]

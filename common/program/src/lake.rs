@@ -1,11 +1,11 @@
-//! Where the lake is and how to get in, as the database knows it.
+//! Reads the lake's location and credentials from the database.
 
 use coldfront_core::frame::{CatalogAuth, EMBEDDED, Lake, Storage};
 use sqlx::PgConnection;
 
 use crate::database::{DatabaseError, During};
 
-/// Why nobody knows.
+/// The lake's configuration is missing or could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LakeSettingsError {
     #[error("{0}")]
@@ -17,7 +17,7 @@ pub enum LakeSettingsError {
 /// The settings of the extension and the credentials it keeps.
 pub async fn read(connection: &mut PgConnection) -> Result<Lake, LakeSettingsError> {
     // The settings are the extension's, so it has to be loaded into the session before they can be shown.
-    let doing = "reading the lake's settings and credentials, which takes a superuser, or a role with \
+    let doing = "reading the lake's settings and credentials, which requires a superuser, or a role with \
                  pg_read_all_settings and SELECT on coldfront.storage_secret";
     let (warehouse, catalog_uri): (Option<String>, Option<String>) = sqlx::query_as(
         "SELECT current_setting('coldfront.warehouse', true), current_setting('coldfront.lakekeeper_endpoint', true)",

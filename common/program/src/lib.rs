@@ -1,7 +1,7 @@
-//! What the archiver and the compactor have in common as programs: settings and schedules, the database and its errors, the
-//! write claim, where the lake is, metrics and progress.
+//! Code shared by the archiver and the compactor: settings, schedules, database access, the write lock, the lake's
+//! configuration, health and progress.
 //!
-//! It is a crate of its own because a PostgreSQL backend links `coldfront-core`, and may not link any of this.
+//! It is separate from `coldfront-core` because a PostgreSQL backend must not link any of it.
 
 pub mod claim;
 pub mod database;

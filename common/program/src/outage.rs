@@ -1,20 +1,20 @@
-//! What keeps a serving program from all of its tables, as when the database is down: it is counted, /healthz tells it, and
-//! the next try comes soon, whatever the schedule says.
+//! Tracks failures that affect all tables, such as a database outage. They are counted, reported by `/healthz`, and
+//! retried with backoff regardless of the schedule.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// First and longest pause before the next try.
+/// The initial and the maximum retry delay.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Shared with the endpoint: the error, while there is one.
+/// The current failure, if any. It is shared with the HTTP server.
 #[derive(Clone, Default)]
-pub struct Outage(Arc<Mutex<Option<Trouble>>>);
+pub struct Outage(Arc<Mutex<Option<Failure>>>);
 
-struct Trouble {
+struct Failure {
     error: String,
-    /// The tables were reached, and the work failed at each.
+    /// The database was reachable, but every table failed.
     everywhere: bool,
     pause: Duration,
 }
@@ -22,24 +22,24 @@ struct Trouble {
 impl Outage {
     /// Logs an error and counts it as the metric `failures` without labels. Returns the pause before the next try.
     pub fn failed(&self, error: String, failures: &'static str) -> Duration {
-        let mut trouble = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let pause = trouble.as_ref().map_or(PAUSE, |last| (last.pause * 2).min(PAUSE_MAX));
+        let mut failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pause = failure.as_ref().map_or(PAUSE, |last| (last.pause * 2).min(PAUSE_MAX));
         tracing::error!(retry_s = pause.as_secs(), "{error}");
         ::metrics::counter!(failures).increment(1);
-        *trouble = Some(Trouble { error, everywhere: false, pause });
+        *failure = Some(Failure { error, everywhere: false, pause });
         pause
     }
 
-    /// Notes that a round came to the tables and failed at all of them, without hurrying the next.
+    /// Records that a round failed for every table. This does not trigger an early retry.
     pub fn failed_everywhere(&self, tables: usize) {
-        let error = format!("the last pass failed at all {tables} tables: see the log, or `status`");
+        let error = format!("the last pass failed for all {tables} tables: see the log, or `status`");
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Trouble { error, everywhere: true, pause: PAUSE });
+            Some(Failure { error, everywhere: true, pause: PAUSE });
     }
 
-    /// Notes that the tables can be reached, and that there was nothing to do: work that failed everywhere still did.
+    /// Records a round that had nothing to do. It clears a connection failure, but not a failure of every table.
     pub fn idle(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|trouble| !trouble.everywhere);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|failure| !failure.everywhere);
     }
 
     pub fn over(&self) {
@@ -47,7 +47,7 @@ impl Outage {
     }
 
     pub fn error(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|trouble| trouble.error.clone())
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|failure| failure.error.clone())
     }
 }
 

@@ -1,10 +1,10 @@
-//! What a program was asked for, on standard output. Work goes on where nobody reads it any more.
+//! Writes command output to standard output. The program continues if the reader goes away.
 
 use std::fmt::Display;
 use std::io::Write;
 
-/// Writes a line. Whoever closed the pipe, as `head` does, has seen enough.
+/// Writes a line, ignoring a pipe that was closed early, as by `head`.
 pub fn line(text: impl Display) {
-    // The only errors are those of a reader that is gone and of a full disk behind a redirection.
+    // This fails only if the pipe is closed, or the output is redirected to a full disk.
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }

@@ -1,6 +1,6 @@
-//! Where a crash test stops a program: it waits there until it is killed.
+//! Failpoints, at which a crash test pauses a program until it kills it.
 
-/// Waits for ever if the environment variable `variable` names this place.
+/// Blocks forever if the environment variable `variable` is set to `name`.
 pub async fn at(variable: &str, name: &'static str) {
     if std::env::var(variable).is_ok_and(|wanted| wanted == name) {
         tracing::warn!(at = name, "paused");

@@ -1,5 +1,5 @@
-//! A pooler that lends server connections for a transaction each, as PgBouncer does with `pool_mode = transaction`, breaks
-//! what belongs to a session: locks taken on one server connection stay there, and settings reach somebody else.
+//! Detects transaction pooling, as in PgBouncer's `pool_mode = transaction`. It breaks session state: locks stay on a
+//! server connection that we no longer use, and settings leak to other clients.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -8,37 +8,37 @@ use sqlx::{Connection, Row};
 
 use crate::error::ProgramError;
 
-/// A program connects to one database only, so it looks once.
-static LOOKED: AtomicBool = AtomicBool::new(false);
+/// A program connects to only one database, so one successful check suffices.
+static CHECKED: AtomicBool = AtomicBool::new(false);
 
-/// Refuses a connection that does not keep its server connection to itself.
+/// Rejects a connection whose server session is shared with other clients.
 pub async fn refuse(connection: &mut PgConnection, options: &PgConnectOptions) -> Result<(), ProgramError> {
-    if LOOKED.load(Relaxed) {
+    if CHECKED.load(Relaxed) {
         return Ok(());
     }
     match is_shared(connection, options).await {
         Ok(true) => Err(ProgramError::Pooler),
         Ok(false) => {
-            LOOKED.store(true, Relaxed);
+            CHECKED.store(true, Relaxed);
             Ok(())
         }
-        // No second connection to be had now: the next time, perhaps.
+        // A second connection is not available now, so check again next time.
         Err(_) => Ok(()),
     }
 }
 
 async fn is_shared(connection: &mut PgConnection, options: &PgConnectOptions) -> Result<bool, sqlx::Error> {
-    let before = process(connection).await?;
+    let before = backend_pid(connection).await?;
     let mut other = PgConnection::connect_with(options).await?;
     let mut transaction = other.begin().await?;
-    let theirs = process(&mut transaction).await?;
-    let after = process(connection).await;
+    let theirs = backend_pid(&mut transaction).await?;
+    let after = backend_pid(connection).await;
     transaction.rollback().await?;
     other.close().await?;
     Ok(theirs == before || after? != before)
 }
 
-/// The server process that works for a connection. A statement is not prepared, as the pooler may lose it.
-async fn process(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
+/// Returns the PID of the connection's backend. It avoids a prepared statement, which a pooler may lose.
+async fn backend_pid(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
     sqlx::raw_sql("SELECT pg_catalog.pg_backend_pid()").fetch_one(connection).await?.try_get(0)
 }

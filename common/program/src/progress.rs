@@ -1,4 +1,4 @@
-//! What a person at a terminal sees while something takes long; without a terminal it is hidden and the logs tell.
+//! A progress bar for long operations. It is hidden unless standard error is a terminal.
 
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;

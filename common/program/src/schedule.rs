@@ -8,7 +8,7 @@ pub use cron::Schedule;
 
 use crate::error::ProgramError;
 
-/// Numbers for days of the week are refused: they mean other days than to cron.
+/// Parses a schedule. Numeric days of the week are rejected, because the crate numbers them differently from cron.
 pub fn parse(text: &str) -> Result<Schedule, ProgramError> {
     let days = text.split_whitespace().nth(5).unwrap_or_default();
     if days.split(',').filter_map(|part| part.split('/').next()).any(|part| part.contains(|c: char| c.is_ascii_digit()))
@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Result<Schedule, ProgramError> {
             "schedule \"{text}\" has numbers for days of the week: write them by name, such as Mon or Mon-Fri"
         )));
     }
-    // To cron either of the two is enough; the crate wants both.
+    // cron runs a job if either day field matches, but the crate requires both.
     let is_restricted = |at| text.split_whitespace().nth(at).is_some_and(|field| !field.starts_with(['*', '?']));
     if is_restricted(3) && is_restricted(5) {
         return Err(ProgramError::Usage(format!(
@@ -35,9 +35,10 @@ pub fn time_zone(name: &str) -> Result<Tz, ProgramError> {
     Tz::from_str(name).map_err(|_| ProgramError::Usage(format!("\"{name}\" is not a time zone, such as Europe/Prague")))
 }
 
-/// The first moment after another; None if none lies ahead.
+/// Returns the first scheduled time after `after`, if there is one.
 pub fn next(schedule: &Schedule, zone: Tz, after: DateTime<Utc>) -> Option<DateTime<Tz>> {
-    // In an hour that the clocks repeat, the schedule begins with the moment of the first time round, which may have passed.
+    // In the hour that repeats when daylight saving time ends, the iterator starts with the first occurrence, which may
+    // have passed.
     schedule.after(&after.with_timezone(&zone)).find(|next| *next > after)
 }
 

@@ -1,4 +1,4 @@
-//! Settings that programs have in common, from text to what they mean.
+//! Parses the settings that the programs share.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use sqlx::postgres::PgConnectOptions;
 
 use crate::error::ProgramError;
 
-/// How to connect: as a connection string says, or as the PG* variables do. `program` is how sessions are called in pg_stat_activity.
+/// Builds connection options from a connection string or the PG* variables. `program` is the `application_name`.
 pub fn connection(dsn: Option<&str>, program: &str) -> Result<PgConnectOptions, ProgramError> {
     let mut url = conninfo::as_url(dsn.unwrap_or("postgres://")).ok_or(ProgramError::Dsn)?.into_owned();
     if std::env::var_os("PGUSER").is_none()
@@ -24,18 +24,18 @@ pub fn connection(dsn: Option<&str>, program: &str) -> Result<PgConnectOptions, 
     Ok(options.application_name(program))
 }
 
-/// The URL with a user, unless it names one. The driver does not know the operating system's, which psql takes.
+/// Adds a user to a URL that has none. Unlike psql, the driver does not default to the operating system user.
 fn with_default_user(url: &str, user: &str) -> String {
     let (address, parameters) = url.split_once('?').unwrap_or((url, ""));
     let authority = address.split('/').nth(2).unwrap_or_default();
     if authority.rsplit_once('@').is_some_and(|(user, _)| !user.is_empty() && !user.starts_with(':')) {
         return url.to_owned();
     }
-    // Of two parameters the later one holds.
+    // If the URL also has a `user` parameter, that comes later and wins.
     format!("{address}?user={}&{parameters}", utf8_percent_encode(user, NON_ALPHANUMERIC))
 }
 
-/// Where /metrics is to listen, if anywhere: empty text is nowhere.
+/// Parses the listen address of `/metrics`. An empty string disables it.
 pub fn metrics_listen(address: Option<&str>) -> Result<Option<SocketAddr>, ProgramError> {
     address
         .filter(|address| !address.is_empty())

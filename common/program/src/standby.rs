@@ -1,5 +1,5 @@
-//! A standby has its primary's tables, and the primary's programs care for them. On a standby a serving program rests, and
-//! begins when the server is promoted; one that is to work at once refuses.
+//! Handles standbys, whose tables are maintained by the primary's programs. `serve` waits until the server is promoted,
+//! and other commands fail.
 
 use std::time::Duration;
 
@@ -8,38 +8,41 @@ use sqlx::postgres::PgConnection;
 use crate::database::{DatabaseError, During};
 use crate::error::ProgramError;
 
-/// Pause between two looks whether the server was promoted.
-pub const LOOK: Duration = Duration::from_secs(5);
+/// The interval between checks for promotion.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 async fn is_standby(connection: &mut PgConnection) -> Result<bool, DatabaseError> {
-    let asked = sqlx::query_scalar("SELECT pg_catalog.pg_is_in_recovery()").fetch_one(connection).await;
-    asked.during("asking whether the server is a standby")
+    let result = sqlx::query_scalar("SELECT pg_catalog.pg_is_in_recovery()").fetch_one(connection).await;
+    result.during("checking whether the server is a standby")
 }
 
 /// Refuses to work on a standby's tables.
 pub async fn refuse(connection: &mut PgConnection) -> Result<(), ProgramError> {
     match is_standby(connection).await {
         Ok(true) => Err(ProgramError::Standby),
-        // What else is wrong, the work itself will tell.
+        // Any other problem will be reported by the next statement.
         _ => Ok(()),
     }
 }
 
-/// Whether a serving program rests. It says so once.
+/// Tracks whether the server is a standby, and logs each change.
 #[derive(Default)]
-pub struct Rest {
-    rests: bool,
+pub struct StandbyMonitor {
+    on_standby: bool,
 }
 
-impl Rest {
-    pub async fn is_due(&mut self, connection: &mut PgConnection) -> Result<bool, DatabaseError> {
-        let rests = is_standby(connection).await?;
-        if rests != self.rests {
-            let news =
-                if rests { "the server is a standby: resting until it is promoted" } else { "the server was promoted" };
-            tracing::info!("{news}");
+impl StandbyMonitor {
+    pub async fn is_standby(&mut self, connection: &mut PgConnection) -> Result<bool, DatabaseError> {
+        let on_standby = is_standby(connection).await?;
+        if on_standby != self.on_standby {
+            let message = if on_standby {
+                "the server is a standby: waiting until it is promoted"
+            } else {
+                "the server was promoted"
+            };
+            tracing::info!("{message}");
         }
-        self.rests = rests;
-        Ok(rests)
+        self.on_standby = on_standby;
+        Ok(on_standby)
     }
 }

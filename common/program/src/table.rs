@@ -1,10 +1,10 @@
-//! Table names as people write them.
+//! Parses and prints schema-qualified table names.
 
 use coldfront_core::quote::ident;
 
 use crate::error::ProgramError;
 
-/// A table by its two names.
+/// A schema-qualified table name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Table {
     pub schema: String,
@@ -12,7 +12,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// `schema.table`, where parts in double quotes are taken as they are and others are folded to lower case.
+    /// Parses `schema.table`. Unquoted parts are folded to lower case.
     pub fn parse(text: &str) -> Result<Self, ProgramError> {
         let invalid = || ProgramError::TableName(text.to_owned());
         let mut parts = vec![String::new()];

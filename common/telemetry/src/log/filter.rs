@@ -1,11 +1,13 @@
-//! What the environment variable of a program's log may say.
+//! Parses the log filter in a program's environment variable.
 
-/// What is logged where nothing else is said.
+/// The filter to use if the variable is not set.
 pub const DEFAULT: &str = "info";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{variable} has \"{word}\", which is no level: write off, error, warn, info, debug or trace, or MODULE=LEVEL")]
+#[error(
+    "{variable} has \"{word}\", which is not a log level: write off, error, warn, info, debug or trace, or MODULE=LEVEL"
+)]
 pub struct FilterError {
     variable: String,
     word: String,
@@ -17,7 +19,8 @@ pub fn from_env(variable: &str) -> Result<String, FilterError> {
         .map_err(|word| FilterError { variable: variable.to_owned(), word: word.to_owned() })
 }
 
-/// A word that is no level would be taken for a module, and everything else would be silent: it is the error.
+/// Validates a filter and returns the first invalid directive as the error. `tracing` would treat a misspelled level as
+/// a module name and silence everything else.
 fn parse(text: &str) -> Result<String, &str> {
     let directives: Vec<String> =
         text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(directive).collect::<Result<_, _>>()?;

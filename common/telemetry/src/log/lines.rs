@@ -1,4 +1,5 @@
-//! JSON lines that begin with the program's name: the server's log has those of all that it supervises.
+//! Formats events as JSON lines that start with the program's name, because all supervised programs share the server
+//! log.
 
 use std::fmt;
 

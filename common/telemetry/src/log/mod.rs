@@ -1,4 +1,4 @@
-//! Structured logs to standard error: text for a person at a terminal, JSON lines for everything else.
+//! Structured logging to standard error: plain text on a terminal, and JSON lines otherwise.
 
 mod filter;
 mod lines;
@@ -11,11 +11,12 @@ use tracing_subscriber::fmt::format::JsonFields;
 pub use filter::FilterError;
 use lines::Lines;
 
-/// Starts the log of `coldfront-<program>` as `COLDFRONT_<PROGRAM>_LOG` says, and as usual if that cannot be understood.
+/// Starts logging with the filter in `COLDFRONT_<PROGRAM>_LOG`. If that is invalid, uses the default and returns an
+/// error.
 pub fn start(program: &'static str) -> Result<(), FilterError> {
     let wanted = filter::from_env(&format!("COLDFRONT_{}_LOG", program.to_uppercase()));
     let filter = EnvFilter::new(wanted.as_deref().unwrap_or(filter::DEFAULT));
-    // A log that nobody reads any more is no reason to stop.
+    // A failure to write the log must not stop the program.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
     let builder = builder.with_env_filter(filter).with_writer(stderr).with_target(false);
     if stderr().is_terminal() {
