@@ -1,6 +1,6 @@
 //! The names and help texts of the archiver's metrics. All except [`PASSES_TOTAL`] have the label `table`.
 
-use coldfront_program::http::{Described, Metrics};
+use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
 pub const ROWS_TOTAL: &str = "coldfront_archiver_rows_total";
 pub const BYTES_TOTAL: &str = "coldfront_archiver_bytes_total";
@@ -14,7 +14,7 @@ pub const LAG_SECONDS: &str = "coldfront_archiver_lag_seconds";
 pub const LAST_SUCCESS: &str = "coldfront_archiver_last_success_timestamp_seconds";
 pub const PASSES_TOTAL: &str = "coldfront_archiver_passes_total";
 
-pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS };
+pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
 
 /// Initialises a table's counters to zero, because `rate()` misses the event that creates a series.
 pub fn from_zero(table: &str) {

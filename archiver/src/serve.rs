@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use chrono::Utc;
 use coldfront_program::error::ProgramError;
-use coldfront_program::http;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
 use coldfront_program::standby::{self, StandbyMonitor};
@@ -25,7 +24,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ProgramError::Runtime)?;
     let (outage, mut monitor, mut retry) = (Outage::default(), StandbyMonitor::default(), None);
     if let Some(listen) = settings.metrics_listen {
-        http::start(listen, &metrics::ALL, outage.clone()).await.map_err(ProgramError::from)?;
+        outage.serve_http(listen, &metrics::ALL).map_err(ProgramError::from)?;
     }
     loop {
         let Some(next) = schedule::next(&schedule, zone, Utc::now()) else {

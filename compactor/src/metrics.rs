@@ -1,6 +1,6 @@
 //! Names, units and meanings of the compactor's metrics, all in one place. All have the labels `table` and `task`.
 
-use coldfront_program::http::{Described, Metrics};
+use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
 pub const RUNS_TOTAL: &str = "coldfront_compactor_runs_total";
 pub const FAILURES_TOTAL: &str = "coldfront_compactor_failures_total";
@@ -18,7 +18,7 @@ pub const TASK_SECONDS: &str = "coldfront_compactor_task_seconds";
 pub const LAST_SUCCESS: &str = "coldfront_compactor_last_success_timestamp_seconds";
 
 /// All of them.
-pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS };
+pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
 
 const COUNTERS: &[Described] = &[
     (RUNS_TOTAL, "Runs of a task over a table"),

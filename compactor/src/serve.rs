@@ -7,7 +7,6 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use coldfront_core::config::CompactorSchedule;
 use coldfront_program::error::ProgramError;
-use coldfront_program::http;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
 use coldfront_program::standby::{self, StandbyMonitor};
@@ -45,7 +44,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ProgramError::Runtime)?;
     let outage = Outage::default();
     if let Some(listen) = settings.metrics_listen {
-        http::start(listen, &metrics::ALL, outage.clone()).await.map_err(ProgramError::from)?;
+        outage.serve_http(listen, &metrics::ALL).map_err(ProgramError::from)?;
     }
     let work = async {
         let (mut due, mut session, mut monitor) = (Due::new(settings, zone), None, StandbyMonitor::default());

@@ -6,7 +6,6 @@ pub mod duckdb;
 pub mod engine;
 pub mod error;
 pub mod gateway;
-pub mod http;
 pub mod instance;
 pub mod ipc;
 pub mod metrics;

@@ -10,13 +10,14 @@ use coldfront_engine::cli::{Cli, Settings, SettingsError};
 use coldfront_engine::duckdb::library_version;
 use coldfront_engine::engine::Engine;
 use coldfront_engine::gateway::Gateway;
-use coldfront_engine::http;
 use coldfront_engine::instance::Instances;
 use coldfront_engine::instance::settings::Limits;
+use coldfront_engine::metrics;
 use coldfront_engine::server::listen::{ListenError, Server};
 use coldfront_engine::spill::Spill;
 use coldfront_engine::staging::JournalDir;
 use coldfront_engine::state::{StateDir, StateError};
+use coldfront_telemetry::http::{self, IfInUse};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tikv_jemallocator::Jemalloc;
 use tokio::signal::unix::{SignalKind, signal};
@@ -71,11 +72,15 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         let _entered = runtime.enter();
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
     };
-    http::install_recorder()?;
+    let recorder = metrics::install()?;
     let state = StateDir::open(&settings.state_dir)?;
     let server = start(&settings, &state)?;
-    let asked = server.clone();
-    let _http = http::start(settings.metrics_listen, move || asked.health())?;
+    if let Some(address) = settings.metrics_listen {
+        // A conflict over the metrics port must not make tables unavailable.
+        let if_in_use = IfInUse::Retry { setting: "coldfront.engine_metrics_listen" };
+        let server = server.clone();
+        http::start(address, if_in_use, recorder, move || server.health())?;
+    }
     let accepting = server.clone();
     std::thread::Builder::new().name("accept".into()).spawn(move || accepting.run())?;
     tracing::info!(socket = %settings.socket.display(), version = env!("CARGO_PKG_VERSION"), duckdb = library_version(), "ready");

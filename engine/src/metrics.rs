@@ -3,6 +3,7 @@
 //! To add a metric, define a constant and add it to the list for its type.
 
 use coldfront_core::frame::FallbackCause;
+use coldfront_telemetry::metrics::{Metrics, REQUEST_BUCKETS, Recorder, RecorderError};
 
 /// Labels: `method`, `route`, `status`.
 pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";
@@ -107,3 +108,18 @@ pub const HISTOGRAMS: &[(&str, &str)] = &[
     (GATEWAY_REQUEST_SECONDS, "Time from the headers of a gateway request to the headers of its response"),
     (STATEMENT_SECONDS, "Time from a statement's arrival to its response, in seconds"),
 ];
+
+/// Starts recording, and exports every series that is known in advance with the value zero.
+pub fn install() -> Result<Recorder, RecorderError> {
+    let gauges = &[GAUGES, LABELLED_GAUGES].concat();
+    let recorder =
+        Metrics { counters: COUNTERS, gauges, histograms: HISTOGRAMS, buckets: REQUEST_BUCKETS }.install()?;
+    // A missing gauge would look like an engine that is down.
+    for (name, _) in GAUGES {
+        ::metrics::gauge!(*name).increment(0.0);
+    }
+    for (name, labels) in FROM_ZERO {
+        ::metrics::counter!(*name, *labels).increment(0);
+    }
+    Ok(recorder)
+}

@@ -2,9 +2,9 @@
 
 use coldfront_core::address::AddressError;
 use coldfront_core::config::ConfigError;
+use coldfront_telemetry::http::HttpError;
 use coldfront_telemetry::log::FilterError;
 
-use crate::http::HttpError;
 use crate::lake::LakeSettingsError;
 
 /// Work on a table failed.

@@ -7,7 +7,6 @@ pub mod claim;
 pub mod database;
 pub mod embedded;
 pub mod error;
-pub mod http;
 mod keepalive;
 pub mod lake;
 pub mod outage;

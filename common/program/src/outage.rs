@@ -1,8 +1,12 @@
 //! Tracks failures that affect all tables, such as a database outage. They are counted, reported by `/healthz`, and
 //! retried with backoff regardless of the schedule.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use coldfront_telemetry::http::{self, Health, HttpError, IfInUse};
+use coldfront_telemetry::metrics::Metrics;
 
 /// The initial and the maximum retry delay.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -20,6 +24,17 @@ struct Failure {
 }
 
 impl Outage {
+    /// Starts recording `metrics`, and starts the HTTP server with this state as its health check.
+    pub fn serve_http(&self, address: SocketAddr, metrics: &Metrics) -> Result<(), HttpError> {
+        let outage = self.clone();
+        let health = move || {
+            let error = outage.error();
+            let body = format!("{}\n", error.as_deref().unwrap_or("ok"));
+            Health { is_healthy: error.is_none(), content_type: "text/plain; charset=utf-8", body }
+        };
+        http::start(address, IfInUse::Fail, metrics.install()?, health).map(drop)
+    }
+
     /// Logs an error and counts it as the metric `failures` without labels. Returns the pause before the next try.
     pub fn failed(&self, error: String, failures: &'static str) -> Duration {
         let mut failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);

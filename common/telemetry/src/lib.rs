@@ -1,3 +1,5 @@
 //! Logging and monitoring, shared by the engine, the archiver and the compactor.
 
+pub mod http;
 pub mod log;
+pub mod metrics;

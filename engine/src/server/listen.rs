@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use coldfront_telemetry::http::Health;
 use metrics::gauge;
+use serde::Serialize;
 
 use super::session::Session;
 use super::{peer, reader, worker};
 use crate::engine::Engine;
-use crate::http::Health;
 use crate::metrics as names;
 
 /// How long sessions may take to clean up when the engine stops.
@@ -35,6 +36,19 @@ pub struct Server {
     path: PathBuf,
     sessions: Sessions,
     next: AtomicU64,
+    started: Instant,
+}
+
+/// The body of the `/healthz` response.
+#[derive(Serialize)]
+struct HealthReport {
+    status: &'static str,
+    version: &'static str,
+    uptime_s: u64,
+    sessions: usize,
+    /// The reason why the engine cannot serve requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trouble: Option<String>,
 }
 
 #[derive(Default)]
@@ -63,7 +77,7 @@ impl Server {
         };
         let listener = bind().map_err(|source| ListenError::Bind { path: path.to_owned(), source })?;
         let (path, sessions, next) = (path.to_owned(), Sessions::default(), AtomicU64::new(1));
-        Ok(Arc::new(Self { engine, listener, path, sessions, next }))
+        Ok(Arc::new(Self { engine, listener, path, sessions, next, started: Instant::now() }))
     }
 
     /// Accepts clients until [`Server::stop`].
@@ -113,7 +127,20 @@ impl Server {
 
     /// Returns the engine's status for `/healthz`.
     pub fn health(&self) -> Health {
-        Health { sessions: self.sessions.count(), trouble: self.engine.instances.trouble() }
+        let trouble = self.engine.instances.trouble();
+        let is_healthy = trouble.is_none();
+        let report = HealthReport {
+            status: if is_healthy { "ok" } else { "unhealthy" },
+            version: env!("CARGO_PKG_VERSION"),
+            uptime_s: self.started.elapsed().as_secs(),
+            sessions: self.sessions.count(),
+            trouble,
+        };
+        Health {
+            is_healthy,
+            content_type: "application/json",
+            body: serde_json::to_string(&report).unwrap_or_default(),
+        }
     }
 }
 
