@@ -15,15 +15,15 @@ const ENABLED: &[&str] = &[
     "cte_filter_pusher",
     "cte_inlining",
     "empty_result_pullup",
-    // It loses NULL in `date_trunc` comparisons (`whole/moments.rs`) and in `a = b OR (a IS NULL AND b IS NULL)`
-    // (`whole/shape.rs`), and it ignores anchors inside a pattern (`common/core/src/regex.rs`).
+    // It loses NULL in `date_trunc` comparisons (`deparse/datetime.rs`) and in `a = b OR (a IS NULL AND b IS NULL)`
+    // (`deparse/shape.rs`), and it ignores anchors inside a pattern (`common/core/src/regex.rs`).
     "expression_rewriter",
     "extension",
     "filter_pullup",
-    // It prunes row groups of NULLs for IS DISTINCT FROM and IS NOT TRUE below OR (`fdw/deparse.rs`).
+    // It prunes row groups of NULLs for IS DISTINCT FROM and IS NOT TRUE below OR (`deparse/table_scan.rs`).
     "filter_pushdown",
     "in_clause",
-    // It moves a join's keys below LIMIT and OFFSET (`whole/query.rs`).
+    // It moves a join's keys below LIMIT and OFFSET (`deparse/query.rs`).
     "join_filter_pushdown",
     "join_order",
     "late_materialization",
@@ -31,11 +31,11 @@ const ENABLED: &[&str] = &[
     "materialized_cte",
     "reorder_filter",
     "statistics_propagation",
-    // It hides the overflow in `sum(x + constant)` (`whole/aggregate.rs`).
+    // It hides the overflow in `sum(x + constant)` (`deparse/aggregate.rs`).
     "sum_rewriter",
-    // It filters the nullable side of an outer join by its current bound (`whole/query.rs`).
+    // It filters the nullable side of an outer join by its current bound (`deparse/query.rs`).
     "top_n",
-    // It can turn two partition keys into one, after which two windows are confused (`whole/window.rs`).
+    // It can turn two partition keys into one, after which two windows are confused (`deparse/window.rs`).
     "unused_columns",
 ];
 
