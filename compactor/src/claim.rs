@@ -1,11 +1,11 @@
-//! The locks that keep compactors off each other's tables, and the orphan task off what an export has staged.
+//! Session locks that allow one compactor per table, and protect the files of running exports from the orphan task.
 
 use sqlx::PgConnection;
 
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
 
-/// One compactor per table, on whatever machine and in whichever database of the cluster: a lock that ends with the connection.
+/// Locks a table against other compactors in any database of the cluster. The lock ends with the connection.
 pub async fn work_on(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
     let taken: bool =
         sqlx::query_scalar("SELECT coldfront._try_session_lock(hashtextextended('coldfront_compactor:' || $1, 0))")
@@ -25,9 +25,9 @@ pub async fn done_with(connection: &mut PgConnection, relation: &Relation) -> Re
     Ok(())
 }
 
-/// Keeps exports of the table from beginning until the connection ends; false if one is under way. What an export has
-/// staged belongs to nothing until its commit, and may be old by then.
-pub async fn keep_exports_off(connection: &mut PgConnection, relation: &Relation) -> Result<bool> {
+/// Blocks new exports of the table until the connection ends. Returns false if one is running. An export's files are
+/// unreferenced until it commits, and may be older than the orphan age by then.
+pub async fn block_exports(connection: &mut PgConnection, relation: &Relation) -> Result<bool> {
     let taken = sqlx::query_scalar("SELECT coldfront._try_session_lock(coldfront._staging_key($1))")
         .bind(&relation.reference)
         .fetch_one(connection)

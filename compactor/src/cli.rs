@@ -15,12 +15,12 @@ Examples:
   coldfront-compactor status
 
 Exit codes:
-  0  done; also when another compactor works on a table
-  1  a table failed; the others were worked on
-  2  wrong arguments or configuration
-  3  the database cannot be reached, or the environment lacks something";
+  0  success, even if a table was skipped because another compactor is processing it
+  1  a table failed; the others were processed
+  2  invalid arguments or configuration
+  3  the database cannot be reached, or a prerequisite is missing";
 
-/// Keeps Iceberg tables healthy: merges small files, applies deletes, expires snapshots, removes what nothing refers to.
+/// Maintains Iceberg tables: merges small files, applies deletes, expires snapshots and removes orphaned files.
 #[derive(Debug, Parser)]
 #[command(name = "coldfront-compactor", version, about, after_help = EXAMPLES, next_help_heading = "General options")]
 pub struct Cli {
@@ -30,10 +30,10 @@ pub struct Cli {
     /// Connection URL, for instance postgres://compactor@localhost/app [default: the PG* variables]
     #[arg(long, global = true, env = "COLDFRONT_COMPACTOR_DSN", hide_env_values = true)]
     pub dsn: Option<String>,
-    /// Files that are written at a time [default: 2]
+    /// Number of files to write concurrently [default: 2]
     #[arg(long, global = true, env = "COLDFRONT_COMPACTOR_JOBS")]
     pub jobs: Option<NonZeroUsize>,
-    /// Seconds to wait for statements that may still read what is to be removed [default: 60]
+    /// Seconds to wait for statements that may still read files before removing them [default: 60]
     #[arg(long, global = true, env = "COLDFRONT_COMPACTOR_READER_WAIT_S")]
     pub reader_wait_s: Option<u64>,
     /// Seconds to wait for a table's writers before a commit [default: 600]
@@ -42,7 +42,7 @@ pub struct Cli {
     /// Time zone of the schedules [default: UTC]
     #[arg(long, global = true, env = "COLDFRONT_COMPACTOR_TIME_ZONE")]
     pub time_zone: Option<String>,
-    /// Loopback address of /metrics, for `serve` [default: no metrics]
+    /// Loopback address of /metrics and /healthz, for `serve` [default: no metrics]
     #[arg(long, global = true, env = "COLDFRONT_COMPACTOR_METRICS_LISTEN")]
     pub metrics_listen: Option<String>,
     #[command(subcommand)]
@@ -51,30 +51,30 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Work on one table or on all of them, once
+    /// Maintain one table or all tables once
     Run(Box<Run>),
-    /// Run each task whenever its schedule says
+    /// Run each task on its schedule
     Serve,
-    /// Measure all tables and show how they are
+    /// Show file and snapshot statistics for all tables
     Status,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum)]
 pub enum Task {
-    /// Merge small files, apply deletes
+    /// Merge small files and apply deletes
     Compact,
-    /// Merge small manifests, sort their entries by partition
+    /// Merge small manifests and sort their entries by partition
     RewriteManifests,
     /// Remove old snapshots and the files that only they need
     Expire,
     /// Remove old metadata.json files
     Metadata,
-    /// Remove objects below the table's location that nothing refers to
+    /// Remove unreferenced objects under the table's location
     Orphans,
 }
 
 impl Task {
-    /// In the order in which a run performs them: each leaves work for those that follow.
+    /// All tasks in execution order. Each one creates work for those that follow.
     pub const ALL: [Self; 5] = [Self::Compact, Self::RewriteManifests, Self::Expire, Self::Metadata, Self::Orphans];
 
     pub fn name(self) -> &'static str {
@@ -91,16 +91,16 @@ impl Task {
 #[derive(Debug, Clone, Default, Args)]
 #[command(group = ArgGroup::new("tables").required(true))]
 pub struct Run {
-    /// Work on this table (schema.table), also if its maintenance is disabled
+    /// Process this table (schema.table), even if its maintenance is disabled
     #[arg(long, group = "tables")]
     pub table: Option<String>,
-    /// Work on all tables whose maintenance is not disabled
+    /// Process all tables whose maintenance is enabled
     #[arg(long, group = "tables")]
     pub all: bool,
-    /// Only this task; may be given more than once [default: all]
+    /// Run only this task; can be repeated [default: all]
     #[arg(long = "task")]
     pub tasks: Vec<Task>,
-    /// Say what would be done, and do nothing
+    /// Show what would be done without doing it
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -110,16 +110,16 @@ pub struct Run {
 /// Settings of the tables for this run; they take precedence over coldfront.maintenance_config.
 #[derive(Debug, Clone, Default, Args)]
 pub struct PolicyArgs {
-    /// Size that compaction aims at, in bytes [default: 128 MiB]
+    /// Target size of compacted files, in bytes [default: 128 MiB]
     #[arg(long)]
     pub target_file_bytes: Option<u64>,
-    /// Files below this size are small [default: three quarters of the target]
+    /// Size in bytes below which a file is merged [default: three quarters of the target]
     #[arg(long)]
     pub small_file_bytes: Option<u64>,
-    /// Leave small files alone while a partition has fewer [default: 5]
+    /// Number of small files in a partition that triggers a merge [default: 5]
     #[arg(long)]
     pub min_input_files: Option<usize>,
-    /// Rewrite a file when this share of its rows is deleted [default: 0.1]
+    /// Rewrite a file when this fraction of its rows is deleted [default: 0.1]
     #[arg(long)]
     pub delete_ratio: Option<f64>,
     /// Rewrite a file when it has this many delete files [default: 5]
@@ -140,7 +140,7 @@ pub struct PolicyArgs {
     /// Remove unreferenced objects older than this; below 1 only with --i-know [default: 72]
     #[arg(long)]
     pub orphan_age_hours: Option<f64>,
-    /// Allow an age below one hour for the orphan task: other engines may be writing younger files right now
+    /// Allow an orphan age below one hour, which can remove files that other engines are still writing
     #[arg(long)]
     pub i_know: bool,
 }

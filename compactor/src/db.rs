@@ -1,4 +1,4 @@
-//! The connection, and what the database knows: which tables there are, what each is configured for.
+//! Connects to the database, and reads the cold tables and their maintenance settings.
 
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::TableId;
@@ -28,10 +28,10 @@ SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enab
 pub struct Relation {
     pub schema: String,
     pub table: String,
-    /// The Iceberg table as writers claim it.
+    /// The Iceberg table's name in the registry, which is also the key of its write lock.
     pub reference: String,
     pub id: TableId,
-    /// Iceberg's own name for it, once known.
+    /// The UUID of the Iceberg table, once it is known.
     pub uuid: Option<String>,
     pub enabled: bool,
     pub configured: Configured,
@@ -90,7 +90,7 @@ fn relation(row: &PgRow) -> std::result::Result<Relation, sqlx::Error> {
 impl Relation {
     fn checked(mut self) -> Result<Self> {
         let reference = TableRef::parse(&self.reference)
-            .map_err(|error| Error::Refused(format!("the registry has {self} wrong: {error}")))?;
+            .map_err(|error| Error::Refused(format!("the registry has an invalid entry for {self}: {error}")))?;
         self.id = TableId::new(&reference.namespace, &reference.name);
         Ok(self)
     }
@@ -99,7 +99,7 @@ impl Relation {
 /// Snapshots that archive attempts or readers need, as of now.
 pub async fn pins(connection: &mut PgConnection, relation: &Relation) -> Result<Vec<i64>> {
     let pins = sqlx::query_scalar("SELECT coldfront._pinned_snapshots($1)").bind(&relation.reference);
-    Ok(pins.fetch_all(connection).await.during(format!("asking which snapshots of {relation} are needed"))?)
+    Ok(pins.fetch_all(connection).await.during(format!("reading the pinned snapshots of {relation}"))?)
 }
 
 /// Fails in a copy of the database, which does not know what files the original needs. `token` is the table's owner token. It is

@@ -1,4 +1,4 @@
-//! What can go wrong, and the exit code it means.
+//! The compactor's errors and their exit codes.
 
 use coldfront_lake::LakeError;
 use coldfront_program::database::{self, DatabaseError};
@@ -18,12 +18,12 @@ pub enum Error {
     Lake(#[from] LakeError),
     #[error("{0}")]
     Refused(String),
-    #[error("a part of the work ended unexpectedly")]
+    #[error("a worker task ended unexpectedly")]
     Task(#[from] tokio::task::JoinError),
 }
 
 impl Error {
-    /// What was asked for cannot be.
+    /// Creates an error for invalid arguments.
     pub fn usage(text: impl Into<String>) -> Self {
         ProgramError::Usage(text.into()).into()
     }

@@ -1,7 +1,7 @@
-//! `expire`: removes old snapshots, and then the files that only they needed.
+//! The task `expire` removes old snapshots, and then the files that only they referenced.
 //!
-//! Every manifest of the expired snapshots that no retained snapshot has is read once; of the retained ones only those
-//! are read that could still hold a candidate.
+//! It reads each manifest once that belongs only to expired snapshots. Retained manifests are read only if there are
+//! candidates for removal.
 
 use coldfront_program::progress::Progress;
 use std::collections::{HashMap, HashSet};
@@ -23,11 +23,11 @@ use crate::readers;
 use crate::work::{Outcome, Work};
 
 /// Metadata files read at a time.
-const AT_ONCE: usize = 32;
-/// Snapshots of one commit, so that its body stays small.
+const CONCURRENCY: usize = 32;
+/// The maximum number of snapshots to expire in one commit, which limits the size of the request.
 const SNAPSHOTS_PER_COMMIT: usize = 10_000;
 
-/// What a run removes from the metadata.
+/// The snapshots and references to remove.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub snapshots: Vec<i64>,
@@ -51,7 +51,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
     failpoint::reach(failpoint::CLAIMED).await;
-    // Nobody else can commit a need for a snapshot while the claim is ours.
+    // No other transaction can pin a snapshot while we hold the write lock.
     policy.pins = db::pins(claim.connection(), work.relation).await?;
     let (catalog, reader) = (Arc::clone(&work.catalog), Arc::clone(&work.reader));
     let mut commits = Commits::new(&catalog, &work.relation.id, &reader);
@@ -73,11 +73,11 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     failpoint::reach(failpoint::EXPIRED).await;
     claim.release().await?;
     work.loaded(&after);
-    let moment = readers::now(&mut connection).await?;
+    let horizon = readers::now(&mut connection).await?;
     let files = unreferenced(work, &head.metadata, &after.metadata, &chosen.snapshots).await?;
     failpoint::reach(failpoint::REMOVING).await;
     let expired = chosen.snapshots.len();
-    let (removed, text) = match readers::wait(&mut connection, &moment, work.settings.reader_wait).await? {
+    let (removed, text) = match readers::wait(&mut connection, &horizon, work.settings.reader_wait).await? {
         Some(reader) => {
             let left = files.data.len() + files.metadata.len();
             (
@@ -99,8 +99,8 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     ))
 }
 
-/// Spec, "Snapshot Retention Policy": branches keep their own number and age of snapshots, tags their snapshot, and both
-/// may have an age after which they go themselves; the main branch never does.
+/// Applies the specification's "Snapshot Retention Policy". Each branch retains snapshots by its own count and age, and
+/// each tag retains its snapshot. References other than the main branch can themselves expire.
 pub fn plan(head: &Loaded, policy: &Policy, now_ms: i64) -> Plan {
     let metadata = &head.metadata;
     let age_ms = |snapshot: i64| metadata.snapshot_by_id(snapshot).map_or(0, |s| now_ms - s.timestamp_ms());
@@ -139,7 +139,7 @@ pub fn plan(head: &Loaded, policy: &Policy, now_ms: i64) -> Plan {
             }
         }
     }
-    // Snapshots on no branch, of staged or rolled back changes, go by their age.
+    // Snapshots on no branch, which were staged or rolled back, expire by age alone.
     let old = |snapshot: &Snapshot| now_ms - snapshot.timestamp_ms() > default_age_ms;
     let gone = metadata.snapshots().filter(|s| !keep.contains(&s.snapshot_id()) && old(s));
     let mut snapshots: Vec<&Arc<Snapshot>> = gone.collect();
@@ -180,14 +180,14 @@ fn keep_branch(
     }
 }
 
-/// Data and delete files, and the metadata that leads to them. They are removed in this order, so that a run that is cut
-/// short leaves nothing that the orphan pass would not find.
+/// The data and delete files to remove, and then the metadata that references them. The orphan task finds whatever an
+/// interrupted run leaves behind.
 struct Unreferenced {
     data: Vec<String>,
     metadata: Vec<String>,
 }
 
-/// What only the expired snapshots reached.
+/// Finds the files that only the expired snapshots reference.
 async fn unreferenced(
     work: &Work<'_>,
     before: &TableMetadata,
@@ -197,7 +197,7 @@ async fn unreferenced(
     let gone: HashSet<i64> = expired.iter().copied().collect();
     let (old, kept): (Vec<_>, Vec<_>) = before.snapshots().partition(|s| gone.contains(&s.snapshot_id()));
     let progress = Progress::start(format!("{} expire", work.relation), (old.len() + after.snapshots().len()) as u64);
-    // Snapshots that others committed since are in `after` alone; they may reuse what the expired ones have.
+    // Snapshots committed concurrently appear only in `after`, and may share files with the expired ones.
     let newer = after.snapshots().filter(|s| before.snapshot_by_id(s.snapshot_id()).is_none());
     let live = manifests_of(work, after, kept.into_iter().chain(newer).collect(), &progress).await?;
     let dead = expired_manifests(work, before, old.clone(), &live, &progress).await?;
@@ -228,7 +228,8 @@ async fn unreferenced(
     Ok(Unreferenced { data: candidates.into_iter().collect(), metadata })
 }
 
-/// Manifests of all retained snapshots, each once. Nothing may be missing: what is in none of them is removed.
+/// Returns the distinct manifests of the retained snapshots. The result must be complete, because unlisted files are
+/// removed.
 async fn manifests_of(
     work: &Work<'_>,
     metadata: &TableMetadata,
@@ -238,7 +239,7 @@ async fn manifests_of(
     let reader = &work.reader;
     let mut lists = futures::stream::iter(snapshots)
         .map(|snapshot| async move { reader.manifests(metadata, snapshot).await })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(CONCURRENCY);
     let mut out = HashMap::new();
     while let Some(manifests) = lists.try_next().await? {
         out.extend(manifests.into_iter().map(slim));
@@ -249,9 +250,9 @@ async fn manifests_of(
 
 /// Manifests of the expired snapshots.
 ///
-/// Lists of a table that is only appended to hold each other, so that reading all of them would cost the square of their
-/// number. From the newest on, an append is passed over when a list that was read has a manifest of it. (Should it have
-/// added another one, that was rewritten since, then that one is left to the orphan pass.)
+/// In an append-only table each manifest list repeats the previous one, so reading them all takes quadratic time.
+/// Starting with the newest snapshot, an append is skipped if one of its manifests has already been seen. If it added
+/// another manifest that was later rewritten, the orphan task removes that one.
 async fn expired_manifests(
     work: &Work<'_>,
     metadata: &TableMetadata,
@@ -266,9 +267,9 @@ async fn expired_manifests(
     while rest.peek().is_some() {
         let is_new =
             |s: &&Arc<Snapshot>| s.summary().operation != Operation::Append || !covered.contains(&s.snapshot_id());
-        // The first tells which of its ancestors can be passed over; lists that are needed in any case come with it.
+        // End the batch at the first append, whose list shows which of its ancestors can be skipped.
         let mut batch: Vec<&Arc<Snapshot>> = Vec::new();
-        while batch.len() < AT_ONCE && batch.iter().all(|s| s.summary().operation != Operation::Append) {
+        while batch.len() < CONCURRENCY && batch.iter().all(|s| s.summary().operation != Operation::Append) {
             let Some(next) = rest.next() else { break };
             progress.advance(1);
             batch.extend(Some(next).filter(is_new));
@@ -281,7 +282,7 @@ async fn expired_manifests(
                     other => other,
                 }
             })
-            .buffer_unordered(AT_ONCE);
+            .buffer_unordered(CONCURRENCY);
         while let Some(manifests) = lists.try_next().await? {
             covered.extend(manifests.iter().map(|manifest| manifest.added_snapshot_id));
             out.extend(manifests.into_iter().map(slim).filter(|(path, _)| !live.contains_key(path)));
@@ -290,19 +291,19 @@ async fn expired_manifests(
     Ok(out)
 }
 
-/// Summaries take most of the room and are not needed here.
+/// Drops the partition summaries, which use most of the memory and are not needed here.
 fn slim(mut manifest: ManifestFile) -> (String, ManifestFile) {
     manifest.partitions = None;
     (manifest.manifest_path.clone(), manifest)
 }
 
-/// Of expired manifests every file is a candidate; of retained ones only the live files are needed. Spec, "Snapshots": a
-/// file with a DELETED entry may be removed once no snapshot is left in which it is live.
+/// Visits every file of expired manifests, or the live files of retained ones. A file with a DELETED entry may be
+/// removed once it is live in no snapshot (specification, "Snapshots").
 async fn each_file(
     work: &Work<'_>,
     manifests: impl Iterator<Item = &ManifestFile>,
     expired: bool,
-    mut see: impl FnMut(&str),
+    mut visit: impl FnMut(&str),
 ) -> Result<()> {
     let reader = &work.reader;
     let mut reads = futures::stream::iter(manifests)
@@ -312,11 +313,11 @@ async fn each_file(
                 other => other.map(Some),
             }
         })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(CONCURRENCY);
     while let Some(content) = reads.try_next().await? {
         let entries = content.iter().flat_map(|content| &content.entries);
         for entry in entries.filter(|entry| expired || entry.is_alive()) {
-            see(entry.file_path());
+            visit(entry.file_path());
         }
     }
     Ok(())

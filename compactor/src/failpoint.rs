@@ -1,9 +1,9 @@
-//! Places at which a crash test can stop the compactor: it waits there until it is killed.
+//! Failpoints for crash tests. The compactor pauses at the selected one until it is killed.
 
 /// Set to one of the names below.
 const VARIABLE: &str = "COLDFRONT_COMPACTOR_PAUSE_AT";
 
-/// In the order in which the tasks meet them.
+/// The failpoints are listed in the order in which the tasks reach them.
 pub const PLANNED: &str = "planned";
 pub const REWRITING: &str = "rewriting";
 pub const REWRITTEN: &str = "rewritten";

@@ -1,4 +1,4 @@
-//! `coldfront-compactor`: keeps the cold parts of tables healthy. Arguments, start, stop.
+//! The entry point of `coldfront-compactor`, which maintains the Iceberg tables of a database.
 
 mod claim;
 mod cli;

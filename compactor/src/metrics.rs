@@ -1,4 +1,4 @@
-//! Names, units and meanings of the compactor's metrics, all in one place. All have the labels `table` and `task`.
+//! The names and help texts of the compactor's metrics. All have the labels `table` and `task`.
 
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
@@ -17,22 +17,21 @@ pub const REQUESTS_TOTAL: &str = "coldfront_compactor_requests_total";
 pub const TASK_SECONDS: &str = "coldfront_compactor_task_seconds";
 pub const LAST_SUCCESS: &str = "coldfront_compactor_last_success_timestamp_seconds";
 
-/// All of them.
 pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
 
 const COUNTERS: &[Described] = &[
     (RUNS_TOTAL, "Runs of a task over a table"),
-    (FAILURES_TOTAL, "Runs that failed; without labels, rounds that broke off"),
+    (FAILURES_TOTAL, "Failed runs; without labels, rounds that were aborted"),
     (FILES_REWRITTEN_TOTAL, "Data files that compaction replaced"),
     (FILES_WRITTEN_TOTAL, "Data files that compaction wrote"),
     (ROWS_TOTAL, "Rows that compaction wrote"),
     (BYTES_READ_TOTAL, "Bytes of the files that compaction replaced"),
     (BYTES_WRITTEN_TOTAL, "Bytes of the files that compaction wrote"),
-    (CONFLICTS_TOTAL, "Rewritten groups of files that were given up because somebody changed them meanwhile"),
+    (CONFLICTS_TOTAL, "Rewritten groups of files that were discarded because of concurrent changes"),
     (SNAPSHOTS_EXPIRED_TOTAL, "Snapshots expired"),
     (OBJECTS_REMOVED_TOTAL, "Objects removed from the store"),
     (BYTES_REMOVED_TOTAL, "Bytes of objects that the orphan task removed"),
     (REQUESTS_TOTAL, "Requests to the catalog and the object store"),
 ];
-const GAUGES: &[Described] = &[(LAST_SUCCESS, "When a task last succeeded, in seconds since 1970")];
-const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, "Seconds that a task took")];
+const GAUGES: &[Described] = &[(LAST_SUCCESS, "Unix time of the task's last successful run")];
+const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, "Duration of a task, in seconds")];

@@ -1,4 +1,4 @@
-//! Where other tables of the catalog keep files: in this table's place, below it, or elsewhere.
+//! Finds other tables of the catalog whose files are in or under this table's location.
 
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableId, TablePlace};
@@ -9,53 +9,53 @@ use futures::{StreamExt, TryStreamExt};
 use crate::error::{Error, Result};
 use crate::work::Work;
 
-/// Tables asked for at a time.
-const AT_ONCE: usize = 32;
-/// Properties that put a table's files elsewhere than below its location.
+/// The number of tables to load concurrently.
+const CONCURRENCY: usize = 32;
+/// Properties that can put a table's files outside its location.
 const PATH_PROPERTIES: [&str; 4] =
     ["write.data.path", "write.metadata.path", "write.folder-storage.path", "write.object-storage.path"];
 
-/// Whether an object, or a place, is inside of a location.
+/// Whether an object or a directory is inside a location.
 pub fn is_below(url: &str, location: &str) -> bool {
     let ((scheme, bucket, key), of) = (ObjectUrl::parse(url).identity(), ObjectUrl::parse(location).identity());
     let is_inside = |rest: &str| rest.starts_with('/') || (of.2.is_empty() && !rest.is_empty());
     (scheme, bucket) == (of.0, of.1) && key.strip_prefix(of.2).is_some_and(is_inside)
 }
 
-/// A place that belongs to a table.
+/// A directory that a table uses.
 pub struct Used {
     table: TableId,
-    place: String,
-    /// The table's files are in here and anywhere below; its location may have other tables below.
-    is_full: bool,
+    directory: String,
+    /// Whether the table owns all subdirectories too. That is not so for its location, which may contain other tables.
+    is_recursive: bool,
 }
 
-/// Where other tables keep files below a location.
+/// Returns the directories of other tables under a location.
 pub async fn below(work: &Work<'_>, location: &str) -> Result<Vec<String>> {
     let all = work.locations.get_or_try_init(|| locations(work)).await?;
-    let others = all.iter().filter(|used| used.table != work.relation.id && is_below(&used.place, location));
-    Ok(others.map(|used| used.place.clone()).collect())
+    let others = all.iter().filter(|used| used.table != work.relation.id && is_below(&used.directory, location));
+    Ok(others.map(|used| used.directory.clone()).collect())
 }
 
-/// Refuses a place where another table of the catalog keeps files too: nobody can tell whose they are.
-pub async fn refuse_shared(work: &Work<'_>, place: &str) -> Result<()> {
+/// Rejects a directory that another table also uses, because the owner of its files cannot be determined.
+pub async fn refuse_shared(work: &Work<'_>, directory: &str) -> Result<()> {
     let all = work.locations.get_or_try_init(|| locations(work)).await?;
-    match all.iter().find(|used| used.table != work.relation.id && used.has(place)) {
+    match all.iter().find(|used| used.table != work.relation.id && used.has(directory)) {
         Some(Used { table, .. }) => {
-            Err(Error::Refused(format!("{table} keeps files in {place} too, so none of them is removed")))
+            Err(Error::Refused(format!("{table} keeps files in {directory} too, so none of them is removed")))
         }
         None => Ok(()),
     }
 }
 
 impl Used {
-    fn has(&self, place: &str) -> bool {
-        ObjectUrl::parse(&self.place).identity() == ObjectUrl::parse(place).identity()
-            || (self.is_full && is_below(place, &self.place))
+    fn has(&self, directory: &str) -> bool {
+        ObjectUrl::parse(&self.directory).identity() == ObjectUrl::parse(directory).identity()
+            || (self.is_recursive && is_below(directory, &self.directory))
     }
 }
 
-/// Where all tables of the catalog keep files.
+/// Returns the directories of all tables in the catalog.
 async fn locations(work: &Work<'_>) -> Result<Vec<Used>> {
     let catalog = &work.catalog;
     let mut loads = futures::stream::iter(catalog.list_tables().await?)
@@ -63,16 +63,18 @@ async fn locations(work: &Work<'_>) -> Result<Vec<Used>> {
             match catalog.place(&table).await {
                 // Dropped since it was listed.
                 Err(LakeError::NotFound { .. }) => Ok(None),
-                other => other.map(|place| Some((table, place))),
+                other => other.map(|directory| Some((table, directory))),
             }
         })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(CONCURRENCY);
     let mut out = Vec::new();
     while let Some(found) = loads.try_next().await? {
         let Some((table, TablePlace { location, properties })) = found else { continue };
-        let mut add = |place: &str, is_full| out.push(Used { table: table.clone(), place: place.to_owned(), is_full });
+        let mut add = |directory: &str, is_recursive| {
+            out.push(Used { table: table.clone(), directory: directory.to_owned(), is_recursive })
+        };
         add(&location, false);
-        PATH_PROPERTIES.iter().filter_map(|name| properties.get(*name)).for_each(|place| add(place, true));
+        PATH_PROPERTIES.iter().filter_map(|name| properties.get(*name)).for_each(|directory| add(directory, true));
         for kind in ["data", "metadata"] {
             add(&writable::dir(&location, &properties, kind), true);
         }
@@ -86,10 +88,10 @@ mod tests {
 
     #[test]
     fn a_place_among_the_files_of_another_table_is_shared() {
-        let used = |place: &str, is_full| Used {
+        let used = |directory: &str, is_recursive| Used {
             table: TableId { namespace: vec!["n".into()], name: "t".into() },
-            place: place.into(),
-            is_full,
+            directory: directory.into(),
+            is_recursive,
         };
         assert!(used("s3://b/t", false).has("s3a://b/t/") && !used("s3://b/t", false).has("s3://b/t/u"));
         assert!(

@@ -1,5 +1,5 @@
-//! `metadata`: removes metadata.json files that the table's log of them no longer has, as the table's properties say.
-//! Table properties `write.metadata.previous-versions-max` and `write.metadata.delete-after-commit.enabled`.
+//! The task `metadata` removes metadata.json files that have left the table's metadata log. It follows the table
+//! properties `write.metadata.previous-versions-max` and `write.metadata.delete-after-commit.enabled`.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::work::{Outcome, Work};
 const DELETE_PROPERTY: &str = "write.metadata.delete-after-commit.enabled";
 const VERSIONS_PROPERTY: &str = "write.metadata.previous-versions-max";
 const VERSIONS: usize = 100;
-/// A metadata file that is younger may be of a commit under way, here or in the catalog.
+/// A newer metadata file may belong to a commit that is in progress, here or in the catalog.
 const AGE_MIN: Duration = Duration::from_secs(3600);
 
 struct Candidate {
@@ -32,7 +32,7 @@ struct Candidate {
 pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<Outcome> {
     let metadata = &head.metadata;
     if head.metadata_location.is_none() {
-        return Ok(Outcome::nothing("the catalog does not tell where the metadata is"));
+        return Ok(Outcome::nothing("the catalog does not report the metadata location"));
     }
     if metadata.properties().get(DELETE_PROPERTY).is_none_or(|value| value != "true") {
         return Ok(Outcome::nothing(format!("left alone: the table property {DELETE_PROPERTY} is not true")));
@@ -40,7 +40,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     if let Some(why) = writable::keeps_files(metadata) {
         return Ok(Outcome::nothing(why));
     }
-    // Only what is beside the current one: elsewhere may be other tables. They may be here too.
+    // Look only in the metadata directory, and only if no other table shares it.
     let directory = writable::metadata_dir(metadata).trim_end_matches('/').to_owned();
     neighbours::refuse_shared(work, metadata.location()).await?;
     neighbours::refuse_shared(work, &directory).await?;
@@ -56,7 +56,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
         }));
     }
     failpoint::reach(failpoint::REMOVING).await;
-    // Our turn among the writers, so that no commit is under way whose file was listed and is not current yet.
+    // Reload under the write lock, so that no listed file belongs to a commit that is still in progress.
     let mut connection = work.claims().await?;
     let claim = work.claim(&mut connection).await?;
     let now = work.load().await?;
@@ -84,8 +84,8 @@ async fn list(work: &Work<'_>, directory: &str) -> Result<Vec<Candidate>> {
     Ok(found)
 }
 
-/// Files that the head has replaced: they are not in its log, and were written before the file that it is. Both times are
-/// the store's, so that no other clock matters; a head whose own file was not listed has replaced nothing.
+/// Returns the files that are older than the current metadata file and not in its log. Both timestamps come from the
+/// store, so no other clock matters. The result is empty if the current file was not listed.
 fn replaced<'a>(found: &'a [Candidate], head: &Loaded) -> Vec<&'a Candidate> {
     let metadata = &head.metadata;
     let versions = metadata.properties().get(VERSIONS_PROPERTY).and_then(|v| v.parse().ok()).unwrap_or(VERSIONS);

@@ -1,9 +1,9 @@
-//! `orphans`: removes objects below a table's location that nothing refers to.
+//! The task `orphans` removes unreferenced objects under a table's location.
 //!
-//! What is removed was listed as old and unreferenced, and then the table's claim was ours for a moment: no statement was
-//! between staging files and committing them, so whatever one had staged before is either in the head that is read then,
-//! and kept, or abandoned. Exports of the archiver stage files without the claim; none is under way from the listing to the
-//! last removal. Writers that know nothing of either have the age guard.
+//! It lists old, unreferenced objects, and then reloads the table under its write lock. No statement is between staging
+//! and committing at that point, so each listed file is either referenced by the reloaded table or abandoned. The
+//! archiver stages files without the write lock, so its exports are blocked from the listing until the last removal.
+//! The minimum age protects writers that use neither lock.
 
 use coldfront_program::output;
 use coldfront_program::progress::Progress;
@@ -18,7 +18,7 @@ use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::TableMetadata;
 
-use crate::claim::keep_exports_off;
+use crate::claim::block_exports;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::metrics;
@@ -28,11 +28,11 @@ use crate::readers;
 use crate::work::{Outcome, Work};
 
 /// Metadata files read at a time.
-const AT_ONCE: usize = 32;
-/// Objects removed between two looks at the progress bar.
-const REMOVED_AT_ONCE: usize = 10_000;
+const CONCURRENCY: usize = 32;
+/// The number of objects to remove between updates of the progress bar.
+const REMOVE_BATCH: usize = 10_000;
 
-/// Names of objects as hashes: should two agree, an orphan is kept.
+/// A set of object names, stored as hashes. A collision only causes an orphan to be kept.
 #[derive(Default)]
 struct Names(HashSet<u64>);
 
@@ -52,11 +52,11 @@ impl Names {
     }
 }
 
-/// What retained metadata refers to.
+/// The objects that retained metadata references.
 #[derive(Default)]
 struct Referenced {
     names: Names,
-    /// Snapshots and manifests whose files are among them.
+    /// The snapshots and manifests that have already been read.
     snapshots: HashSet<i64>,
     manifests: Names,
 }
@@ -72,16 +72,16 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     }
     if head.metadata_location.is_none() {
         return Err(Error::Refused(
-            "the catalog does not tell which metadata file is the table's, so none is safe".into(),
+            "the catalog does not report the metadata location, so orphans cannot be identified safely".into(),
         ));
     }
     let mut connection = work.claims().await?;
-    if !keep_exports_off(&mut connection, work.relation).await? {
+    if !block_exports(&mut connection, work.relation).await? {
         return Ok(Outcome::nothing("left to the next pass, as an export of the archiver is under way"));
     }
     neighbours::refuse_shared(work, head.metadata.location()).await?;
     let others = neighbours::below(work, head.metadata.location()).await?;
-    // Listed before it is known what is referred to: what is committed in between was referred to all the time.
+    // List before collecting references, so that files committed in between count as referenced.
     let candidates = list(work, policy, &head.metadata, &others).await?;
     let mut referenced = Referenced::default();
     referenced.read(work, &head).await?;
@@ -97,14 +97,14 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     if orphans.is_empty() {
         return Ok(Outcome::nothing("nothing to do"));
     }
-    // Our turn among the writers, then the head as it is now.
+    // Wait for running writers, then reload the table.
     let claim = work.claim(&mut connection).await?;
     let now = work.load().await?;
     claim.release().await?;
-    let moment = readers::now(&mut connection).await?;
+    let horizon = readers::now(&mut connection).await?;
     referenced.read(work, &now).await?;
     orphans.retain(|orphan| !referenced.names.has(&orphan.url));
-    if let Some(reader) = readers::wait(&mut connection, &moment, work.settings.reader_wait).await? {
+    if let Some(reader) = readers::wait(&mut connection, &horizon, work.settings.reader_wait).await? {
         return Ok(Outcome::nothing(format!(
             "{} objects left to the next pass, as process {reader} may still read them",
             orphans.len()
@@ -114,7 +114,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let progress = Progress::start(format!("{} orphans", work.relation), orphans.len() as u64);
     let (mut objects, mut failed, total) = (0, 0, bytes(&orphans));
     let urls: Vec<String> = orphans.into_iter().map(|orphan| orphan.url).collect();
-    for urls in urls.chunks(REMOVED_AT_ONCE) {
+    for urls in urls.chunks(REMOVE_BATCH) {
         let removed = work.reader.stores().remove(urls).await?;
         objects += removed.objects;
         failed += removed.failed;
@@ -127,7 +127,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     Ok(Outcome::done(text, &[(metrics::OBJECTS_REMOVED_TOTAL, objects), (metrics::BYTES_REMOVED_TOTAL, total)]))
 }
 
-/// Old objects below the table's location that are in no other table's.
+/// Lists the old objects under the table's location, except those of other tables.
 async fn list(work: &Work<'_>, policy: &Policy, metadata: &TableMetadata, others: &[String]) -> Result<Vec<Candidate>> {
     let root = metadata.location().trim_end_matches('/').to_owned();
     let (mut found, mut nested) = (Vec::new(), HashSet::new());
@@ -141,7 +141,7 @@ async fn list(work: &Work<'_>, policy: &Policy, metadata: &TableMetadata, others
             found.push(Candidate { url, bytes: object.size });
         }
     }
-    // A table that the catalog does not tell us of, such as one of another catalog, shows by its metadata.
+    // Recognise tables that our catalog does not list, such as those of another catalog, by their metadata files.
     found.retain(|candidate| !nested.iter().any(|table| is_below(&candidate.url, table)));
     Ok(found)
 }
@@ -153,13 +153,13 @@ fn nested_table<'a>(root: &str, url: &'a str) -> Option<&'a str> {
     (table.len() > root.len()).then_some(table)
 }
 
-/// Stores keep empty objects as directories.
+/// Recognises directory markers and version hints, which metadata never references.
 fn is_marker(url: &str) -> bool {
     url.ends_with('/') || url.ends_with("/version-hint.text")
 }
 
 impl Referenced {
-    /// Adds what a state of the table refers to. Each manifest is read once, however many snapshots have it.
+    /// Adds the objects that a table state references. Each manifest is read only once.
     async fn read(&mut self, work: &Work<'_>, head: &Loaded) -> Result<()> {
         let metadata = &head.metadata;
         for url in head.metadata_location.iter().chain(metadata.metadata_log().iter().map(|entry| &entry.metadata_file))
@@ -176,7 +176,7 @@ impl Referenced {
         let progress = Progress::start(format!("{} snapshots", work.relation), new.len() as u64);
         let mut lists = futures::stream::iter(&new)
             .map(|snapshot| async move { Ok::<_, LakeError>((snapshot, reader.manifests(metadata, snapshot).await?)) })
-            .buffer_unordered(AT_ONCE);
+            .buffer_unordered(CONCURRENCY);
         let mut manifests = Vec::new();
         while let Some((snapshot, list)) = lists.try_next().await? {
             self.names.add(snapshot.manifest_list());
@@ -192,7 +192,7 @@ impl Referenced {
         }
         let mut reads = futures::stream::iter(&manifests)
             .map(|manifest| async move { reader.manifest(manifest).await })
-            .buffer_unordered(AT_ONCE);
+            .buffer_unordered(CONCURRENCY);
         while let Some(content) = reads.try_next().await? {
             for entry in content.entries.iter().filter(|entry| entry.is_alive()) {
                 self.names.add(entry.file_path());

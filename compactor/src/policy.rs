@@ -1,4 +1,4 @@
-//! What a table is maintained by: command line over coldfront.maintenance_config over table properties over defaults.
+//! A table's maintenance policy. Precedence: command line, `coldfront.maintenance_config`, table properties, default.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const MANIFESTS_MAX: usize = 20;
 const SNAPSHOT_AGE_S: f64 = 120.0 * 3600.0;
 const SNAPSHOTS_MIN: usize = 1;
 const ORPHAN_AGE_S: f64 = 72.0 * 3600.0;
-/// Below this, other engines' unfinished work is at stake.
+/// A lower age could remove the uncommitted files of other engines.
 const ORPHAN_AGE_MIN_S: f64 = 3600.0;
 
 /// A table's row in coldfront.maintenance_config, and snapshots that other parts of ColdFront still need.
@@ -32,7 +32,7 @@ pub struct Configured {
     pub snapshots_min: Option<usize>,
     pub orphan_age_s: Option<f64>,
     pub pins: Vec<i64>,
-    /// As in [`Task::ALL`].
+    /// The schedules in the order of [`Task::ALL`].
     pub schedules: [Option<String>; 5],
 }
 
@@ -42,7 +42,7 @@ impl Configured {
         self.schedules[at].as_deref()
     }
 
-    /// Columns to sort by that the table has, and those that it has lost since they were configured.
+    /// Splits the configured sort columns into those that exist and those that no longer do.
     pub fn sort_columns(&self, metadata: &TableMetadata) -> (Vec<String>, Vec<String>) {
         let schema = metadata.current_schema();
         self.sort_by.iter().flatten().cloned().partition(|name| schema.field_id_by_name(name).is_some())
@@ -105,36 +105,36 @@ impl PolicyArgs {
         let age = self.orphan_age_hours.map(|h| h * 3600.0).or(configured).unwrap_or(ORPHAN_AGE_S);
         if age < ORPHAN_AGE_MIN_S && !self.i_know {
             return Err(Error::usage(
-                "an orphan age below one hour removes what other engines may be writing right now: \
-                 give --i-know if none does",
+                "an orphan age below one hour can remove files that other engines are still writing: \
+                 pass --i-know if there are no other writers",
             ));
         }
         Ok(age)
     }
 
-    /// Refuses what no table can be maintained by, before anything is done.
+    /// Validates the options before any table is processed.
     pub fn check(&self) -> Result<()> {
         self.orphan_age_s(None)?;
         for (name, hours) in
             [("--older-than-hours", self.older_than_hours), ("--orphan-age-hours", self.orphan_age_hours)]
         {
             if hours.is_some_and(|h| !h.is_finite() || h < 0.0) {
-                return Err(Error::usage(format!("{name} has to be a number of hours that is not negative")));
+                return Err(Error::usage(format!("{name} must be a non-negative number of hours")));
             }
         }
         if self.delete_ratio.is_some_and(|ratio| !(ratio > 0.0 && ratio <= 1.0)) {
-            return Err(Error::usage("--delete-ratio has to be above 0 and at most 1"));
+            return Err(Error::usage("--delete-ratio must be greater than 0 and at most 1"));
         }
         Ok(())
     }
 }
 
-/// Infinity is an age that nothing reaches.
+/// Converts seconds to an age. Infinity means that nothing is ever old enough.
 fn age(seconds: f64) -> Result<Duration> {
     if seconds == f64::INFINITY {
         return Ok(Duration::MAX);
     }
-    Duration::try_from_secs_f64(seconds).map_err(|_| Error::usage(format!("{seconds} s is not an age")))
+    Duration::try_from_secs_f64(seconds).map_err(|_| Error::usage(format!("{seconds} s is not a valid age")))
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_orphan_age_takes_a_word() {
+    fn a_short_orphan_age_needs_confirmation() {
         let mut args = PolicyArgs { orphan_age_hours: Some(0.5), ..PolicyArgs::default() };
         assert!(args.check().unwrap_err().to_string().contains("--i-know"));
         args.i_know = true;

@@ -1,7 +1,8 @@
-//! Statements of this server and its standbys that may still read files which no snapshot of the table refers to any more.
+//! Waits for statements on this server and its standbys that may still read files which are no longer referenced.
 //!
-//! A statement reads the table as of a moment not before its transaction's beginning, and has a snapshot of PostgreSQL all
-//! the while. So what was unreferenced at a moment may go once every transaction from before has ended, or has none.
+//! A statement reads a table state no older than the start of its transaction, and holds a PostgreSQL snapshot while it
+//! runs. A file can therefore be removed once every transaction that began before it became unreferenced has ended or
+//! holds no snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -10,36 +11,37 @@ use sqlx::PgConnection;
 use crate::db::During;
 use crate::error::Result;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A point in the server's history.
-pub struct Moment {
+pub struct Horizon {
     time: String,
-    /// A transaction that was committed then. Standbys replay it, and know no time of their readers.
+    /// The ID of a transaction that committed at that time. Standbys report their readers by transaction ID, not by
+    /// time.
     committed: String,
 }
 
-pub async fn now(connection: &mut PgConnection) -> Result<Moment> {
+pub async fn now(connection: &mut PgConnection) -> Result<Horizon> {
     let (committed, time) = sqlx::query_as("SELECT pg_current_xact_id()::text, clock_timestamp()::text")
         .fetch_one(connection)
         .await
-        .during("asking for the time")?;
-    Ok(Moment { time, committed })
+        .during("reading the server's time")?;
+    Ok(Horizon { time, committed })
 }
 
-/// Waits until nobody reads what was there before `moment`. After `limit`, returns a process that still does.
-pub async fn wait(connection: &mut PgConnection, moment: &Moment, limit: Duration) -> Result<Option<i32>> {
+/// Waits until no reader is older than `horizon`. After `limit`, returns the PID of one that still is.
+pub async fn wait(connection: &mut PgConnection, horizon: &Horizon, limit: Duration) -> Result<Option<i32>> {
     let began = Instant::now();
     loop {
         let reader: Option<i32> = sqlx::query_scalar("SELECT coldfront._oldest_reader($1::timestamptz, $2::xid8)")
-            .bind(&moment.time)
-            .bind(&moment.committed)
+            .bind(&horizon.time)
+            .bind(&horizon.committed)
             .fetch_one(&mut *connection)
             .await
             .during("looking for readers of old snapshots")?;
         if reader.is_none() || began.elapsed() >= limit {
             return Ok(reader);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

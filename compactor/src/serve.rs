@@ -1,5 +1,5 @@
-//! `serve`: each task over each table whenever its schedule says, in the schedules' time zone. Tables and schedules are read
-//! anew before each round, so a change takes effect without a restart.
+//! `serve` runs each task on each table according to its schedule, in the configured time zone. Tables and schedules
+//! are reloaded before each round, so changes take effect without a restart.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::metrics;
 use crate::run::Session;
 use crate::settings::Settings;
 
-/// How often it is looked what is due.
+/// The interval between checks for due tasks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn run(settings: &Settings) -> Result<()> {
@@ -37,7 +37,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
     if scheduled.is_empty() {
         tracing::warn!(
             "[compactor.schedule] of the configuration file is empty: only tables whose row in coldfront.maintenance_config \
-             has a schedule of its own are cared for"
+             has a schedule of its own are maintained"
         );
     }
     let mut terminate = signal(SignalKind::terminate()).map_err(ProgramError::Runtime)?;
@@ -71,7 +71,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
             };
         }
     };
-    // Work that is cut short is done again by the next round; what it leaves, the orphan task removes.
+    // The next round repeats interrupted work, and the orphan task removes its files.
     tokio::select! {
         () = work => {}
         _ = terminate.recv() => {}
@@ -81,14 +81,14 @@ pub async fn run(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// At how many tables a round worked, and at how many of them a task failed.
+/// The number of tables that a round processed, and of those with a failed task.
 #[derive(Default)]
 struct Done {
     tables: usize,
     failed: usize,
 }
 
-/// Performs what became due, unless the server is a standby. What a round that fails did not come to, is due in the next.
+/// Runs the due tasks, unless the server is a standby. Tasks that a failed round did not reach remain due.
 async fn round<'a>(
     settings: &'a Settings,
     session: &mut Option<Session<'a>>,
@@ -114,24 +114,24 @@ async fn round<'a>(
     Ok(Some(done))
 }
 
-/// When each task of each table was looked at last.
+/// Tracks when each task of each table was last checked.
 struct Due<'a> {
     settings: &'a Settings,
     zone: Tz,
     began: DateTime<Utc>,
-    looked: HashMap<(String, Task), DateTime<Utc>>,
-    /// None for what is not a cron expression, and was complained about.
+    last_checked: HashMap<(String, Task), DateTime<Utc>>,
+    /// The parsed schedules. `None` marks an invalid one that has already been logged.
     parsed: HashMap<String, Option<Schedule>>,
 }
 
 impl<'a> Due<'a> {
     fn new(settings: &'a Settings, zone: Tz) -> Self {
-        Self { settings, zone, began: Utc::now(), looked: HashMap::new(), parsed: HashMap::new() }
+        Self { settings, zone, began: Utc::now(), last_checked: HashMap::new(), parsed: HashMap::new() }
     }
 
-    /// Whether a task became due since it was looked at last, which it is now.
+    /// Returns whether a task has become due since the last check, and records this check.
     fn take(&mut self, relation: &Relation, task: Task, now: DateTime<Utc>) -> bool {
-        let from = self.looked.insert((relation.to_string(), task), now).unwrap_or(self.began);
+        let from = self.last_checked.insert((relation.to_string(), task), now).unwrap_or(self.began);
         let text = relation.configured.schedule(task).or(of_task(&self.settings.schedule, task));
         let Some(text) = text.filter(|text| !text.is_empty()) else { return false };
         let schedule = self.parsed.entry(text.to_owned()).or_insert_with(|| match schedule::parse(text) {

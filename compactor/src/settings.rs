@@ -1,4 +1,4 @@
-//! What the compactor runs with: command line and environment over configuration file over defaults.
+//! The compactor's effective settings. Precedence: command line, environment, configuration file, default.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -19,9 +19,9 @@ const LOCK_WAIT_S: u64 = 600;
 pub struct Settings {
     pub connection: PgConnectOptions,
     pub jobs: usize,
-    /// How long statements are waited for that may still read what is to be removed.
+    /// How long to wait for statements that may still read the files to remove.
     pub reader_wait: Duration,
-    /// How long a table's writers are waited for.
+    /// How long to wait for a table's write lock.
     pub lock_wait: Duration,
     pub schedule: CompactorSchedule,
     pub time_zone: String,

@@ -1,4 +1,4 @@
-//! How a table is: measured by compaction or by `status`, kept for `coldfront.maintenance_status()`.
+//! Table statistics, which compaction and `status` compute and store for `coldfront.maintenance_status()`.
 
 use iceberg::spec::TableMetadata;
 use sqlx::PgConnection;
@@ -34,7 +34,7 @@ pub struct Measured {
     pub bytes: u64,
     pub manifests: u64,
     pub snapshots: u64,
-    /// What compaction and expiry would free, about: deletes, deleted rows, and what old snapshots alone still need.
+    /// An estimate of what compaction and expiry would free: delete files, deleted rows and files of old snapshots.
     pub bytes_reclaimable: u64,
 }
 
@@ -65,7 +65,7 @@ impl Measured {
     }
 }
 
-/// Bytes that the successors of the snapshots removed, as their summaries say: the snapshots alone still need them.
+/// Estimates the bytes that only the expired snapshots reference, from the summaries of their successors.
 fn held_by(metadata: &TableMetadata, expired: &[i64]) -> u64 {
     let expired: std::collections::HashSet<i64> = expired.iter().copied().collect();
     let successors = metadata.snapshots().filter(|s| s.parent_snapshot_id().is_some_and(|id| expired.contains(&id)));
@@ -75,7 +75,7 @@ fn held_by(metadata: &TableMetadata, expired: &[i64]) -> u64 {
     successors.filter_map(|s| removed("removed-files-size", s.summary())).sum()
 }
 
-/// Writes down what was measured.
+/// Computes the statistics and stores them.
 pub async fn record(
     connection: &mut PgConnection,
     work: &Work<'_>,

@@ -1,4 +1,4 @@
-//! `status`: measures all tables, and shows how they are.
+//! `status` computes and prints the statistics of all tables.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! `compact`: merges small files and applies deletes, without ever holding writers up while it reads and writes rows.
+//! The task `compact` merges small files and applies deletes. It does not block writers while it rewrites rows.
 //!
-//! Files are chosen and rewritten from one snapshot. Then, under the table's claim, what was rewritten is validated
-//! against the head and committed: groups of files that somebody changed meanwhile are given up and planned anew.
+//! Files are selected and rewritten from one snapshot. The result is then validated against the current snapshot and
+//! committed under the table's write lock. Groups of files that changed concurrently are discarded and planned again.
 
 mod bin;
 mod commit;
@@ -30,12 +30,12 @@ use bin::Rewriter;
 use plan::Bin;
 use view::{View, Viewer};
 
-/// Plans of one run: those after the first are for what was given up.
+/// The maximum number of plans in a run. Each further plan retries the groups that conflicted.
 const PLANS_MAX: usize = 5;
-/// Bins of one commit for each file that is written at a time.
+/// The number of bins in one commit, per concurrent job.
 const BINS_PER_COMMIT: usize = 8;
 
-/// A snapshot, with all that planning needs of it.
+/// A snapshot with the file and delete information that planning needs.
 pub struct State {
     pub head: Loaded,
     pub viewer: Viewer,
@@ -60,7 +60,7 @@ impl State {
         Ok(Self { head, viewer, view, deletes })
     }
 
-    /// The same of a later head; what has not changed is not read again.
+    /// Advances to a later head, reading only what has changed.
     async fn follow(&mut self, work: &Work<'_>, head: Loaded) -> Result<()> {
         self.view = self.viewer.view(&work.reader, &head).await?;
         let before = std::mem::take(&mut self.deletes);
@@ -90,7 +90,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     }
     let mut done = Done::default();
     let outcome = rounds(work, policy, &mut state, &mut done).await;
-    // Also where a partition was refused: what else was done can be seen.
+    // Record the statistics even if a partition failed, since others may have been compacted.
     work.measured = Some(state);
     outcome.map(|()| done.outcome())
 }
@@ -116,7 +116,7 @@ async fn rounds(work: &mut Work<'_>, policy: &Policy, state: &mut State, done: &
     Ok(())
 }
 
-/// What a run did.
+/// The counters of a run.
 #[derive(Default)]
 pub struct Done {
     files_before: u64,
@@ -127,7 +127,7 @@ pub struct Done {
     bytes_after: u64,
     copied_row_groups: u64,
     commits: u64,
-    /// Bins that somebody changed while they were rewritten.
+    /// The number of bins that were discarded because of concurrent changes.
     given_up: u64,
 }
 
@@ -192,7 +192,7 @@ async fn rewrite_all(
         let mut rewrites = futures::stream::iter(chunk)
             .map(|bin| {
                 let (reader, metadata, policy) = (Arc::clone(&work.reader), Arc::clone(&metadata), policy.clone());
-                // A task of its own, so that bins are encoded on several cores.
+                // Spawn a task for each bin, so that encoding uses several cores.
                 tokio::spawn(async move {
                     let rewriter = Rewriter { reader: &reader, metadata: &metadata, policy: &policy };
                     (rewriter.rewrite(&bin).await, bin)
@@ -214,7 +214,7 @@ async fn rewrite_all(
         }
         drop(rewrites);
         failpoint::reach(failpoint::REWRITTEN).await;
-        // What succeeded is kept, also if something else failed, such as a partition with files that are refused.
+        // Commit the successful rewrites even if others failed, for example on unsupported files.
         if !ready.is_empty() {
             commit::round(work, state, ready, done).await?;
         }

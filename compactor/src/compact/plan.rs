@@ -1,4 +1,4 @@
-//! Chooses the files that are rewritten together. Plain values in, plain values out.
+//! Groups the files to rewrite into bins. This module does no I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use super::deletes::{Applied, Deletes};
 use super::view::{File, Partition, View};
 use crate::policy::Policy;
 
-/// Most files of one bin, so that a failure costs little and a commit stays small.
+/// The maximum number of files in a bin, which keeps commits small and limits the work lost in a failure.
 const BIN_FILES_MAX: usize = 2000;
 
-/// Most bytes of a bin that is sorted, which happens in memory, decoded.
+/// The maximum size of a sorted bin, whose rows are decoded and sorted in memory.
 const SORTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Data files of one partition that become one file, or few.
+/// Data files of one partition that are merged into one file or a few.
 #[derive(Debug)]
 pub struct Bin {
     pub partition: Arc<Partition>,
@@ -60,7 +60,7 @@ pub fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
         || (applied.rows > 0 && applied.rows as f64 >= policy.delete_ratio * input.file.records as f64)
 }
 
-/// In the order of the sort columns, or of age: neighbours in it end up in one file, so that statistics prune.
+/// Packs files in the order of the sort columns, or else by age, so that the new files have narrow bounds for pruning.
 fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> Vec<Bin> {
     inputs.sort_by_cached_key(|input| {
         let bounds = input.file.lower_bounds.iter().map(|bound| bound.as_ref().map(|b| OrderKey::of(b.literal())));
@@ -84,13 +84,13 @@ fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> 
         }
     }
     bins.into_iter()
-        .filter(|bin| is_worth_it(bin, policy))
+        .filter(|bin| should_rewrite(bin, policy))
         .map(|inputs| Bin { partition: Arc::clone(partition), inputs })
         .collect()
 }
 
-/// Enough files, or nearly a whole file's worth, or deletes to be rid of.
-fn is_worth_it(bin: &[Input], policy: &Policy) -> bool {
+/// A bin is rewritten if it has enough files, nearly fills a target file, or has too many deletes.
+fn should_rewrite(bin: &[Input], policy: &Policy) -> bool {
     let bytes: u64 = bin.iter().map(|input| input.file.bytes).sum();
     bin.len() >= policy.min_input_files
         || (bin.len() > 1 && bytes >= policy.small_file_bytes)

@@ -1,4 +1,4 @@
-//! A warehouse that is a directory. Nothing outside of it is opened, whatever a location says.
+//! A warehouse in a local directory. Locations outside it are rejected.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -12,7 +12,7 @@ use crate::embedded::{Error, Result};
 /// Directories of each table.
 const PARTS: [&str; 2] = ["data", "metadata"];
 
-/// See the module.
+/// File access that is confined to one directory.
 pub struct Directory {
     root: PathBuf,
 }
@@ -22,7 +22,7 @@ impl Directory {
         Self { root: root.to_owned() }
     }
 
-    /// The whole of a file.
+    /// Reads a whole file.
     pub fn read(&self, location: &str) -> Result<Vec<u8>> {
         let path = self.path(location)?;
         let real = fs::canonicalize(&path).map_err(|e| unreadable(&path, &e))?;
@@ -33,18 +33,18 @@ impl Directory {
         fs::read(&real).map_err(|e| unreadable(&path, &e))
     }
 
-    /// Writes a file that is not there yet. It is safe from a power cut only after [`Self::sync`].
+    /// Creates a new file. It is durable only after [`Self::sync`].
     pub fn write(&self, location: &str, content: &[u8]) -> Result<()> {
         let path = self.path(location)?;
         let written = File::create_new(&path).and_then(|mut file| file.write_all(content));
         written.map_err(|e| {
-            // Half a file helps nobody, and a full disk is glad of the room.
+            // Remove the partial file, which also frees space if the disk is full.
             let _ = fs::remove_file(&path);
             unwritable(&path, &e)
         })
     }
 
-    /// Waits until the files are on disk, and their names too.
+    /// Syncs the files and their parent directories.
     pub fn sync(&self, locations: &BTreeSet<String>) -> Result<()> {
         let mut directories = BTreeSet::new();
         for location in locations {
@@ -59,7 +59,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the directories of a table, which DuckDB expects to be there.
+    /// Creates the directories of a table, because DuckDB expects them to exist.
     pub fn make_table(&self, location: &str) -> Result<()> {
         let path = self.path(location)?;
         let above = self.root.ancestors().skip(1).find(|directory| directory.exists()).map(Path::to_owned);
@@ -67,7 +67,7 @@ impl Directory {
             let directory = path.join(part);
             DirBuilder::new().recursive(true).create(&directory).map_err(|e| unwritable(&directory, &e))?;
         }
-        // What is below the root is synced with each commit.
+        // Sync any new directories above the root. Each commit syncs those below it.
         let new = above.into_iter().flat_map(|above| {
             let (root, above) = (self.root.clone(), above);
             root.ancestors().skip(1).take_while(|d| d.starts_with(&above)).map(Path::to_owned).collect::<Vec<_>>()
@@ -120,7 +120,7 @@ impl Directory {
         }
     }
 
-    /// Where a location is on this machine.
+    /// Converts a location to a path inside the warehouse.
     pub fn path(&self, location: &str) -> Result<PathBuf> {
         let path = local(location);
         let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
@@ -150,7 +150,7 @@ fn sync_directory(path: &Path) -> Result<()> {
 }
 
 pub fn unreadable(path: &Path, error: &io::Error) -> Error {
-    let message = format!("cannot read {} in the warehouse: {}", path.display(), reason(error));
+    let message = format!("could not read {} in the warehouse: {}", path.display(), reason(error));
     match error.kind() {
         io::ErrorKind::NotFound => Error::Lost(format!("{message}; see coldfront.check()")),
         _ => Error::Broken(message),
@@ -158,7 +158,7 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Error {
 }
 
 pub fn unwritable(path: &Path, error: &io::Error) -> Error {
-    Error::Broken(format!("cannot write {} in the warehouse: {}", path.display(), reason(error)))
+    Error::Broken(format!("could not write {} in the warehouse: {}", path.display(), reason(error)))
 }
 
 /// The files belong to the server's user, and a program may run as another one.
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_of_another_user_is_told_whose_it_has_to_be() {
+    fn a_permission_error_says_which_user_to_run_as() {
         let error = unreadable(Path::new("/lake/n/t/metadata/1"), &io::ErrorKind::PermissionDenied.into()).to_string();
         assert!(error.contains("as the owner of these files"), "{error}");
     }

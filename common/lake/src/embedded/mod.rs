@@ -1,5 +1,5 @@
-//! The warehouse of the embedded lake: Iceberg tables in a directory or an object store. The engine and the programs write it,
-//! each commit as a new metadata file. Which file counts is not known here: PostgreSQL's table says so.
+//! The warehouse of the embedded lake: Iceberg tables in a directory or an object store. The engine and the programs
+//! write a new metadata file for each commit. Only PostgreSQL's catalog table knows which one is current.
 
 mod avro;
 pub mod catalog;
@@ -22,22 +22,22 @@ pub use next::{Next, Written};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a warehouse was not read or written.
+/// An error in reading or writing a warehouse.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What is asked for cannot be.
+    /// The request is invalid.
     #[error("{0}")]
     Refused(String),
-    /// The table is not as the commit needs it.
+    /// The table does not meet the commit's requirements.
     #[error("{0}")]
     Conflict(String),
-    /// The object store does not know the credentials, or does not let them do this.
+    /// The object store rejected the credentials or denied access.
     #[error("{0}")]
     Denied(String),
     /// A file is missing or damaged, so a retry cannot help.
     #[error("{0}")]
     Lost(String),
-    /// The disk or the store, or a file on it.
+    /// An I/O error, or a file that cannot be parsed.
     #[error("{0}")]
     Broken(String),
 }
