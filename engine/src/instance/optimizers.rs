@@ -1,7 +1,7 @@
 //! The optimizers of DuckDB that the engine enables.
 //!
 //! Every optimizer that is not listed as enabled is off, so a new version of DuckDB cannot add one unnoticed.
-//! `docs/shippability.md` gives the reason for each one that is off.
+//! `docs/internals/duckdb-workarounds.md` gives the reason for each one that is off.
 
 use coldfront_core::quote;
 

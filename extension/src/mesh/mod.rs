@@ -1,6 +1,6 @@
 //! Several servers write the same cold tables: a writer waits for its turn among those of all servers.
 //!
-//! Who comes first is decided in the crate `coldfront-bakery`; `docs/bakery.md` tells how. Here is what the decisions need of
+//! Who comes first is decided in the crate `coldfront-bakery`; `docs/internals/bakery.md` tells how. Here is what the decisions need of
 //! PostgreSQL. All of them are taken on this server's [`loopback`], a connection to itself, so that they are committed at once,
 //! whatever becomes of the writer's transaction.
 

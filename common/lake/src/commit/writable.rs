@@ -19,7 +19,7 @@ pub fn check(what: &str, metadata: &TableMetadata) -> Result<()> {
             return Err(LakeError::Refused(format!(
                 "{what} has format version 3 (deletion vectors, row lineage), which is not written here: \
                  compact it with an engine that writes it; a tiered table needs a new cold tier before more is \
-                 archived, see docs/limits.md"
+                 archived, see docs/reference/errors.md"
             )));
         }
     }
