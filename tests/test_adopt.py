@@ -1,4 +1,4 @@
-"""Iceberg tables that other programs made, as relations: what they read as, what can be written, and the way back."""
+"""Tests adopting Iceberg tables from other programs: type mapping, writability and release."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ANALYZE of relations with cold rows: PostgreSQL knows their values, and plans by them."""
+"""ANALYZE collects statistics on cold rows, and the planner uses them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A lake in Azure's store, played by azurite behind TLS: the write paths, archiver and compactor, what is dropped, and wrong keys."""
+"""Tests Azure storage, emulated by Azurite behind TLS: write paths, archiver, compactor, drops and invalid keys."""
 
 from __future__ import annotations
 

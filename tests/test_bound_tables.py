@@ -1,4 +1,4 @@
-"""A relation stays with the Iceberg table that it was made from: settings that lead to another one of that name are an error."""
+"""A relation is bound to its Iceberg table. Settings that resolve its name to a different table cause an error."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""coldfront.check() is silent about a healthy set-up; of each broken one it says what is wrong, and the command that it prints
-for that mends it."""
+"""coldfront.check() reports nothing on a healthy server. For each fault, it prints a command that fixes it."""
 
 from __future__ import annotations
 

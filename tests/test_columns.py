@@ -1,5 +1,6 @@
-"""ALTER TABLE and TRUNCATE of decoupled relations: who may, what stands in the way, what other engines see. What the statements do is
-compared with a heap in twin/ddl-columns.sql."""
+"""Tests ALTER TABLE and TRUNCATE on decoupled tables: privileges, restrictions and the effect on other engines.
+twin/ddl-columns.sql compares their results with a heap table.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The write path wal: rows go to PostgreSQL first, and drains bring them to the lake, each exactly once."""
+"""On the `wal` write path, rows are written to PostgreSQL first and drained to the lake exactly once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When rows of the write path wal go to the lake: by age, number and size, and for a COMMIT that waits for it."""
+"""Tests the conditions that trigger a drain: age, row count, size, and a COMMIT that waits for the lake."""
 
 from __future__ import annotations
 

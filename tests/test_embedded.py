@@ -1,4 +1,4 @@
-"""The embedded lake: PostgreSQL and its engine alone, without another catalog or a store."""
+"""Tests the embedded lake, which needs no external catalog or object store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Other programs on the embedded lake: pyiceberg with its SQL catalog on the same tables, beside PostgreSQL."""
+"""Other clients, such as pyiceberg with its SQL catalog, can share the tables of the embedded lake."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_table_of_another_program_is_read(bare: Bare) -> None:
         assert db.execute("SELECT r['note'] FROM iceberg_scan('ice.etl.made') AS r").fetchall() == [("x",)]
 
 
-@pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which `make deps` installs beside it")
+@pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which ops/dev/test-tools.sh installs")
 def test_the_statements_of_iceberg_s_jdbc_catalog(bare: Bare) -> None:
     with bare.connect() as db:
         db.execute("SELECT coldfront.create_iceberg_table('public', 'shown', %s)", [COLUMNS])

@@ -1,4 +1,4 @@
-"""Heap and embedded lake have one commit record: what is there after a kill, and that files are on disk before it."""
+"""The heap and the embedded lake commit atomically across crashes, and files are flushed before the commit record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables of the embedded lake go on in a REST catalog, and come back, as docs/guides/catalogs.md says; their files stay where they are."""
+"""Tables move between the embedded lake and a REST catalog as documented, without moving their files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The embedded lake with its files in an object store, where standbys, restored copies and other machines have them too."""
+"""Tests the embedded lake on an object store, where standbys and restored copies can also read its files."""
 
 from __future__ import annotations
 

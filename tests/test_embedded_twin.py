@@ -1,4 +1,4 @@
-"""The twin scripts on the embedded lake: what they ask of a relation in a catalog of its own holds there, too."""
+"""Runs the twin scripts on the embedded lake, which must behave like a REST catalog."""
 
 from __future__ import annotations
 

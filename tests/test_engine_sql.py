@@ -1,4 +1,4 @@
-"""What administrators get from engine SQL: the values that SELECT shows."""
+"""Engine SQL returns the same values as an ordinary SELECT."""
 
 from __future__ import annotations
 

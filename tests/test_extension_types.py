@@ -1,4 +1,4 @@
-"""Types that other extensions bring: their values come back equal from both kinds of relation."""
+"""Values of types from other extensions round-trip through decoupled and tiered tables."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Every kind of statement as the very first one after a start of the engine, when nothing is attached or known yet.
+"""Runs each kind of statement immediately after the engine starts, when nothing is attached or cached.
 
-Its answer has to be the one that it gives the second time.
+The first execution must return the same result as the second.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""coldfront.head_refresh_ms: within that time reads ask the catalog nothing, and see each commit of this server all the same."""
+"""Within coldfront.head_refresh_ms, reads send no catalog requests but still see every commit of this server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients were told on a server, its standby and another server of the lake while things were killed; and that the checker of that sees what is wrong."""
+"""Runs a short consistency check while processes are killed, and verifies that the checker detects violations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows by their keys in a table of many files: the engine reads the files that can have them, and gives the heap's answer."""
+"""Key lookups in a table with many files prune the irrelevant files and return the same rows as a heap table."""
 
 from __future__ import annotations
 

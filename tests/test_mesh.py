@@ -1,5 +1,6 @@
-"""Three PostgreSQL servers write the same cold tables: no row is lost, no client sees a conflict, and everybody gets on, whoever is
-killed, stopped or cancelled."""
+"""Three servers write the same cold tables. No row is lost, no client sees a conflict, and all writers make progress
+when processes are killed, paused or cancelled.
+"""
 
 from __future__ import annotations
 

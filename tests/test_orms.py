@@ -1,4 +1,4 @@
-"""Programs that bring their own SQL: each creates, changes and queries a cold table, and uses a tiered one."""
+"""ORMs and drivers that generate their own SQL can create, alter and query cold tables, and use tiered tables."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_django(events):
     run(sys.executable, ORMS / "django_app.py", *(events[name] for name in ("PGHOST", "PGPORT", "PGDATABASE", "PGUSER")))
 
 
-@pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which `make deps` installs beside it")
+@pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which ops/dev/test-tools.sh installs")
 def test_jdbc(events):
     url = f"jdbc:postgresql://{events['PGHOST']}:{events['PGPORT']}/{events['PGDATABASE']}?user={events['PGUSER']}"
     run("java", "-cp", str(JDBC), ORMS / "Jdbc.java", url)

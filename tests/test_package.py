@@ -1,5 +1,6 @@
-"""The Debian packages: what is in them, and a server that runs from its files alone, with the programs, their example
-configuration, units, metrics, alerts and dashboard."""
+"""Tests the contents of the Debian packages, and runs a server from them with the programs, example configuration,
+units, metrics, alerts and dashboard.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs whose DSN leads through PgBouncer: one that lends sessions is fine, one that lends transactions loses their locks."""
+"""Tests the programs behind PgBouncer. Session pooling works, but transaction pooling would lose their locks."""
 
 from __future__ import annotations
 

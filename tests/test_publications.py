@@ -1,5 +1,4 @@
-"""Tables that PostgreSQL publishes, or receives from a publisher: archiving goes on beside it, or is refused by name, and no
-credential leaves the server."""
+"""With logical replication, archiving either works or fails with a specific error, and no credential is published."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Foreign keys of tiered tables: through archiving and back, and with two sessions. What single statements do is in a twin script."""
+"""Tests foreign keys of tiered tables during archiving, restores and concurrent sessions. A twin script covers
+single statements.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a savepoint takes back, and what was there before it: as in a heap, whatever the engine had to forget for it."""
+"""Rolling back to a savepoint undoes later changes and keeps earlier ones, as it does on a heap table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules of CONTRIBUTING.md and of the list of absences in docs/architecture.md that reading the tree can check."""
+"""Checks the rules of CONTRIBUTING.md and the architecture's invariants that can be verified from the source tree."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cold part of a tiered relation on the write path wal: its changes wait in PostgreSQL, also while partitions are archived."""
+"""Tests tiered tables on the `wal` write path, including undrained changes while partitions are archived."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Statements as applications type them, on a relation with hot and cold rows: a key that the hot table has, long conditions,
-files with mistakes."""
+"""Tests typical application statements on tiered tables: unique keys, long predicates and malformed input files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The 99 queries of TPC-DS: each has the heap's answer, and goes to the engine as one statement unless it is listed here."""
+"""Each of the 99 TPC-DS queries returns the heap's result, and is fully pushed down unless it is listed here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The 22 queries of TPC-H: each goes to the engine as one statement, and has the answer of the heap."""
+"""Each of the 22 TPC-H queries is fully pushed down and returns the heap's result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ALTER EXTENSION UPDATE: a database of an older release gets the objects that a new one has, and keeps what is in them."""
+"""ALTER EXTENSION UPDATE produces the same objects as a new installation and preserves their contents."""
 
 from __future__ import annotations
 

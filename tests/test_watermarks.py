@@ -1,4 +1,4 @@
-"""Watermarks: who has a token for a write sees it, on the server, on a standby and on another server, or is told why not."""
+"""A read with a write's token sees that write or fails with a clear error, on the primary, a standby or a peer."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: "a:9187", database: app, table: app.events}
             exp_annotations:
-              summary: "app.events has rows that have waited for the lake for 20m 0s"
+              summary: "app.events has had undrained rows for 20m 0s"
               runbook: rows-do-not-reach-the-lake
       - eval_time: 3m
         alertname: ColdfrontDown
@@ -35,7 +35,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: coldfront, instance: "a:9187"}
             exp_annotations:
-              summary: "a:9187 does not answer: the engine, the archiver or the compactor is not running"
+              summary: "a:9187 is not responding: the engine, the archiver or the compactor is not running"
               runbook: a-program-is-down
       - eval_time: 4m
         alertname: ColdfrontCommitInDoubt
@@ -44,19 +44,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, outcome: unknown, instance: "a:9187"}
             exp_annotations:
-              summary: "The catalog cannot tell what became of a commit: somebody got 08007 and has to look at the table"
+              summary: "The outcome of a catalog commit is unknown (SQLSTATE 08007); check the affected table"
               runbook: a-commit-in-doubt
       - eval_time: 61m
         alertname: ColdfrontArchiveLag
         exp_alerts:
           - exp_labels: {severity: warning, instance: "a:9188", table: app.events}
             exp_annotations:
-              summary: "app.events has rows that should have been cold for 2d 7h 33m 20s"
+              summary: "app.events is overdue for archiving by 2d 7h 33m 20s"
               runbook: the-archiver-fails-or-lags
       - eval_time: 10m
         alertname: ColdfrontLakeFails
         exp_alerts:
           - exp_labels: {severity: critical, instance: "a:9187", outcome: "08001"}
             exp_annotations:
-              summary: "Statements on cold tables fail with SQLSTATE 08001"
+              summary: "Statements on cold tables are failing with SQLSTATE 08001"
               runbook: statements-on-cold-tables-fail

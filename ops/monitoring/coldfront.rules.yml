@@ -1,5 +1,5 @@
-# Alerts for Prometheus. They are about the metrics of the engine, the archiver and the compactor, scraped as job "coldfront".
-# What to do about each stands in docs/operations.md under the name that `runbook` gives.
+# Prometheus alerts for the engine, the archiver and the compactor, which must be scraped as job "coldfront".
+# The response to each alert is described in docs/operations.md under the name that `runbook` gives.
 groups:
   - name: coldfront
     rules:
@@ -9,14 +9,14 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not answer: the engine, the archiver or the compactor is not running"
+          summary: "{{ $labels.instance }} is not responding: the engine, the archiver or the compactor is not running"
           runbook: a-program-is-down
       - alert: ColdfrontCommitInDoubt
         expr: increase(coldfront_gateway_commits_total{outcome="unknown"}[15m]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "The catalog cannot tell what became of a commit: somebody got 08007 and has to look at the table"
+          summary: "The outcome of a catalog commit is unknown (SQLSTATE 08007); check the affected table"
           runbook: a-commit-in-doubt
       - alert: ColdfrontCatalogUnreachable
         expr: sum by (instance) (rate(coldfront_gateway_upstream_retries_total{cause=~"connect|lost"}[5m])) > 0
@@ -24,7 +24,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Requests of {{ $labels.instance }} to the Iceberg catalog get lost"
+          summary: "Requests from {{ $labels.instance }} to the Iceberg catalog are failing"
           runbook: the-catalog-is-lost
       - alert: ColdfrontCredentialsRefused
         expr: increase(coldfront_gateway_token_requests_total{outcome="failed"}[10m]) > 0
@@ -32,7 +32,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The catalog's token endpoint refuses {{ $labels.instance }}"
+          summary: "The catalog's token endpoint is rejecting requests from {{ $labels.instance }}"
           runbook: wrong-credentials
       - alert: ColdfrontLakeFails
         # 08: no connection, 28 and 42501: credentials, 53: memory and disk, 58: the engine, the store or the catalog.
@@ -41,7 +41,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Statements on cold tables fail with SQLSTATE {{ $labels.outcome }}"
+          summary: "Statements on cold tables are failing with SQLSTATE {{ $labels.outcome }}"
           runbook: statements-on-cold-tables-fail
       - alert: ColdfrontSpillGrows
         expr: coldfront_engine_spill_bytes > 10e9
@@ -49,23 +49,23 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanize1024 }}B of waiting rows are on the disk of {{ $labels.instance }}"
+          summary: "{{ $value | humanize1024 }}B of buffered rows have spilled to disk on {{ $labels.instance }}"
           runbook: a-disk-is-full
       - alert: ColdfrontDrainsLag
-        # Many times `coldfront.drain_ms`: raise it with that.
+        # Keep this threshold well above `coldfront.drain_ms`.
         expr: time() - (coldfront_delta_oldest_timestamp_seconds > 0) > 600
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.table }} has rows that have waited for the lake for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.table }} has had undrained rows for {{ $value | humanizeDuration }}"
           runbook: rows-do-not-reach-the-lake
       - alert: ColdfrontArchiverFails
         expr: increase(coldfront_archiver_failures_total[6h]) > 1
         labels:
           severity: warning
         annotations:
-          summary: "The archiver fails{{ with $labels.table }} on {{ . }}{{ end }}; `coldfront-archiver status` says why"
+          summary: "The archiver is failing{{ with $labels.table }} on {{ . }}{{ end }}; `coldfront-archiver status` shows the cause"
           runbook: the-archiver-fails-or-lags
       - alert: ColdfrontArchiveLag
         expr: coldfront_archiver_lag_seconds > 2 * 86400
@@ -73,21 +73,21 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.table }} has rows that should have been cold for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.table }} is overdue for archiving by {{ $value | humanizeDuration }}"
           runbook: the-archiver-fails-or-lags
       - alert: ColdfrontArchiverIdle
         expr: time() - coldfront_archiver_last_success_timestamp_seconds > 2 * 86400
         labels:
           severity: critical
         annotations:
-          summary: "No pass over {{ $labels.table }} has succeeded for {{ $value | humanizeDuration }}; it will lack partitions for new rows"
+          summary: "No pass over {{ $labels.table }} has succeeded for {{ $value | humanizeDuration }}; it will run out of partitions for new rows"
           runbook: the-archiver-fails-or-lags
       - alert: ColdfrontCompactorFails
         expr: increase(coldfront_compactor_failures_total[6h]) > 1
         labels:
           severity: warning
         annotations:
-          summary: "The compactor fails{{ with $labels.table }} on {{ . }}{{ end }}{{ with $labels.task }}, task {{ . }}{{ end }}"
+          summary: "The compactor is failing{{ with $labels.table }} on {{ . }}{{ end }}{{ with $labels.task }}, task {{ . }}{{ end }}"
           runbook: the-compactor-fails
       - alert: ColdfrontCompactorIdle
         expr: time() - coldfront_compactor_last_success_timestamp_seconds{task="compact"} > 86400

@@ -1,4 +1,4 @@
-"""Draws ops/monitoring/coldfront.json with what Prometheus has of a server at work, for docs/operations.md.
+"""Renders ops/monitoring/coldfront.json for the documentation, using the metrics of a server under load.
 
     dashboard.py docs/images/dashboard.svg        BENCH_SECONDS=150
 """

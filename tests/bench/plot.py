@@ -1,4 +1,4 @@
-"""Draws what queries.py measured, for docs/performance.md: the time of each query against DuckDB's.
+"""Plots the results of queries.py for the documentation, comparing each query's time with DuckDB's.
 
     plot.py .local/bench/tpch-….json docs/images/tpch.svg
 """

@@ -1,10 +1,11 @@
-"""The queries of a benchmark three ways, in turns: DuckDB on the Iceberg tables, the heap with its usual indexes, and the same
-Iceberg tables through PostgreSQL.
+"""Runs a benchmark's queries in three alternating ways: in DuckDB on Iceberg tables, on heap tables with the usual
+indexes, and through PostgreSQL on the same Iceberg tables.
 
     queries.py tpch|tpcds|clickbench        BENCH_SCALE=0.5 BENCH_ROUNDS=3 BENCH_QUERIES=1,6 BENCH_TIMEOUT=20
 
-A query that takes longer than the timeout counts as that long. Every answer through PostgreSQL has to be the heap's.
-Prints a table, writes JSON under .local/bench/, and ends with the geometric mean of ours against DuckDB.
+A query that times out is counted at the timeout. Every ColdFront result must match the heap's. The program prints
+a table, writes JSON under .local/bench/, and ends with the geometric mean of ColdFront's times relative to
+DuckDB's.
 """
 
 from __future__ import annotations

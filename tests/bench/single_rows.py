@@ -1,5 +1,4 @@
-"""Transactions of one row each, on a heap, on the write path wal, and on the path lake, where each is an Iceberg commit; and what
-reads cost when rows wait for a drain."""
+"""Measures single-row transactions on a heap table and on both write paths, and the cost of reading undrained rows."""
 
 from __future__ import annotations
 

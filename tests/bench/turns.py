@@ -1,4 +1,5 @@
-"""What turns among servers cost: beside no turns, and beside writers who have the catalog's compare-and-swap alone.
+"""Measures the cost of mesh write locks, compared with a single server and with writers that rely only on the
+catalog's compare-and-swap.
 
     turns.py      BENCH_SECONDS for each measurement of throughput
 
@@ -77,8 +78,8 @@ def main() -> int:
                 db.execute("SELECT coldfront.mesh_leave()")
         of_one, (swaps, refused) = claim(mesh), commits(mesh)
     report([
-        {"what": "a claim on a server of its own, ms", "against": "no claim", "ratio": of_one, "goal": 0.2},
-        {"what": "a claim among three servers, ms", "against": "no claim", "ratio": of_three, "goal": None},
+        {"what": "write lock on a single server, ms", "against": "no lock", "ratio": of_one, "goal": 0.2},
+        {"what": "write lock on three servers, ms", "against": "no lock", "ratio": of_three, "goal": None},
         {"what": "INSERTs a second, six writers on three servers", "against": f"compare-and-swap, {refused:.0f} refused", "ratio": turns / swaps,
          "goal": None, "ours_per_s": turns, "other_per_s": swaps},
     ], "mesh")  # fmt: skip

@@ -1,7 +1,7 @@
-"""What has to hold of the answers that clients were given.
+"""Checks a history of client reads and writes for consistency violations.
 
-A key has one writer, who counts its version up, in two rows and one transaction; so each version that a reader sees says what it
-knows. Times are of one clock.
+Each key has one writer, which increments its version in two rows within one transaction. The version that a
+reader sees therefore identifies the writes visible to it. All timestamps come from one clock.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Clients write on one server and read there, on its standby and on another server of the same lake, with and without tokens,
-while servers, engine and drains are killed. What they were told is checked afterwards: what was acknowledged is there, who has a token for a write sees it, no
-session goes back, and no transaction is seen in part.
+"""Records and checks client histories while servers, engines and drains are killed. Clients write to one server and
+read from it, its standby and a peer, with and without tokens. Acknowledged writes must survive, tokens must be
+honoured, reads in a session must be monotonic, and transactions must be atomic.
 
     histories.py [--seconds N] [--seed S] [--readers N]
 
-The last line says how much was read and how many answers were wrong; the exit code is 1 if one was.
+The last line reports the number of reads and wrong results. The exit status is 1 if any result was wrong.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A PostgreSQL cluster with coldfront preloaded and nothing beside it: no catalog, no object store."""
+"""A PostgreSQL cluster with the embedded lake, which needs no REST catalog or object store."""
 
 from __future__ import annotations
 

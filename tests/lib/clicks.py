@@ -1,4 +1,4 @@
-"""Queries of the 43 shapes that ClickBench has, over made-up page views."""
+"""Queries in the 43 shapes of ClickBench, over synthetic page views."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The objects of the extension in a database: which they are, and how they become those of another build of the same version."""
+"""Lists the extension's objects in a database, and updates them to a different build of the same version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several PostgreSQL servers with one catalog and one object store, each a front to the same tables."""
+"""Several PostgreSQL servers that share the same tables through one catalog and one object store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ports for servers of the tests: free, and nobody else's choice."""
+"""Allocates free ports for test servers without colliding with concurrent test runs."""
 
 from __future__ import annotations
 

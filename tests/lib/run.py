@@ -18,7 +18,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 SOME_TESTS_FAILED = 1
-# More tests than that, in more files, are no accident; a file's tests fail together where their set-up did.
+# More timeouts than this, in more files, indicate a real fault. A file's tests fail together if their fixture does.
 AGAIN_AT_MOST, FILES_AGAIN_AT_MOST = 15, 2
 
 
@@ -44,8 +44,8 @@ def by_accident(failed: list[str]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     # Most tests wait for a lock, a kill or a store rather than for a processor.
-    parser.add_argument("--workers", type=int, default=(os.cpu_count() or 1) + 1, help="how many at a time (%(default)s)")
-    parser.add_argument("--flaky", type=Path, default=Path(os.devnull), help="where to name tests that failed and then passed")
+    parser.add_argument("--workers", type=int, default=(os.cpu_count() or 1) + 1, help="the number of parallel workers (default: %(default)s)")
+    parser.add_argument("--flaky", type=Path, default=Path(os.devnull), help="the file that lists tests that passed only when rerun")
     parser.add_argument("--rootdir", type=Path, default=HERE.parent, help="the directory that test names are relative to")
     known, arguments = parser.parse_known_args()
     root = f"--rootdir={known.rootdir}"

@@ -1,4 +1,4 @@
-"""TPC-H: its tables, its queries, and a few thousand rows on which every query has an answer."""
+"""The TPC-H tables and queries, with a few thousand rows for which every query returns a result."""
 
 from __future__ import annotations
 

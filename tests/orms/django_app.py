@@ -1,4 +1,4 @@
-"""Django as applications use it: django_app.py HOST PORT DATABASE USER. `public.events` is there, and tiered."""
+"""A typical Django application: django_app.py HOST PORT DATABASE USER. It needs the tiered table `public.events`."""
 
 import sys
 from datetime import timedelta

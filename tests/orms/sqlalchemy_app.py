@@ -1,4 +1,4 @@
-"""SQLAlchemy and Alembic as applications use them: sqlalchemy_app.py URL. `public.events` is there, and tiered."""
+"""A SQLAlchemy and Alembic application: sqlalchemy_app.py URL. It needs the tiered table `public.events`."""
 
 import sys
 from datetime import UTC, datetime, timedelta

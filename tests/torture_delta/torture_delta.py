@@ -1,10 +1,10 @@
-"""Kills server, engine, drains and store while writers insert, update and delete rows of the write path wal, and looks for
-each acknowledged row: it is there once, as it was left, for PostgreSQL, its standby, a restored backup and, after a drain, for another
-reader of the lake. A transaction with one snapshot sees one state as long as it goes on.
+"""Kills the server, engine, drains and store while writers modify rows on the `wal` write path. Each acknowledged
+row must appear exactly once, with its latest values, on the primary, on a standby, in a restored backup and,
+after a drain, to another Iceberg reader. A REPEATABLE READ transaction must see one state throughout.
 
     torture_delta.py [--rounds N] [--seed S] [--writers N]
 
-The last line says how many rounds there were and how many went wrong; the exit code is 1 if one did.
+The last line reports the number of rounds and failures. The exit status is 1 if any round failed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Who looks on while things are killed: a transaction that began before, a standby, and a base backup that is restored at the end."""
+"""Observers for the torture test: a long-running transaction, a standby, and a base backup restored at the end."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ class LongReader:
         again = self.read() if self.rows is not None else None
         self.db.close()
         if again is None:
-            return "had to begin anew"
-        return "saw the same again" if again == self.rows else f"{WRONG}: {self.rows} became {again}"
+            return "had to restart"
+        return "saw a stable snapshot" if again == self.rows else f"{WRONG}: {self.rows} became {again}"
 
 
 class Copies:

@@ -2,7 +2,7 @@
 
     torture.py [--rounds N] [--seed S] [--victim server|backend|engine]
 
-The last line says how many rounds there were and how many went wrong; the exit code is 1 if one did.
+The last line reports the number of rounds and failures. The exit status is 1 if any round failed.
 """
 
 from __future__ import annotations
@@ -76,8 +76,8 @@ def trouble(bare: Bare, committed: set[int]) -> str | None:
     heap, *lake = rows(bare)
     for name, found in zip(TABLES[1:], lake, strict=True):
         if found != heap:
-            return f"{name} lacks {sorted(heap - found)} and has {sorted(found - heap)} beyond the heap"
-    return f"committed and gone: {sorted(committed - heap)}" if committed - heap else None
+            return f"{name} lacks {sorted(heap - found)} and has {sorted(found - heap)}, which the heap does not"
+    return f"committed but lost: {sorted(committed - heap)}" if committed - heap else None
 
 
 def torture(bare: Bare, rounds: int, seed: int, victim: str | None = None) -> int:
@@ -114,7 +114,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--victim", choices=VICTIMS, help="kill this in each round, instead of all in turn")
+    parser.add_argument("--victim", choices=VICTIMS, help="the process to kill in every round (default: each in turn)")
     options = parser.parse_args()
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     with Bare(LOCAL / "tests" / f"torture_embedded-{os.getpid()}") as bare:

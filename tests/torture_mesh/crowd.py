@@ -1,9 +1,9 @@
-"""Many writers on three servers, and nothing that goes wrong: every row is there once, nobody is refused, and everybody has a turn.
+"""Runs many writers on three servers without faults. Every row must appear once, and no writer may fail or starve.
 
     crowd.py [--seconds N] [--writers N]
 
-Each writer adds rows to one of two tables, in transactions of their own. The last line says how long they took, and how many things
-were wrong; the exit code is 1 if one was. The longest may take three times as long as the median.
+Each writer inserts into one of two tables. The slowest transaction may take at most three times the median. The
+last line reports the latencies and the number of problems. The exit status is 1 if there were any.
 """
 
 from __future__ import annotations
@@ -55,17 +55,17 @@ class Crowd:
             with self.mesh.connect(server) as db:
                 for table, rows in self.rows.items():
                     if sorted(db.execute(f"SELECT * FROM {table}").fetchall()) != sorted(rows):
-                        told.append(f"server {server + 1} has other rows in {table} than were acknowledged")
+                        told.append(f"server {server + 1} does not have exactly the acknowledged rows in {table}")
         median = statistics.median(self.seconds)
         if max(self.seconds) > 3 * median:
-            told.append(f"somebody waited for {max(self.seconds):.2f} s, where {median:.2f} s are usual")
+            told.append(f"the slowest transaction took {max(self.seconds):.2f} s, but the median is {median:.2f} s")
         return told
 
 
 def main() -> int:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=600)
-    options.add_argument("--writers", type=int, default=4, help="on each server")
+    options.add_argument("--writers", type=int, default=4, help="the number of writers per server")
     chosen = options.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="crowd-", dir=LOCAL))
     directory.chmod(0o755)
@@ -90,7 +90,7 @@ def main() -> int:
     for sentence in told:
         print(sentence)
     took = f"{statistics.median(crowd.seconds) * 1000:.0f} ms each, {max(crowd.seconds) * 1000:.0f} ms at most"
-    print(f"crowd: {len(crowd.seconds)} transactions, {took}, {len(told)} things wrong")
+    print(f"crowd: {len(crowd.seconds)} transactions, {took}, {len(told)} problems")
     return 1 if told else 0
 
 

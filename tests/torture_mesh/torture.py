@@ -1,11 +1,12 @@
-"""Kills, stops, parts or cancels something at a random moment, again and again, while three servers write one table.
+"""Repeatedly kills, pauses, disconnects or cancels a process while three servers write one table.
 
     torture.py [--rounds N] [--seed S] [--victims V,…] [--path lake|wal]
 
-A round has two writers on each server and one victim. They add rows of their own in transactions of one or two statements, and some
-of these add one to a row that all share. Every writer has to finish. Then each row that was acknowledged has to be there once on every
-server, and none that was not, but for those whose COMMIT was cut off; the shared row has every addition. A conflict is an error unless
-servers were stopped or parted. The last line says how many rounds failed; the exit code is 1 if any did. The seed replays victims and delays.
+Each round has one victim and two writers per server. The writers insert rows in transactions of one or two
+statements, some of which also increment a shared row. Every writer must finish. Every server must then have each
+acknowledged row exactly once, and no others except those of an interrupted COMMIT. The shared row must reflect
+every increment. A conflict is an error unless servers were paused or disconnected. The last line reports the
+number of failed rounds, and the exit status is 1 if there were any. The seed reproduces the victims and delays.
 """
 
 from __future__ import annotations
