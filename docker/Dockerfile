@@ -1,11 +1,11 @@
-# PostgreSQL 18 with ColdFront. In the root of the repository:
+# PostgreSQL 18 with ColdFront. Run this in the root of the repository:
 #   docker build -f docker/Dockerfile -t coldfront .
-# With packages that `make package PROFILE=release` made before, which saves compiling them here:
+# To use the packages from an earlier `make package PROFILE=release` instead of compiling:
 #   docker build -f docker/Dockerfile -t coldfront --build-arg PACKAGE=made .
 ARG PACKAGE=built
 
 FROM rust:1.95-bookworm AS compile
-RUN apt-get update && apt-get install -y --no-install-recommends clang dpkg-dev libclang-dev make npm python3-venv && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends clang dpkg-dev g++ libclang-dev make npm python3-venv && rm -rf /var/lib/apt/lists/*
 COPY --from=mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/
 COPY . /src
 WORKDIR /src
@@ -24,7 +24,9 @@ RUN --mount=type=bind,from=package,target=/package \
     apt-get update && apt-get install -y --no-install-recommends ca-certificates \
         /package/coldfront_*.deb "/package/postgresql-$PG_MAJOR-coldfront_"*.deb && rm -rf /var/lib/apt/lists/*
 COPY --chmod=755 docker/initdb.sh /docker-entrypoint-initdb.d/10-coldfront.sh
+# Arguments after the image name replace CMD, so new clusters also preload the library through their configuration file.
+RUN echo "shared_preload_libraries = 'coldfront'" >>"/usr/share/postgresql/$PG_MAJOR/postgresql.conf.sample"
 USER postgres
-# The server alone: an outage of the lake is no reason to restart it.
+# Only the server is checked, because a lake outage is no reason to restart it.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["pg_isready", "--quiet", "--host=127.0.0.1"]
 CMD ["postgres", "-c", "shared_preload_libraries=coldfront"]

@@ -1,4 +1,4 @@
-# Lakekeeper as the catalog instead of SeaweedFS's own, in addition to compose.yml; LAKEKEEPER_IMAGE names its image.
+# Extends compose.yml to use Lakekeeper instead of SeaweedFS's catalog. Set LAKEKEEPER_IMAGE to its image.
 #   LAKEKEEPER_IMAGE=… docker compose -f docker/compose.yml -f docker/compose.lakekeeper.yml up --build --wait
 x-lakekeeper: &lakekeeper
   image: ${LAKEKEEPER_IMAGE:?the image of Lakekeeper}
@@ -24,6 +24,7 @@ services:
   lakekeeper-db:
     image: postgres:18-bookworm
     environment: {POSTGRES_PASSWORD: postgres}
+    volumes: ["catalog:/var/lib/postgresql"]
     healthcheck: {test: ["CMD", "pg_isready", "--host=127.0.0.1"], interval: 2s, start_period: 30s}
 
   lakekeeper-migrate:
@@ -37,7 +38,7 @@ services:
     depends_on: {lakekeeper-migrate: {condition: service_completed_successfully}}
     healthcheck: {test: ["CMD", "/home/nonroot/lakekeeper", "healthcheck"], interval: 2s, start_period: 30s}
 
-  # The bucket, and the warehouse in it. Both may be there already.
+  # These two services create the bucket and the warehouse unless they already exist.
   bucket:
     image: chrislusf/seaweedfs:4.48
     depends_on: {seaweedfs: {condition: service_healthy}}
@@ -49,10 +50,15 @@ services:
     entrypoint: ["sh", "-euc"]
     command:
       - |
-        post() { curl --silent --output /dev/null --write-out '%{http_code}\n' --json "$$2" "http://lakekeeper:8181/management/v1/$$1"; }
-        post bootstrap '{"accept-terms-of-use": true}'
+        post() { curl --silent --show-error --fail-with-body --json "$$2" "http://lakekeeper:8181/management/v1/$$1"; }
+        if curl --silent --fail --output /dev/null 'http://lakekeeper:8181/catalog/v1/config?warehouse=lake'; then exit 0; fi
+        # A repeated bootstrap is rejected. Any other problem also fails the next request.
+        post bootstrap '{"accept-terms-of-use": true}' || true
         post warehouse '{"warehouse-name": "lake", "project-id": "00000000-0000-0000-0000-000000000000",
           "storage-profile": {"type": "s3", "bucket": "warehouse", "endpoint": "http://seaweedfs:8333", "region": "us-east-1",
                               "path-style-access": true, "flavor": "s3-compat", "sts-enabled": false},
           "storage-credential": {"type": "s3", "credential-type": "access-key",
                                  "access-key-id": "coldfront", "secret-access-key": "change-this-key"}}'
+
+volumes:
+  catalog:

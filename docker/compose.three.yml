@@ -1,4 +1,4 @@
-# Three servers that write one lake, in addition to compose.yml:
+# Extends compose.yml to three servers that write to one lake:
 #   docker compose -f docker/compose.yml -f docker/compose.three.yml up --build --wait
 #   psql postgres://postgres:postgres@127.0.0.1:5433/app      # the second; 5434 is the third
 services:
@@ -59,7 +59,7 @@ services:
         SQL
         done
 
-  # `up --wait` takes the end of a container for a failure unless another one waits for that.
+  # `up --wait` treats a container's exit as a failure unless another service depends on its completion.
   prometheus:
     depends_on: {mesh: {condition: service_completed_successfully}}
 

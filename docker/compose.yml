@@ -1,7 +1,7 @@
 # One server with a lake (SeaweedFS: object store and Iceberg catalog), Prometheus and Grafana.
 #   docker compose -f docker/compose.yml up --build --wait
 #   psql postgres://postgres:postgres@127.0.0.1:5432/app
-# The passwords are for trying it on one machine; only loopback addresses are published.
+# The passwords are for local testing only. Ports are published only on loopback addresses.
 name: coldfront
 
 services:
@@ -37,7 +37,7 @@ services:
       CATALOG_SECRET: change-this-key
     configs: [{source: programs, target: /etc/coldfront/compose.toml}]
     volumes: ["data:/var/lib/postgresql"]
-    # PostgreSQL's own, Prometheus and Grafana, which share its network: /metrics is on loopback addresses.
+    # Prometheus and Grafana share this container's network, because /metrics listens only on loopback addresses.
     ports: ["127.0.0.1:5432:5432", "127.0.0.1:9090:9090", "127.0.0.1:3000:3000"]
     stop_grace_period: 1m
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the extension in a new database, and gives it the credentials of the lake where the environment has them:
+# Creates the extension in a new database, and sets the lake's credentials from these variables if they are present:
 # S3_ACCESS_KEY, S3_SECRET_KEY, S3_ENDPOINT, S3_REGION; CATALOG_ID, CATALOG_SECRET, CATALOG_TOKEN_URL.
-# A name that ends with _FILE says in which file the value is, as for POSTGRES_PASSWORD_FILE.
+# Append _FILE to a name to read the value from a file, as with POSTGRES_PASSWORD_FILE.
 set -euo pipefail
 
 value() { # NAME DEFAULT

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes Debian packages for PostgreSQL 18, or package.sh 17 or 16, as Debian and its repositories install it: `coldfront` has the
-# programs, which servers of all versions share, and postgresql-18-coldfront the extension. Beside them a tar archive of both.
-# The files are those that `make install` put into .local/pg18; another version's library is built, and tried, by ops/dev/smoke.sh.
-# Only PROFILE=release compresses them. The last lines name the three files.
+# package.sh [18|17|16] builds two Debian packages and a tar archive of both, using Debian's PostgreSQL layout. The
+# package `coldfront` contains the programs, which all server versions share, and postgresql-NN-coldfront contains the
+# extension. The files come from `make install`; ops/dev/smoke.sh builds and tests the library for versions other than
+# 18. The output is compressed only with PROFILE=release. The last three lines printed are the file names.
 set -euo pipefail
 umask 022
 # shellcheck source=ops/dev/env.sh
@@ -27,7 +27,7 @@ put() {
     mkdir -p "$to"
     install -m "$mode" "${@:1:$#-1}" "$to"
 }
-# Large files that stay as they are need not be copied.
+# Large files that will not be modified are hard-linked if possible.
 put_large() {
     mkdir -p "$tree/${*: -1}"
     cp --link "${@:1:$#-1}" "$tree/${*: -1}" 2>/dev/null || put 644 "$@"
@@ -36,12 +36,12 @@ link() { # TARGET PLACE
     mkdir -p "$(dirname "$tree/$2")"
     ln -s "$1" "$tree/$2"
 }
-begin() { # KIND: of ops/package/
+begin() { # KIND: a directory in ops/package/
     tree=$OUT/$1
     rm -rf "$tree"
     mkdir -p "$tree/DEBIAN"
 }
-# package KIND FILE…: the files are what has been linked. Of libc, the version counts.
+# package KIND FILE…: builds a package. The binaries FILE… determine the required libc version.
 package() {
     local kind=$1 name file glibc part
     shift
@@ -53,7 +53,7 @@ package() {
     chmod 755 "$tree"/DEBIAN/p*
     name=$(sed -n 's/^Package: //p' "$tree/DEBIAN/control")
     file=$OUT/${name}_$version-1_amd64.deb
-    rm -f "$OUT/${name}"_*.deb # of an older version too: docker/Dockerfile installs what is there
+    rm -f "$OUT/${name}"_*.deb # Remove older versions too, because docker/Dockerfile installs every package here.
     dpkg-deb --root-owner-group "$compression" --build "$tree" "$file" >/dev/null
     echo "$file"
 }
@@ -67,7 +67,7 @@ for program in engine archiver compactor; do
 done
 strip --strip-unneeded "$tree/$home"/bin/*
 put_large "$PG_HOME/lib/libduckdb.so" $home/lib
-# DuckDB checks the signatures of these: they stay as they are.
+# These must not be stripped, because DuckDB verifies their signatures.
 extensions=duckdb/v$DUCKDB_VERSION/$DUCKDB_PLATFORM
 put_large "$PG_HOME/share/coldfront/$extensions"/*.duckdb_extension "$home/$extensions"
 

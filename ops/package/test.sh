@@ -1,20 +1,21 @@
 #!/usr/bin/env bash
-# Installs the packages of `make package` in a fresh Debian, as root: dpkg -i, a server that runs tests/smoke.sql,
-# an upgrade, dpkg --purge.
-# test.sh 18 17 16 has them for three versions of PostgreSQL beside each other.
-# The servers are packages made here of .local/pg18 and so on, laid out as Debian does it.
+# Tests the packages in a fresh Debian system, as root. It installs them, runs tests/smoke.sql, upgrades them and purges
+# them. `test.sh 18 17 16` installs three PostgreSQL versions side by side. The server packages are built here from
+# .local/pgNN, in Debian's layout.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
 # shellcheck source=ops/dev/try.sh
 source "$ROOT/ops/dev/try.sh"
 need_deps
-[ "$(id -u)" = 0 ] || { echo "only root can make a Debian system" >&2; exit 1; }
+[ "$(id -u)" = 0 ] || { echo "this test must run as root to create a Debian system" >&2; exit 1; }
 command -v debootstrap >/dev/null || { apt-get update -q && apt-get install -y -q debootstrap; } >/dev/null
 
 versions=("${@:-18}")
 export OUT=${OUT:-$LOCAL/package}
-base=$CACHE/debian-bookworm.tar
+# The name of the cached system depends on its packages.
+included=ca-certificates,libxml2,libgssapi-krb5-2,libreadline8,libzstd1,liblz4-1,libssl3,tzdata
+base=$CACHE/debian-bookworm-$(sha256sum <<<$included | cut -c1-8).tar
 system=$(mktemp -d "${TMPDIR:-/var/tmp}/coldfront-package.XXXXXX")
 chmod 755 "$system"
 leave() {
@@ -25,7 +26,7 @@ trap leave EXIT
 
 mkdir -p "$OUT"
 if [ ! -f "$base" ]; then
-    debootstrap --variant=minbase --include=libxml2,libgssapi-krb5-2,libreadline8,libzstd1,liblz4-1,libssl3,tzdata bookworm "$system" >"$OUT/debootstrap.log"
+    debootstrap --variant=minbase --include=$included bookworm "$system" >"$OUT/debootstrap.log"
     tar --directory "$system" --create --file "$base.new" .
     mv "$base.new" "$base"
 else
@@ -33,7 +34,8 @@ else
 fi
 mountpoint -q "$system/proc" || mount -t proc proc "$system/proc"
 
-# server_package VERSION: PostgreSQL alone. It looks for time zones where it was installed, so that place leads to the new one.
+# server_package VERSION: packages PostgreSQL itself. It looks for time zones under its original prefix, so that path
+# becomes a link to the new one.
 server_package() {
     local from=$LOCAL/pg$1 tree=$system/postgres lib=usr/lib/postgresql/$1 share=usr/share/postgresql/$1
     mkdir -p "$tree/DEBIAN" "$tree/$lib" "$tree/$share" "$tree/$LOCAL"
@@ -69,11 +71,11 @@ done
 echo '# changed' >>"$system/etc/coldfront/coldfront.toml"
 install_them
 tail -1 "$system/etc/coldfront/coldfront.toml" | grep -qx '# changed' || { echo "an upgrade changed the configuration" >&2; exit 1; }
-grep -q 'ALTER EXTENSION coldfront UPDATE' "$OUT/dpkg.log" || { echo "an upgrade does not say what is left to do" >&2; exit 1; }
+grep -q 'ALTER EXTENSION coldfront UPDATE' "$OUT/dpkg.log" || { echo "the upgrade did not mention ALTER EXTENSION" >&2; exit 1; }
 rm "$system"/*.deb
 
 ours=("${versions[@]/%/-coldfront}")
 inside dpkg --purge "${ours[@]/#/postgresql-}" coldfront >>"$OUT/dpkg.log" 2>&1
 left=$(cd "$system" && find usr etc var/lib -name '*coldfront*' -not -path 'var/lib/dpkg/*')
-[ -z "$left" ] || { echo "the packages left: $left" >&2; exit 1; }
+[ -z "$left" ] || { echo "files remain after the purge: $left" >&2; exit 1; }
 echo "package: upgraded and purged"
