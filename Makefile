@@ -1,4 +1,4 @@
-# Every target is one line; what it does is a script in ops/dev/ or a program in tests/.
+# Each target calls a script in ops/ or a program in tests/.
 # PROFILE=release builds and installs optimised programs.
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
@@ -8,59 +8,59 @@ BENCHES = $(filter compact archive turns,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))
 export PROFILE COLDFRONT_CACHE MODE DIR
 
-help: ## this list
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 18
+help: ## list the targets
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
 deps: ## fetch PostgreSQL 18, DuckDB, SeaweedFS and the Python packages into .local/
 	@ops/dev/deps.sh
 build: deps ## build the extension and the programs
 	@ops/dev/build.sh
-install: build ## put them into .local/pg18
+install: build ## install the extension and the programs in .local/pg18
 	@ops/dev/install.sh
 .PHONY: package
-package: install ## Debian packages and a tar archive for stock PostgreSQL 18, or VERSION=17 or 16, in .local/package; with PROFILE=release
+package: install ## build Debian packages and a tar archive in .local/package; VERSION=18|17|16 PROFILE=release
 	@ops/package/package.sh $(VERSION)
 .PHONY: test-package
-test-package: install ## install them in a fresh Debian, as root; VERSION="18 17 16" beside each other
+test-package: install ## test the packages in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side
 	@ops/package/test.sh $(VERSION)
-up: install ## start the local stack and write .local/env
+up: install ## start the local stack (PostgreSQL, S3 and a REST catalog) and write .local/env
 	@ops/dev/stack.sh up
-down: ## stop it
+down: ## stop the stack
 	@ops/dev/stack.sh down
-status: ## say what runs
+status: ## show which parts of the stack are running
 	@ops/dev/stack.sh status
-reset: ## stop it and delete its data
+reset: ## stop the stack and delete its data
 	@ops/dev/stack.sh reset
-psql: ## connect to it
+psql: ## connect to the stack's database
 	@ops/dev/stack.sh psql
-demo: up ## a real data set in a decoupled and in a tiered table, step by step
-	@ops/demo/demo.sh
-test: deps ## everything that CI runs
+demo: ## show USING iceberg and tiering on a temporary server with the embedded lake; PSQL=1 then opens psql
+	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
+test: deps ## run everything that CI runs
 	@ops/dev/test.sh
-twin: up ## twin scripts; DIR= another directory, MODE=decoupled|tiered|heap
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|tiered|heap
 	@ops/dev/twin.sh
-torture: install ## kill things while partitions move to Iceberg; ROUNDS= SEED=
+torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
-torture-compactor: install ## kill the compactor while writers work; ROUNDS= SEED= INSERTS=
+torture-compactor: install ## kill the compactor during concurrent writes; ROUNDS= SEED= INSERTS=
 	@.local/venv/bin/python tests/torture_compactor/torture.py --rounds $(or $(ROUNDS),100) --inserts $(or $(INSERTS),5000) $(if $(SEED),--seed $(SEED))
-torture-embedded: install ## kill a server while it commits to heap and embedded lake; ROUNDS= SEED= VICTIM=server|backend|engine
+torture-embedded: install ## kill a server while it commits to the heap and the embedded lake; ROUNDS= SEED= VICTIM=server|backend|engine
 	@.local/venv/bin/python tests/torture_embedded/torture.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
-torture-delta: install ## kill server, engine, drains and store while rows of the write path wal change, beside a standby and a backup; ROUNDS= SEED=
+torture-delta: install ## kill the server, engine, drains and store during wal-path writes, with a standby and a backup; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
-histories: install ## what clients are told on a server, its standby and another server while things are killed; SECONDS= SEED=
+histories: install ## check consistency across a primary, a standby and a peer while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
-torture-mesh: install ## kill and stop things while three servers write one table; ROUNDS= SEED= WRITE_PATH=lake|wal
+torture-mesh: install ## kill and pause processes while three servers write one table; ROUNDS= SEED= WRITE_PATH=lake|wal
 	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
-crowd: install ## many writers on three servers, each of whom has to have a turn; SECONDS=
+crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture_mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## random statements and queries on cold tables and on a heap; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY=
+fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY=
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
-bench: ## side-by-side ratios against heap, postgres_fdw and a plain server; WHAT=writes|scan|point|compact|archive|turns|tpch|tpcds|clickbench
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|scan|point|compact|archive|turns|tpch|tpcds|clickbench
 	@PROFILE=release $(MAKE) install && $(BENCH)
-model: deps ## check the protocol of several servers in all orders of events, for minutes
+model: deps ## model-check the multi-server write lock protocol (takes minutes)
 	@source ops/dev/env.sh && cargo test --locked --release -p coldfront-bakery --test model -- --ignored --nocapture
 .PHONY: smoke
-smoke: install ## build for PostgreSQL VERSION=17 or 16, and try each kind of statement there
+smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test
 	@ops/dev/smoke.sh $(VERSION)
-lint: deps ## formatting and lints
+lint: deps ## check formatting, lints, banned crates and licences
 	@ops/dev/lint.sh

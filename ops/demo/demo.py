@@ -5,19 +5,13 @@ demo.py DIRECTORY, which holds flights.csv and airlines.csv. Connects by PGHOST,
 
 from __future__ import annotations
 
-import json
-import os
 import sys
 import time
 from pathlib import Path
 
 import psycopg
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/lib"))
-
-import embedded  # noqa: E402
-import lake  # noqa: E402
-import tiered  # noqa: E402
+import tiered
 
 COLUMNS = [
     ("year", "smallint"), ("month", "smallint"), ("day", "smallint"),
@@ -67,106 +61,70 @@ class Demo:
             print(f"    -> {cursor.statusmessage}, {(time.monotonic() - started) * 1000:,.0f} ms")
 
 
-def start_afresh(demo: Demo) -> None:
-    """An earlier run may have left its tables."""
-    left = "SELECT count(*) FROM pg_class WHERE oid = to_regclass('public.flights')"
-    if demo.value(left):
-        demo.db.execute("SELECT coldfront.drop_iceberg_table('public', 'flights', true)")
-    demo.db.execute("DROP TABLE IF EXISTS public.airlines")
-
-
 def create_and_load(demo: Demo, data: Path) -> None:
-    demo.say("A table that lives in Iceberg, partitioned by month; and an ordinary one beside it")
-    columns = json.dumps([{"name": name, "type": kind} for name, kind in COLUMNS]).replace("}, {", "},\n    {")
-    demo.run(f"SELECT coldfront.create_iceberg_table('public', 'flights', '{columns}', array['month(time_hour)'])")
+    demo.say("Create an Iceberg table, partitioned by month, and an ordinary table")
+    demo.run("CREATE EXTENSION coldfront")
+    columns = ",\n    ".join(", ".join(map(" ".join, COLUMNS[i : i + 4])) for i in range(0, len(COLUMNS), 4))
+    demo.run(f"CREATE TABLE flights (\n    {columns}\n) USING iceberg WITH (partition_by = 'month(time_hour)')")
     demo.run("CREATE TABLE airlines (carrier char(2) PRIMARY KEY, name text NOT NULL)")
-    demo.say("Loading both with COPY, as any PostgreSQL tool would")
+    demo.say("Load both tables with COPY")
     demo.copy("flights", data / "flights.csv", "FORMAT csv, HEADER, NULL 'NA'")
     demo.copy("airlines", data / "airlines.csv", "FORMAT csv, HEADER")
+    demo.say("New rows move to Iceberg in the background; drain() moves any remaining ones now")
+    demo.run("SELECT coldfront.drain('flights')")
 
 
 def read(demo: Demo) -> None:
-    demo.say("Plain SQL over it")
+    demo.say("Query the Iceberg table with ordinary SQL")
     demo.run("SELECT count(*), min(time_hour), max(time_hour), count(DISTINCT dest) FROM flights")
     demo.run(
         "SELECT date_trunc('month', time_hour) AS month, count(*) AS flights, round(avg(dep_delay), 1) AS mean_delay_min\n"
         "FROM flights GROUP BY 1 ORDER BY 1"
     )
-    demo.say("Joined with the heap table")
+    demo.say("Join it with the heap table")
     demo.run(
         "SELECT a.name, count(*) AS flights, round(avg(f.arr_delay), 1) AS mean_delay_min\n"
         "FROM flights f JOIN airlines a USING (carrier) WHERE f.dest = 'LAX' AND f.time_hour >= '2013-06-01'\n"
         "GROUP BY a.name ORDER BY flights DESC LIMIT 5"
     )
-    demo.say("What is left to the engine, and what PostgreSQL does itself")
+    demo.say("EXPLAIN shows which part of a query is pushed down to the engine")
     demo.run("EXPLAIN (COSTS OFF) SELECT dest, max(distance) FROM flights WHERE month = 7 AND dep_delay > 60 GROUP BY dest")
 
 
 def write(demo: Demo) -> None:
-    demo.say("UPDATE and DELETE: exact counts, one Iceberg snapshot each")
+    demo.say("Update, delete and insert rows")
     demo.run("UPDATE flights SET dep_delay = 0 WHERE dep_delay < 0 AND month = 1")
     demo.run("DELETE FROM flights WHERE dep_time IS NULL")
     demo.run("INSERT INTO flights (year, month, day, carrier, flight, origin, dest, time_hour)\n"
              "VALUES (2013, 12, 31, 'ZZ', 1, 'JFK', 'SFO', '2013-12-31 23:00') RETURNING carrier, flight, time_hour")  # fmt: skip
     demo.say("A transaction that is rolled back leaves nothing behind")
     demo.run("BEGIN")
-    demo.run("DELETE FROM flights WHERE time_hour >= '2013-07-01'")
+    demo.run("DELETE FROM flights WHERE time_hour >= '2013-12-24'")
     demo.run("SELECT count(*) FROM flights")
     demo.run("ROLLBACK")
     demo.run("SELECT count(*) FROM flights")
 
 
-def read_elsewhere(demo: Demo) -> None:
-    demo.say("The same table read by pyiceberg, which has never heard of PostgreSQL")
-    reference = demo.value("SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = 'public' AND table_name = 'flights'")
-    table = lake.load(lake.catalog(), reference)
-    rows = table.scan(selected_fields=("distance", "dep_delay")).to_arrow()
-    there = (rows.num_rows, sum(d for d in rows["distance"].to_pylist() if d is not None))
-    here = demo.db.execute("SELECT count(*), sum(distance) FROM flights").fetchone()
-    demo.table(["", "rows", "sum of distance"], [("PostgreSQL", *here), ("pyiceberg", *there)])
-    if tuple(here) != there:
-        raise SystemExit("the two do not agree")
-    demo.say("What it cost")
-    snapshots = table.inspect.snapshots().to_pylist()
-    demo.table(
-        ["snapshot", "operation", "rows added", "rows deleted"],
-        [
-            (s["snapshot_id"], s["operation"], changed(s, "added-records"), changed(s, "added-position-deletes"))
-            for s in snapshots
-        ],
-    )
-    prefix = table.location().removeprefix(f"s3://{os.environ['WAREHOUSE']}/") + "/"
-    found = lake.objects(prefix)
-    data = {name: size for name, size in found.items() if name.startswith(prefix + "data/")}
-    demo.table(
-        ["", "files", "bytes"],
-        [("data", len(data), f"{sum(data.values()):,}"), ("metadata", len(found) - len(data), f"{sum(found.values()) - sum(data.values()):,}")],
-    )
-
-
-def changed(snapshot: dict, key: str) -> str:
-    return dict(snapshot["summary"]).get(key, "")
+def show_files(demo: Demo) -> None:
+    demo.say("Other Iceberg clients can open the table through its metadata file")
+    demo.run("SELECT coldfront.drain('flights')")
+    demo.run("SELECT table_name, metadata_location FROM coldfront_catalog.iceberg_tables")
 
 
 def main(data: Path) -> None:
-    embedded.prepare()
-    with psycopg.connect(dbname=embedded.DATABASE, autocommit=True) as db:
-        embedded.show(Demo(db))
     with psycopg.connect(autocommit=True) as db:
         demo = Demo(db)
-        start_afresh(demo)
         create_and_load(demo, data)
         read(demo)
         write(demo)
-        read_elsewhere(demo)
-        tiered.start_afresh(demo)
+        show_files(demo)
         tiered.create_and_load(demo, COLUMNS, data)
         tiered.archive(demo)
         tiered.write(demo)
         tiered.expire(demo)
-    psql = f"{os.environ['PG_BIN']}/psql -h {os.environ['PGHOST']} -p {os.environ['PGPORT']} -U {os.environ['PGUSER']} {os.environ['PGDATABASE']}"
-    demo.say("The stack is up. To look around:")
-    print(f"  {psql}\n  make down stops it.")
+        flights, trips, hot = (demo.value(f"SELECT count(*) FROM {table}") for table in ("flights", "trips", "_trips"))
+    demo.say("This server is temporary. To explore its tables in psql, run `make demo PSQL=1`")
+    print(f"demo: {flights} rows in the Iceberg table; {hot} hot and {trips - hot} cold rows in the tiered table")
 
 
 if __name__ == "__main__":

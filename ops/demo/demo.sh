@@ -1,8 +1,32 @@
 #!/usr/bin/env bash
-# The main job on real data, step by step, against the stack of `make up`.
+# Runs the demo on a temporary server with the embedded lake. With PSQL=1, it opens psql before removing the server.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
 need_deps
-source "$LOCAL/env"
-exec "$LOCAL/venv/bin/python" "$ROOT/ops/demo/demo.py" "$LOCAL/flights"
+
+# The user's connection settings must not redirect the demo to a different server.
+for name in $(compgen -e | grep -E '^(PG[A-Z]|COLDFRONT_(ARCHIVER|CONFIG))'); do
+    unset "$name"
+done
+# Socket paths have a length limit, so TMPDIR is not used.
+directory=$(mktemp -d /tmp/coldfront-demo.XXXXXX)
+export PG_BIN=$PG_HOME/bin PGHOST=$directory PGPORT=5432 PGUSER=postgres PGDATABASE=postgres
+as_server=(env --chdir="$directory" HOME="$directory" LD_LIBRARY_PATH="$PG_HOME/lib" TZ=UTC)
+if [ "$(id -u)" = 0 ]; then
+    chown coldfront: "$directory"
+    as_server=(setpriv --reuid=coldfront --regid=coldfront --clear-groups "${as_server[@]}")
+fi
+clean_up() {
+    [ $? = 0 ] || [ ! -f "$directory/log" ] || tail -20 "$directory/log" >&2
+    [ ! -f "$directory/data/postmaster.pid" ] || "${as_server[@]}" "$PG_BIN/pg_ctl" -D data -m fast --silent stop
+    rm -rf "$directory"
+}
+trap clean_up EXIT
+
+"${as_server[@]}" "$PG_BIN/initdb" -D data -A trust -U postgres -E UTF8 --no-sync \
+    --locale-provider=builtin --locale=C.UTF-8 -c listen_addresses= -c unix_socket_directories="$directory" \
+    -c shared_preload_libraries=coldfront -c coldfront.warehouse="$directory/warehouse" >/dev/null
+"${as_server[@]}" "$PG_BIN/pg_ctl" -D data -l log --silent start
+"$LOCAL/venv/bin/python" -u "$ROOT/ops/demo/demo.py" "${1:-$LOCAL/flights}"
+[ "${PSQL:-}" != 1 ] || "$PG_BIN/psql"

@@ -33,13 +33,6 @@ def days_since(day: date) -> str:
     return f"{(date.today() - day).days} days"
 
 
-def start_afresh(demo) -> None:
-    """An earlier run may have left its table."""
-    if demo.value("SELECT count(*) FROM coldfront.tiered_views WHERE schema_name = 'public' AND table_name = 'trips'"):
-        demo.db.execute("SELECT coldfront.drop_iceberg_table('public', 'trips', true)")
-    demo.db.execute("DELETE FROM coldfront.partition_config WHERE table_name = 'trips'; DROP TABLE IF EXISTS public.trips")
-
-
 def create_and_load(demo, columns: list[tuple[str, str]], data: Path) -> None:
     demo.say("Tiering: an ordinary partitioned table, a month in each partition")
     defined = ", ".join(f"{name} {kind}{' NOT NULL' if name == 'time_hour' else ''}" for name, kind in columns)

@@ -7,7 +7,7 @@ need_deps
 cd "$ROOT"
 [ -d "$CARGO_TARGET_DIR/$PROFILE/deps" ] || {
     case $PROFILE in debug) minutes=10 ;; *) minutes=35 ;; esac
-    echo "build: the first one compiles some 440 crates, about $((minutes * 2 / $(nproc) + 1)) minutes on this machine; later ones take seconds"
+    echo "build: the first build compiles over 400 crates and takes about $((minutes * 2 / $(nproc) + 1)) minutes on this machine; later builds take seconds"
 }
 compile_with env
 exec cargo build --locked --workspace "${CARGO_PROFILE[@]}"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts what `make build` made into .local/pg18. Each file is replaced by a rename: a running server may have it mapped.
+# Installs the build in .local/pg18. Files are replaced by renaming, because a running server may have them mapped.
 set -euo pipefail
 umask 022
 # shellcheck source=ops/dev/env.sh
@@ -11,7 +11,7 @@ library_dir=$("$PG_HOME/bin/pg_config" --pkglibdir)
 extension_dir=$("$PG_HOME/bin/pg_config" --sharedir)/extension
 version=$(sed -n "s/^default_version *= *'\(.*\)'/\1/p" "$ROOT/extension/coldfront.control")
 
-# put MODE FROM TO: nothing is done where it is there already.
+# put MODE FROM TO: installs a file unless it is unchanged.
 put() {
     [ -f "$2" ] || {
         echo "install: $2 is missing; run \`make build\` (PROFILE=$PROFILE)" >&2
@@ -34,7 +34,7 @@ put_sql() { # FILE FROM…
     cat -- "$@" >"$script"
     put 644 "$script" "$extension_dir/$file"
 }
-# The installation script can be run over an older version: an update is what that needs to be told, and then the same script.
+# An update script consists of the version's migration statements followed by the installation script.
 LC_ALL=C
 parts=("$ROOT"/extension/sql/*.sql)
 put_sql "coldfront--$version.sql" "${parts[@]}"

@@ -1,14 +1,21 @@
 #!/usr/bin/env bash
-# Formatting and lints, warnings are errors. `lint.sh --uncompiled` leaves out what the build of `make test` finds as well.
+# Checks formatting, lints and dependencies. Warnings are errors.
+# --uncompiled skips clippy, which `make test` runs as part of its build.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"
+# shellcheck source=ops/dev/packages.sh
+source "$ROOT/ops/dev/packages.sh"
 need_deps
 cd "$ROOT"
 cargo fmt --all --check
+CARGO_DENY=0.19.0
+deny_home=$LOCAL/cargo-deny-$CARGO_DENY
+[ -x "$deny_home/bin/cargo-deny" ] || conda_packages "$deny_home" "cargo-deny=$CARGO_DENY"
+"$deny_home/bin/cargo-deny" --locked --workspace --log-level error check bans licenses
 [ "${1:-}" = --uncompiled ] || cargo clippy --locked --workspace --all-targets -- -D warnings
 "$LOCAL/venv/bin/python" -m compileall -q tests ops
-# Python files of before the linter are listed, and left as they are.
+# The listed files predate the linter. tests/test_dev_scripts.py keeps that list from growing.
 mapfile -t linted < <(git ls-files '*.py' | grep -vxFf ops/dev/python-without-lint.txt)
 "$LOCAL/venv/bin/ruff" check --quiet "${linted[@]}"
 mapfile -t sources < <(printf '%s\n' "${linted[@]}" | grep -v '^tests/')

@@ -1,4 +1,4 @@
-# Packages of Debian and of conda-forge, for the scripts that fetch things; sourced, never run.
+# Functions that install Debian and conda-forge packages. Other scripts source this file.
 
 say() { echo "deps: $*"; }
 die() {
@@ -6,17 +6,17 @@ die() {
     exit 1
 }
 
-# Installed when we may, named when we may not.
+# Installs Debian packages if run as root. Otherwise it fails and prints the command to run.
 install_packages() {
     [ $# -gt 0 ] || return 0
     [ "$(id -u)" = 0 ] || die "Debian packages are missing; as root: apt-get install $*"
-    command -v apt-get >/dev/null || die "please install these packages or what corresponds to them: $*"
+    command -v apt-get >/dev/null || die "please install these packages or their equivalents: $*"
     say "installing $*"
     local log=$LOCAL/apt.log
     mkdir -p "$LOCAL"
     apt_install "$@" >"$log" 2>&1 || { apt-get update >>"$log" 2>&1 && apt_install "$@" >>"$log" 2>&1; } || {
         tail -5 "$log" >&2
-        die "apt-get could not install $*; the whole story is in $log"
+        die "apt-get could not install $*; see $log"
     }
 }
 
@@ -24,7 +24,7 @@ apt_install() { DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-r
 
 conda_tool() { command -v micromamba || command -v mamba || command -v conda; }
 
-# conda_packages DIRECTORY PACKAGE…: programs of conda-forge, with the libraries that they need, in place of the directory.
+# conda_packages DIRECTORY PACKAGE…: replaces the directory with a conda-forge environment that has these packages.
 conda_packages() {
     local tool directory=$1
     shift

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the extension for another version of PostgreSQL and runs tests/smoke.sql on it: smoke.sh 17, or 16.
-# The server is that of PG_CONFIG, or conda-forge's, which comes to .local/. Programs and DuckDB are those of
+# It uses the installation of PG_CONFIG, or fetches one from conda-forge into .local/. The programs and DuckDB come from
 # `make install`.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# stack.sh up|down|status|psql|env|reset: the local stack of `make up`; what it is made of is in tests/lib/stack.py.
+# stack.sh up|down|status|psql|env|reset: controls the local stack, which tests/lib/stack.py defines.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"

@@ -24,7 +24,7 @@ add_pgvector() {
 }
 [ -f "$("$PG_HOME/bin/pg_config" --pkglibdir)/vector.so" ] || add_pgvector
 
-# The Azure store of its makers, for one machine.
+# Microsoft's emulator of Azure Storage.
 AZURITE=3.35.0
 add_azurite() {
     say "azurite $AZURITE"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Everything that CI runs, in the order in which it fails soonest; says at the end how long each step took.
+# Runs all CI steps, with the quickest checks first, and reports how long each step took.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"
@@ -18,7 +18,7 @@ step() { # NAME COMMAND…
     report+=("$(printf '%6d s  %s' $((SECONDS - started)) "$name")")
 }
 
-# Lints, unit tests and programs take one build.
+# Lints, unit tests and programs share one build.
 compile_with clippy-driver
 export CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
 build() { cargo build --locked --workspace --lib --bins --tests; }
@@ -36,7 +36,7 @@ tortures() {
     return $status
 }
 
-# The twin run uses the stack of `make up`; afterwards it runs, or not, as before.
+# The twin run uses the stack of `make up`, and stops it afterwards unless it was already running.
 twin() {
     local was_up=yes status=0
     ops/dev/stack.sh status >/dev/null || was_up=

@@ -1,7 +1,7 @@
-# A server that is started to be tried; sourced, never run.
+# Runs the smoke test on a temporary server. Other scripts source this file.
 
-# try_server DIRECTORY COMMAND…: a new server in the directory runs tests/smoke.sql. The command runs PostgreSQL's programs as the
-# server's user.
+# try_server DIRECTORY COMMAND…: creates a server in the directory and runs tests/smoke.sql on it. COMMAND is a prefix
+# that runs PostgreSQL's programs as the server's user.
 try_server() {
     local directory=$1 status=0
     shift

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Twin scripts against the stack of `make up`: DIR= holds other scripts, MODE= is one mode.
+# Runs the twin scripts on the stack of `make up`. DIR selects a different script directory, and MODE a single mode.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"
