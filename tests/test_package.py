@@ -240,7 +240,7 @@ def test_promtool_accepts_the_alerts_and_their_tests() -> None:
 
 
 def test_each_alert_has_a_runbook() -> None:
-    headings = re.findall(r"^### (.*)", (REPO / "docs/operations.md").read_text(), flags=re.MULTILINE)
+    headings = re.findall(r"^### (.*)", (REPO / "docs/operations/runbooks.md").read_text(), flags=re.MULTILINE)
     anchors = {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
     for group in load((MONITORING / "coldfront.rules.yml").read_text()).data["groups"]:
         for rule in group["rules"]:

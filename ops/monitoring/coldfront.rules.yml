@@ -1,5 +1,5 @@
 # Prometheus alerts for the engine, the archiver and the compactor, which must be scraped as job "coldfront".
-# The response to each alert is described in docs/operations.md under the name that `runbook` gives.
+# The response to each alert is described in docs/operations/runbooks.md under the name that `runbook` gives.
 groups:
   - name: coldfront
     rules:

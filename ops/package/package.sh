@@ -74,8 +74,11 @@ put_large "$PG_HOME/share/coldfront/$extensions"/*.duckdb_extension "$home/$exte
 put 644 "$ROOT"/ops/systemd/*.service usr/lib/systemd/system
 put 644 "$ROOT/ops/systemd/coldfront.toml" etc/coldfront
 put 644 "$ROOT/ops/package/coldfront.conf" etc/postgresql-common/createcluster.d
-put 644 "$ROOT"/docs/*.md "$ROOT/README.md" $doc
-put 644 "$ROOT"/docs/images/*.svg $doc/images
+put 644 "$ROOT/README.md" $doc
+put 644 "$ROOT"/docs/*.md $doc/docs
+for section in guides operations reference internals images; do
+    put 644 "$ROOT/docs/$section"/* "$doc/docs/$section"
+done
 put 644 "$ROOT"/ops/monitoring/coldfront.rules.yml "$ROOT/ops/monitoring/coldfront.json" $doc/examples
 install -m 644 "$ROOT/LICENSE" "$tree/$doc/copyright"
 gzip -9n <"$ROOT/CHANGELOG.md" >"$tree/$doc/changelog.gz"
