@@ -274,7 +274,7 @@ def test_objects_of_another_version(setup: Setup) -> None:
     setup.run(f"ALTER DATABASE coldfront SET extension_control_path = '{installed.parent}:$system'")
     (_, _, runs, restart), (_, _, objects, update) = (row for row in setup.findings() if row[1] == "versions")
     assert f"still runs {version}" in runs and restart.startswith("pg_ctl restart")
-    assert f"is at version {version}, and 99.0 is installed" in objects
+    assert f"is at version {version}, but 99.0 is installed" in objects
     setup.mend(update)
     assert [remedy for _, part, _, remedy in setup.findings() if part == "versions"] == [restart]
     setup.run(f"ALTER EXTENSION coldfront UPDATE TO '{version}'", "ALTER DATABASE coldfront RESET extension_control_path")
