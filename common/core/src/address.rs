@@ -1,8 +1,10 @@
-//! Addresses that settings name. The errors never show the value: it may hold a password.
+//! Validates the addresses in settings. Errors never include the value, because it may contain a password.
 
 use std::net::SocketAddr;
 
-/// What is wrong with an address.
+use url::Url;
+
+/// The reason why an address is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     #[error("must be a URL that begins with http:// or https://, without ? and #")]
@@ -13,7 +15,7 @@ pub enum AddressError {
     HasCredentials,
     #[error("must be an address with a port, such as 127.0.0.1:9187")]
     NotListen,
-    #[error("must be a loopback address: let a proxy on this machine publish it")]
+    #[error("must be a loopback address: use a local proxy to expose it")]
     NotLoopback,
 }
 
@@ -40,16 +42,19 @@ fn check_authority(authority: &str, otherwise: AddressError) -> Result<(), Addre
     if authority.contains('@') {
         return Err(AddressError::HasCredentials);
     }
-    let (host, port) = match authority.rsplit_once(':') {
-        // The colons of an IPv6 address are in brackets.
-        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
-        _ => (authority, None),
-    };
-    let is_host = !host.is_empty()
-        && host.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '.' | '_' | '[' | ']' | ':' | '%'))
-        && (host.starts_with('[') || !host.contains(':'));
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok());
-    if is_host && is_port { Ok(()) } else { Err(otherwise) }
+    // The parser repairs some mistakes, such as an empty port or a tab, but clients receive the original text.
+    let is_plain = !authority.ends_with(':') && authority.chars().all(|c| c.is_alphanumeric() || "-._[]:%".contains(c));
+    // With a scheme other than HTTP, the parser does not take a name such as `store.1` for a malformed IPv4 address.
+    let url = Url::parse(&format!("tcp://{}", without_zone(authority)));
+    if is_plain && url.is_ok_and(|url| url.has_host()) { Ok(()) } else { Err(otherwise) }
+}
+
+/// Removes the zone from an address such as `[fe80::1%eth0]:80`, because the URL standard does not support zones.
+fn without_zone(authority: &str) -> String {
+    match (authority.find('%'), authority.find(']')) {
+        (Some(zone), Some(end)) if zone < end => [&authority[..zone], &authority[end..]].concat(),
+        _ => authority.to_owned(),
+    }
 }
 
 /// The loopback address that metrics are served on.
@@ -92,11 +97,20 @@ mod tests {
 
     #[test]
     fn endpoints() {
-        for good in ["s3.example.com", "h:9000", "[::1]:9000", "http://h:9000", "https://h/prefix"] {
+        for good in [
+            "s3.example.com",
+            "h:9000",
+            "[::1]:9000",
+            "http://h:9000",
+            "https://h/prefix",
+            "store.1",
+            "bücher.example",
+            "[fe80::1%25eth0]:80",
+        ] {
             assert_eq!(endpoint(good), Ok(()), "{good}");
         }
         assert_eq!(endpoint("u:p@h"), Err(AddressError::HasCredentials));
-        for bad in ["", "h/path", "h:p:1", "h 1"] {
+        for bad in ["", "h/path", "h:p:1", "h 1", "h:", "h\t", "a,b", "[::1", "[h]", "::1"] {
             assert_eq!(endpoint(bad), Err(AddressError::NotEndpoint), "{bad}");
         }
         assert_eq!(endpoint("ftp://h"), Err(AddressError::NotHttp));
