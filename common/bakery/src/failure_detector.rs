@@ -9,11 +9,11 @@ use crate::Node;
 
 /// The latest heartbeat of each peer, and when it was first seen.
 #[derive(Debug, Default)]
-pub struct Patience {
+pub struct FailureDetector {
     seen: BTreeMap<Node, (i64, Instant)>,
 }
 
-impl Patience {
+impl FailureDetector {
     /// Records the current heartbeats, and returns the peers whose heartbeat has not changed for `window`. The caller
     /// must keep sending them messages to respond to.
     pub fn silent(&mut self, heartbeats: &[(Node, i64)], now: Instant, window: Duration) -> BTreeSet<Node> {
@@ -46,13 +46,13 @@ mod tests {
         let node = |number| Node::new(number).expect("a node's number");
         let (start, window) = (Instant::now(), Duration::from_secs(5));
         let after = |seconds| start + Duration::from_secs(seconds);
-        let mut patience = Patience::default();
-        assert!(patience.silent(&[(node(2), 7), (node(3), 7)], start, window).is_empty());
-        assert!(patience.silent(&[(node(2), 7), (node(3), 8)], after(4), window).is_empty());
-        assert_eq!(patience.silent(&[(node(2), 7), (node(3), 8)], after(5), window), BTreeSet::from([node(2)]));
+        let mut detector = FailureDetector::default();
+        assert!(detector.silent(&[(node(2), 7), (node(3), 7)], start, window).is_empty());
+        assert!(detector.silent(&[(node(2), 7), (node(3), 8)], after(4), window).is_empty());
+        assert_eq!(detector.silent(&[(node(2), 7), (node(3), 8)], after(5), window), BTreeSet::from([node(2)]));
         // A lower value also counts as a change, because the peer's clock may have been set back.
-        assert!(patience.silent(&[(node(2), 6)], after(6), window).is_empty());
-        patience.begin();
-        assert!(patience.silent(&[(node(2), 6)], after(60), window).is_empty());
+        assert!(detector.silent(&[(node(2), 6)], after(6), window).is_empty());
+        detector.begin();
+        assert!(detector.silent(&[(node(2), 6)], after(60), window).is_empty());
     }
 }

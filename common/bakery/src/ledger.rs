@@ -31,10 +31,10 @@ pub enum Change {
     /// Defers the ack for a remote claim.
     Defer(Ticket),
     /// Revokes the ack for an unresponsive peer's claim. The transaction that holds the claim fails at COMMIT.
-    TakeBack(Ticket),
+    Revoke(Ticket),
     /// Lets a local claim overtake an unresponsive peer, including any claims that the peer makes before it learns of
     /// this one.
-    GoAhead(Ticket),
+    Overtake(Ticket),
 }
 
 impl Ledger {
@@ -54,8 +54,8 @@ impl Ledger {
                 self.acks.insert((ticket, me));
             }
             Change::Defer(ticket) => drop(self.deferred.insert(ticket)),
-            Change::TakeBack(ticket) => drop(self.taken_back.insert((ticket, me))),
-            Change::GoAhead(ticket) => drop(self.ahead.insert(ticket)),
+            Change::Revoke(ticket) => drop(self.taken_back.insert((ticket, me))),
+            Change::Overtake(ticket) => drop(self.ahead.insert(ticket)),
         }
     }
 

@@ -12,7 +12,7 @@ mod rules;
 mod ticket;
 
 pub use deadlock::{Waiting, must_give_way};
-pub use failure_detector::Patience;
+pub use failure_detector::FailureDetector;
 pub use ledger::{Change, Ledger};
 pub use rules::{Turn, answer, claim, has_turn, release, turn};
 pub use ticket::{Node, Ticket};

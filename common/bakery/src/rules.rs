@@ -19,7 +19,7 @@ pub fn claim(me: Node, ledger: &Ledger, ticket: Ticket) -> Vec<Change> {
 pub fn answer(me: Node, ledger: &Ledger, ticket: Ticket, has_owner: bool) -> Vec<Change> {
     // A repeated claim means that the peer missed our response, so send it again.
     if ledger.taken_back.contains(&(ticket, me)) {
-        return vec![Change::TakeBack(ticket)];
+        return vec![Change::Revoke(ticket)];
     }
     if ledger.acks.contains(&(ticket, me)) {
         return vec![Change::Ack(ticket)];
@@ -78,8 +78,8 @@ pub fn turn(me: Node, ledger: &Ledger, ticket: Ticket, peers: &BTreeSet<Node>, s
     }
     let is_passed = |other: Ticket| other.node().is_some_and(|node| owing.contains(&node));
     let void = ledger.acks.difference(&ledger.taken_back).filter(|(other, by)| *by == me && is_passed(*other));
-    let take_back = void.map(|(other, _)| Change::TakeBack(*other));
-    Turn::Yours(std::iter::once(Change::GoAhead(ticket)).chain(take_back).collect())
+    let take_back = void.map(|(other, _)| Change::Revoke(*other));
+    Turn::Yours(std::iter::once(Change::Overtake(ticket)).chain(take_back).collect())
 }
 
 /// Whether a claim exists and, as far as this server knows, has not been overtaken.
@@ -121,8 +121,8 @@ mod tests {
         let tables = ledger(&[late, other], &[Change::Claim(own), Change::Defer(late), Change::Ack(other)]);
         assert_eq!(answer(node(1), &tables, late, true), []);
         assert_eq!(answer(node(1), &tables, other, true), [Change::Ack(other)]);
-        let tables = ledger(&[other], &[Change::Ack(other), Change::TakeBack(other)]);
-        assert_eq!(answer(node(1), &tables, other, true), [Change::TakeBack(other)]);
+        let tables = ledger(&[other], &[Change::Ack(other), Change::Revoke(other)]);
+        assert_eq!(answer(node(1), &tables, other, true), [Change::Revoke(other)]);
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
     fn a_silent_peer_loses_the_acks_it_had() {
         let (me, silent, theirs, own) = (node(1), BTreeSet::from([node(2)]), t(1, 2), t(2, 1));
         let mut tables = ledger(&[theirs], &[Change::Ack(theirs), Change::Claim(own)]);
-        let changes = vec![Change::GoAhead(own), Change::TakeBack(theirs)];
+        let changes = vec![Change::Overtake(own), Change::Revoke(theirs)];
         assert_eq!(turn(me, &tables, own, &silent, &silent), Turn::Yours(changes.clone()));
         changes.iter().for_each(|change| tables.apply(me, *change));
         assert!(!has_turn(&tables, theirs) && has_turn(&tables, own));

@@ -115,10 +115,10 @@ impl State {
             let (row, only) = match *change {
                 Change::Claim(t) => (Row::Claim(t), None),
                 Change::Withdraw(t) => (Row::Withdrawn(t), None),
-                Change::GoAhead(t) => (Row::Asks(t), None),
+                Change::Overtake(t) => (Row::Asks(t), None),
                 // All servers except the addressee ignore an ack.
                 Change::Ack(t) => (Row::Ack(t, node(server)), t.node()),
-                Change::TakeBack(t) => (Row::TakenBack(t, node(server)), t.node()),
+                Change::Revoke(t) => (Row::TakenBack(t, node(server)), t.node()),
                 Change::Defer(_) => continue,
             };
             for to in (0..self.servers.len()).filter(|to| *to != server) {

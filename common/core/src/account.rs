@@ -1,19 +1,17 @@
-//! The operating system's account that this process runs as.
-
-#![allow(unsafe_code)]
+//! Looks up the operating system user of this process.
 
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-/// Enough for the entry of any account, in bytes.
+/// A buffer size that fits any passwd entry.
 const ENTRY_BYTES: usize = 64 * 1024;
 
-/// Its name, which is the default for the user of a database as well.
+/// Returns the user's name, which is also the default database user.
 pub fn name() -> Option<String> {
     let mut entry = MaybeUninit::<libc::passwd>::uninit();
     let mut text = vec![0; ENTRY_BYTES];
     let mut found = std::ptr::null_mut();
-    // SAFETY: the pointers are to places of the sizes given, which outlive the call.
+    // SAFETY: all pointers refer to buffers of the given sizes that outlive the call.
     unsafe { libc::getpwuid_r(libc::geteuid(), entry.as_mut_ptr(), text.as_mut_ptr(), text.len(), &raw mut found) };
     // SAFETY: `found` is null, or `entry`, which the call has filled with strings inside `text`.
     let name = unsafe { found.as_ref().map(|entry| CStr::from_ptr(entry.pw_name)) };

@@ -1,16 +1,15 @@
-//! How the C library's allocator treats the buffers of batches.
-
-#![allow(unsafe_code)]
+//! Tunes the C library's allocator for the buffers of record batches.
 
 use std::sync::Once;
 
-/// Lets the allocator keep buffers of up to `bytes`, which are wanted again in a moment, and twice as much at the end of
-/// each arena: given back and fetched anew, their page faults cost as much as the rows. The first call of a process
-/// decides; glibc takes at most 32 MiB.
+/// Makes the allocator retain freed buffers of up to `bytes`, and twice that much at the top of each arena. Otherwise
+/// the page faults from reallocating them cost as much as processing the rows. Only the first call has an effect, and
+/// glibc accepts at most 32 MiB.
 pub fn keep_buffers(bytes: i32) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        // SAFETY: sets numbers of this process's allocator. Without the first, the second would only do harm.
+        // SAFETY: `mallopt` only sets allocator parameters. The trim threshold would be harmful without the mmap
+        // threshold.
         unsafe {
             if libc::mallopt(libc::M_MMAP_THRESHOLD, bytes) == 1 {
                 libc::mallopt(libc::M_TRIM_THRESHOLD, 2 * bytes);

@@ -1,11 +1,11 @@
-//! Upper and lower case of single letters, as a start for what a collation of PostgreSQL makes of them.
+//! Simple case mapping, with exceptions that adapt it to a PostgreSQL collation.
 //!
-//! Here a letter becomes one letter, whatever stands around it, as in the C library and PostgreSQL's provider `builtin`.
+//! Each character maps to exactly one character regardless of context, as in libc and PostgreSQL's `builtin` provider.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-/// The last plane of Unicode with letters that have two cases is the second.
+/// No character beyond the first two Unicode planes has a case mapping.
 pub const LAST: char = '\u{1FFFF}';
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Case {
         }
         match self {
             Self::Upper => single(letter.to_uppercase()).or_else(|| titles().get(&letter).copied()).unwrap_or(letter),
-            // Of İ, the only one that becomes two, the first is the letter.
+            // Only İ maps to two characters, and the first is the base letter.
             Self::Lower => letter.to_lowercase().next().unwrap_or(letter),
         }
     }
@@ -36,12 +36,13 @@ impl Case {
     }
 }
 
-/// What a collation changes otherwise than [`Case::of`].
+/// The differences between a collation and [`Case::of`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Exceptions<'a> {
-    /// First and last letter of each range in which none changes, as those that are newer than the collation's Unicode.
+    /// The first and last character of each range that is not mapped, such as letters newer than the collation's
+    /// Unicode version.
     pub unchanged: &'a str,
-    /// Pairs of a letter and what becomes of it.
+    /// Pairs of a character and its mapping.
     pub changed: &'a str,
 }
 
@@ -61,7 +62,8 @@ fn pairs(text: &str) -> impl Iterator<Item = (char, char)> {
     std::iter::from_fn(move || Some((letters.next()?, letters.next()?)))
 }
 
-/// [`Exceptions`] with texts of its own: what `changed` has instead of each letter. `None` if there are more than `most` of a kind.
+/// Derives the two strings of [`Exceptions`] from `letters` and their mapping `changed`. Returns `None` if there are
+/// more than `most` exceptions of either kind.
 pub fn find_exceptions(case: Case, letters: &str, changed: &str, most: usize) -> Option<[String; 2]> {
     let (mut ranges, mut others): (Vec<(char, char)>, String) = Default::default();
     let mut is_open = false;
@@ -88,7 +90,7 @@ fn single(mut letters: impl Iterator<Item = char>) -> Option<char> {
     letters.next().filter(|_| letters.next().is_none())
 }
 
-/// Small letters whose capital is written as two, but that are the small letter of one: ᾀ of ᾈ. ß stays what it is.
+/// Maps letters whose full upper case has two characters to their titlecase form, such as ᾀ to ᾈ. ß is left unchanged.
 fn titles() -> &'static HashMap<char, char> {
     static TITLES: OnceLock<HashMap<char, char>> = OnceLock::new();
     TITLES.get_or_init(|| {
@@ -104,7 +106,7 @@ fn titles() -> &'static HashMap<char, char> {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL's provider `builtin` answers in the locale C.UTF-8.
+    /// The expected values come from PostgreSQL's `builtin` provider with the locale C.UTF-8.
     #[test]
     fn letters_stay_single() {
         let convert = |case: Case, text| case.convert(text, Exceptions::default());

@@ -1,7 +1,7 @@
 //! The configuration file that all binaries share.
 //!
-//! TOML, one table per binary, every key optional. Precedence: command line, environment, file, default.
-//! Unknown tables and keys are errors, so a typo never passes silently.
+//! The file is TOML with one table per binary, and every key is optional. Precedence: command line, environment, file,
+//! default. Unknown tables and keys are errors, so that typos are noticed.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 /// Smallest memory limit of the engine, in MiB.
 pub const ENGINE_MEMORY_LIMIT_MIN_MB: u64 = 64;
-/// Most threads of the engine.
+/// The maximum number of engine threads.
 pub const ENGINE_THREADS_MAX: u32 = 1024;
 
 /// The file as a whole.
@@ -58,11 +58,11 @@ pub struct ArchiverConfig {
     pub time_zone: Option<String>,
     /// Loopback address of `/metrics` in `serve`, e.g. `127.0.0.1:9188`.
     pub metrics_listen: Option<String>,
-    /// Tables that are worked on at a time.
+    /// The number of tables to process concurrently.
     pub jobs: Option<NonZeroUsize>,
-    /// Parts of a table that are exported at a time, each with a connection of its own.
+    /// The number of parallel export workers per table, each with its own connection.
     pub export_jobs: Option<NonZeroUsize>,
-    /// For how long a lock on a busy table is tried again and again, and its writers are waited for.
+    /// Seconds to keep retrying a lock on a busy table, or to wait for its writers.
     pub lock_wait_s: Option<u64>,
 }
 
@@ -76,9 +76,9 @@ pub struct CompactorConfig {
     pub time_zone: Option<String>,
     /// Loopback address of `/metrics` in `serve`, e.g. `127.0.0.1:9189`.
     pub metrics_listen: Option<String>,
-    /// Files that are written at a time.
+    /// The number of files to write concurrently.
     pub jobs: Option<NonZeroUsize>,
-    /// Seconds to wait for statements that may still read what is to be removed.
+    /// Seconds to wait for statements that may still read files before removing them.
     pub reader_wait_s: Option<u64>,
     /// Seconds to wait for a table's writers before a commit.
     pub lock_wait_s: Option<u64>,
@@ -87,8 +87,8 @@ pub struct CompactorConfig {
     pub schedule: CompactorSchedule,
 }
 
-/// `[compactor.schedule]`: cron expressions with seconds for `serve`, e.g. `0 */10 * * * *`; what is not given never runs,
-/// unless the table's own row in `coldfront.maintenance_config` says when.
+/// `[compactor.schedule]`: cron expressions with seconds for `serve`, e.g. `0 */10 * * * *`. A task without one runs
+/// only for tables that have their own schedule in `coldfront.maintenance_config`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CompactorSchedule {
@@ -102,7 +102,7 @@ pub struct CompactorSchedule {
 /// Why a configuration file could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read configuration file {path}")]
+    #[error("could not read configuration file {path}")]
     Read { path: PathBuf, source: std::io::Error },
     #[error("configuration file {path} is not valid")]
     Parse { path: PathBuf, source: Box<toml::de::Error> },

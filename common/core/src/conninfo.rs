@@ -1,4 +1,4 @@
-//! Connection strings of PostgreSQL: URLs, and keywords with values, as libpq takes them.
+//! Parses libpq connection strings, in both URL and keyword/value form.
 
 use std::{borrow::Cow, iter::Peekable, str::Chars};
 
@@ -6,7 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 const SCHEMES: [&str; 2] = ["postgres://", "postgresql://"];
 
-/// The string as a URL; None if it is no connection string.
+/// Converts a connection string to a URL. Returns `None` if it is invalid.
 pub fn as_url(text: &str) -> Option<Cow<'_, str>> {
     if SCHEMES.iter().any(|scheme| text.starts_with(scheme)) {
         return Some(text.into());
@@ -17,8 +17,8 @@ pub fn as_url(text: &str) -> Option<Cow<'_, str>> {
     (!parameters.is_empty()).then(|| format!("postgres:///?{}", parameters.join("&")).into())
 }
 
-/// `host=/run port = 5432 password='a b'`: values end at a space unless they are in quotes, and a backslash takes the next
-/// character as it is.
+/// Parses `host=/run port = 5432 password='a b'`. An unquoted value ends at whitespace, and a backslash escapes the
+/// next character.
 fn pairs(text: &str) -> Option<Vec<(String, String)>> {
     let mut chars = text.chars().peekable();
     let mut pairs = Vec::new();

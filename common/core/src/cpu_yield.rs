@@ -1,11 +1,12 @@
-//! Long work in short turns: a kernel that preempts at its tick only makes others wait for milliseconds behind a busy loop.
+//! Cooperative CPU yielding. A kernel that preempts only on its timer tick lets a busy loop delay other processes by
+//! milliseconds.
 
 use std::time::{Duration, Instant};
 
-/// Longest that work keeps a processor. Others' statements take about a millisecond; a change of turns takes microseconds.
-const TURN: Duration = Duration::from_micros(200);
+/// The longest time between yields. A short statement takes about a millisecond, and a context switch microseconds.
+const TIME_SLICE: Duration = Duration::from_micros(200);
 
-/// Gives the processor to whoever waits for it, after each turn. To be asked several times a turn.
+/// Yields the CPU after each time slice. Call [`Self::offer`] several times per slice.
 pub struct CpuYield {
     began: Instant,
 }
@@ -16,7 +17,7 @@ impl CpuYield {
     }
 
     pub fn offer(&mut self) {
-        if self.began.elapsed() >= TURN {
+        if self.began.elapsed() >= TIME_SLICE {
             std::thread::yield_now();
             self.began = Instant::now();
         }

@@ -1,15 +1,15 @@
-//! Dates and times between the epochs of Unix (the engine, Arrow) and PostgreSQL.
+//! Converts dates and timestamps from the Unix epoch (used by the engine and Arrow) to PostgreSQL's.
 
 /// Days from 1970-01-01 to 2000-01-01.
 pub const EPOCH_DAYS: i32 = 10_957;
 /// The same in microseconds.
 pub const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
 
-/// Unix microseconds of the last hour whose number fits 32 bits, as partitions by the hour need it: in the year 246953.
+/// The last hour whose number fits the 32 bits of Iceberg's `hour` transform, in Unix microseconds (year 246953).
 pub const LAST_HOUR_MICROS: i64 = i32::MAX as i64 * 3_600_000_000;
 
-/// Unix days to PostgreSQL's; the engine's infinities are `i32::MAX` and its negation. Total and saturating, because the
-/// engine leaves anything where a value is NULL.
+/// Converts Unix days to PostgreSQL days. The engine's infinities are `i32::MAX` and its negation. The conversion
+/// saturates, because NULL slots contain arbitrary values.
 pub fn postgres_days(unix: i32) -> i32 {
     match unix {
         i32::MAX => i32::MAX,

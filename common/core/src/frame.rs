@@ -5,10 +5,9 @@
 //! (metadata and body as in an IPC stream, without end-of-stream marker), so both ends decode them with `arrow-ipc`.
 //! `seq` numbers a client's requests from 1; a reply carries the number of the request it answers.
 //!
-//! The client pulls: one request, one reply, except that [`Kind::Cancel`], [`Kind::CloseStream`], [`Kind::Places`],
-//! [`Kind::Settle`], [`Kind::InputOpen`], [`Kind::InputData`] and [`Kind::InputEnd`] are never answered. An input that feeds an
-//! `Exec` in flight is sent after that `Exec`; the answer to the `Exec` may be an error that arrives before the
-//! input ended, and the engine then discards the rest of the input.
+//! The client sends one request and gets one response, except that [`Kind::Cancel`], [`Kind::CloseStream`],
+//! [`Kind::TableContext`], [`Kind::Settle`], [`Kind::Fallback`] and the three input frames have no response. A streamed input
+//! is sent after its `Exec`. That `Exec` may fail before the input ends, and the engine then discards the rest.
 
 mod messages;
 
@@ -22,26 +21,26 @@ pub use messages::*;
 pub const PROTOCOL_VERSION: u32 = 1;
 /// Largest `length` either end accepts, in bytes.
 pub const FRAME_MAX_BYTES: usize = 256 * 1024 * 1024;
-/// Size at which a sender closes an Arrow batch, in bytes; a single larger row still travels alone.
+/// The size at which a sender closes an Arrow batch. A larger row is sent as a batch of its own.
 pub const BATCH_TARGET_BYTES: usize = 1024 * 1024;
 /// Bytes of `kind` and `seq`, which the length counts.
 const COUNTED_HEAD_BYTES: usize = 5;
 
-/// What a frame is. Values are the wire's; never renumber.
+/// The type of a frame. The values are part of the wire format and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// JSON [`Hello`]. Answer: `Ready`.
+    /// JSON [`Hello`]. Response: `Ready`.
     Hello = 1,
-    /// Empty; cancels the request whose number is this frame's `seq`. Handled out of turn.
+    /// Empty; cancels the request whose number is this frame's `seq`. It bypasses the queue.
     Cancel = 2,
-    /// JSON [`Query`]. Answer: `Schema`.
+    /// JSON [`Query`]. Response: `Schema`.
     Query = 3,
-    /// JSON [`StreamId`]. Answer: `Batch` or `End`.
+    /// JSON [`StreamId`]. Response: `Batch` or `End`.
     Fetch = 4,
     /// JSON [`StreamId`].
     CloseStream = 5,
-    /// JSON [`Exec`]. Answer: `Done`.
+    /// JSON [`Exec`]. Response: `Done`.
     Exec = 6,
     /// `input: u64`, Arrow IPC schema message.
     InputOpen = 7,
@@ -49,23 +48,23 @@ pub enum Kind {
     InputData = 8,
     /// `input: u64`: the input is complete.
     InputEnd = 9,
-    /// Empty; commits the write transaction and ends every read snapshot. Answer: `Done`, with JSON [`Committed`].
+    /// Empty; commits the write transaction and ends every read snapshot. Response: `Done`, with JSON [`Committed`].
     Commit = 10,
-    /// Empty; rolls everything back, removes staged objects, ends every read snapshot. Answer: `Done`.
+    /// Empty; rolls everything back, removes staged objects, ends every read snapshot. Response: `Done`.
     Rollback = 11,
-    /// JSON [`Stats`]. Answer: `TableStats`.
+    /// JSON [`Stats`]. Response: `TableStats`.
     Stats = 12,
-    /// JSON [`Places`], for the request that follows.
-    Places = 13,
-    /// JSON [`Settle`]: what became of the transaction whose `Commit` was answered.
+    /// JSON [`TableContext`], for the request that follows.
+    TableContext = 13,
+    /// JSON [`Settle`]: the outcome of the PostgreSQL transaction that sent the last `Commit`.
     Settle = 14,
-    /// JSON [`Undo`]; rolls back the write transaction alone. Answer: `Done`.
+    /// JSON [`Undo`]; rolls back the write transaction alone. Response: `Done`.
     Undo = 15,
-    /// JSON [`Deltas`], for the metrics. Answer: `Done`.
+    /// JSON [`Deltas`], for the metrics. Response: `Done`.
     Deltas = 16,
-    /// JSON [`FallbackCause`], for the metrics. It is never answered.
+    /// JSON [`FallbackCause`], for the metrics. It has no response.
     Fallback = 32,
-    /// JSON [`crate::upkeep::Upkeep`]. Answer: `Done`, with the JSON result of the request.
+    /// JSON [`crate::upkeep::Upkeep`]. Response: `Done`, with the JSON result of the request.
     Upkeep = 20,
 
     /// JSON [`Ready`].
@@ -102,7 +101,7 @@ impl TryFrom<u8> for Kind {
             Commit,
             Rollback,
             Stats,
-            Places,
+            TableContext,
             Settle,
             Undo,
             Deltas,
@@ -191,7 +190,7 @@ pub fn read(from: &mut impl Read) -> io::Result<Option<Frame>> {
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     }
-    // A bad length ends the session at once; nothing more may come.
+    // Reject an invalid length now, because the rest of the header may never arrive.
     decode_length(prefix)?;
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(&prefix);

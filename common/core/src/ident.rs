@@ -1,7 +1,7 @@
-//! Names of Iceberg tables as ColdFront spells them.
+//! Canonical references to Iceberg tables.
 //!
-//! A reference has three parts and is stored, claimed and sent in one spelling,
-//! every part quoted: `"ice"."lake"."orders"`.
+//! A reference has three quoted parts, as in `"ice"."lake"."orders"`. The registry, the write lock and the protocol all
+//! use this spelling.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +10,10 @@ use crate::quote;
 /// The engine's name for the attached Iceberg catalog.
 pub const CATALOG_ALIAS: &str = "ice";
 
-/// The same catalog again: DROP TABLE there also removes the table's files.
+/// A second alias of the catalog, under which DROP TABLE also removes the table's files.
 pub const PURGE_ALIAS: &str = "ice_drop_purge";
 
-/// A namespace that nobody makes: asking for it shows whether the catalog answers.
+/// A namespace that never exists. Looking it up tests whether the catalog is reachable.
 pub const NO_NAMESPACE: &str = "coldfront_check";
 
 /// An Iceberg table: namespace and name in the attached catalog.
@@ -23,7 +23,7 @@ pub struct TableRef {
     pub name: String,
 }
 
-/// Why a text is not a table reference.
+/// The string is not a canonical table reference.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{text:?} is not a table reference: expected \"ice\".\"namespace\".\"table\" with every part in double quotes")]
 pub struct InvalidTableRef {

@@ -1,6 +1,6 @@
-//! Finds the tables of the lake that a statement names, and gives their namespaces other names.
+//! Finds the lake tables in a statement, and rewrites their namespaces.
 //!
-//! A scanner, not a parser: it passes over literals and comments and looks for `ice.namespace.table`.
+//! This is a scanner and not a parser: it skips literals and comments, and looks for `ice.namespace.table`.
 
 use crate::ident::{CATALOG_ALIAS, PURGE_ALIAS, TableRef};
 use crate::quote;
@@ -19,7 +19,7 @@ pub fn tables(sql: &str) -> Vec<TableRef> {
     found
 }
 
-/// `sql` with other names for the lake's namespaces. `name` gets each one, and the table that it stands before.
+/// Replaces each lake namespace in `sql` with the result of `name`, which receives the namespace and the table, if any.
 pub fn rename(sql: &str, name: &mut dyn FnMut(&str, Option<&str>) -> String) -> String {
     let tokens = scan(sql);
     let text = |at: usize| tokens.get(at).map(|(token, from, to)| (*token, &sql[*from..*to]));
@@ -35,7 +35,7 @@ pub fn rename(sql: &str, name: &mut dyn FnMut(&str, Option<&str>) -> String) -> 
                 let namespace = identifier((token, &sql[from..to])).filter(|_| is_first && is_named);
                 namespace.map(|namespace| quote::ident(&name(&namespace, table.as_deref())))
             }
-            // Functions such as iceberg_snapshots take the table's name as a text.
+            // Functions such as iceberg_snapshots take the table's name as a string.
             Token::Literal if at >= 2 && is(text(at - 1), Token::Open) && is_function(text(at - 2)) => {
                 unquoted(&sql[from..to], '\'').map(|inner| quote::literal(&rename(&inner, name)))
             }
@@ -78,7 +78,7 @@ fn is_function(token: Option<(Token, &str)>) -> bool {
     token.is_some_and(|(token, text)| token == Token::Word && text.to_ascii_lowercase().starts_with("iceberg_"))
 }
 
-/// The name that a word, or a text in double quotes, stands for.
+/// Returns the name of a plain or quoted identifier.
 fn identifier((token, text): (Token, &str)) -> Option<String> {
     match token {
         Token::Word => Some(text.to_owned()),
@@ -87,13 +87,13 @@ fn identifier((token, text): (Token, &str)) -> Option<String> {
     }
 }
 
-/// What stands between two quotes; None if the second one is missing.
+/// Removes the enclosing quotes and unescapes the rest. Returns `None` if the closing quote is missing.
 fn unquoted(text: &str, quote: char) -> Option<String> {
     let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
     Some(inner.replace(&format!("{quote}{quote}"), &quote.to_string()))
 }
 
-/// Kind, begin and end of each token that counts.
+/// Returns the kind, start and end of each token, skipping whitespace and comments.
 fn scan(sql: &str) -> Vec<(Token, usize, usize)> {
     let mut tokens = Vec::new();
     let mut from = 0;
@@ -101,12 +101,13 @@ fn scan(sql: &str) -> Vec<(Token, usize, usize)> {
         let rest = &sql[from..];
         let (token, length) = match c {
             '\'' => {
-                let has_escapes = from > 0 && sql[..from].ends_with(['e', 'E']) && is_alone(&sql[..from - 1]);
+                let has_escapes =
+                    from > 0 && sql[..from].ends_with(['e', 'E']) && ends_at_word_boundary(&sql[..from - 1]);
                 (Some(Token::Literal), quoted(rest, '\'', has_escapes))
             }
             '"' => (Some(Token::Quoted), quoted(rest, '"', false)),
             '$' => match dollar_quoted(rest) {
-                // Not to be looked into, whatever it is for.
+                // Dollar-quoted strings are opaque.
                 Some(length) => (Some(Token::Other), length),
                 None => (Some(Token::Other), 1),
             },
@@ -127,12 +128,12 @@ fn scan(sql: &str) -> Vec<(Token, usize, usize)> {
     tokens
 }
 
-/// Whether a letter behind this text is a word of its own.
-fn is_alone(before: &str) -> bool {
+/// Whether a letter after this text would start a new word.
+fn ends_at_word_boundary(before: &str) -> bool {
     !before.ends_with(|c: char| c.is_alphanumeric() || c == '_')
 }
 
-/// Length of a text in quotes, with them.
+/// Returns the length of a quoted token, including its quotes.
 fn quoted(text: &str, quote: char, has_escapes: bool) -> usize {
     let mut chars = text.char_indices().skip(1).peekable();
     while let Some((at, c)) = chars.next() {
@@ -145,7 +146,7 @@ fn quoted(text: &str, quote: char, has_escapes: bool) -> usize {
     text.len()
 }
 
-/// Length of a text that begins with `$tag$`, if it does.
+/// Returns the length of the dollar-quoted string at the start of `text`, if there is one.
 fn dollar_quoted(text: &str) -> Option<usize> {
     let end = text[1..].find('$')? + 2;
     let tag = &text[..end];

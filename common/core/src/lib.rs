@@ -1,7 +1,6 @@
-//! What more than one part of ColdFront needs, each thing in one place.
+//! Types and functions that the extension, the engine and the programs share.
 //!
-//! This crate may not depend on PostgreSQL, DuckDB, Iceberg or an async
-//! runtime: the extension links it into a backend.
+//! This crate must not depend on PostgreSQL, DuckDB, Iceberg or an async runtime, because it is linked into backends.
 
 pub mod account;
 pub mod address;

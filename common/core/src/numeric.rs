@@ -1,4 +1,4 @@
-//! `numeric` between PostgreSQL's stored form and a scaled 128-bit integer.
+//! Converts `numeric` between PostgreSQL's storage format and a scaled 128-bit integer.
 //!
 //! Layout (PostgreSQL `numeric.c`): a 16-bit header, then base-10000 digits, most significant first, without leading
 //! or trailing zero digits. The short header holds sign, display scale and weight; the long one has the weight in a

@@ -1,4 +1,5 @@
-//! PARTITIONED BY terms: what the engine would accept at CREATE and refuse only at the first INSERT is refused here.
+//! Parses and validates PARTITIONED BY terms. The engine accepts some invalid terms at CREATE and fails only at the
+//! first INSERT, so they are rejected here.
 //!
 //! A term is `column` or `transform(column)` or `transform(n, column)`; names may be quoted.
 
@@ -25,7 +26,7 @@ struct Term {
 }
 
 impl Term {
-    /// As the engine has to get it. Names that PostgreSQL takes without quotes may be words of the engine's language.
+    /// Renders the term for the engine. The column is always quoted, because its name may be a DuckDB keyword.
     fn sql(&self) -> String {
         let column = quote::ident(&self.column);
         match (&self.transform, self.argument) {
@@ -36,7 +37,8 @@ impl Term {
     }
 }
 
-/// Smallest values that `truncate` can take, by column: those below would get a partition far from theirs.
+/// Returns the smallest value that `truncate` supports for each column. Lower values would wrap around to a distant
+/// partition.
 pub fn smallest_values(terms: &[String], columns: &[(String, ColumnType)]) -> Vec<(String, i64)> {
     let smallest = |term: Term| {
         let (_, ty) = columns.iter().find(|(name, _)| *name == term.column)?;
@@ -50,7 +52,7 @@ pub fn smallest_values(terms: &[String], columns: &[(String, ColumnType)]) -> Ve
     terms.iter().filter_map(|text| parse(text)).filter_map(smallest).collect()
 }
 
-/// The engine would put rows into other buckets of a `uuid` than Iceberg does, where other programs do not find them.
+/// The engine's buckets for `uuid` differ from Iceberg's, so other programs would miss rows.
 fn is_left_out(term: &Term, ty: ColumnType) -> bool {
     term.transform.as_deref() == Some("bucket") && ty == ColumnType::Uuid
 }
@@ -87,7 +89,7 @@ pub fn clause(terms: &[String], columns: &[(String, ColumnType)]) -> Result<Stri
 fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
     let transform = term.transform.as_deref().unwrap_or("");
     let allowed = match transform {
-        // Manifests with values of a fixed length are not read by all who have to, the compactor among them.
+        // Some readers, including the compactor, cannot read manifests with fixed-length partition values.
         "" => !matches!(
             ty,
             ColumnType::Float4Array
@@ -113,7 +115,7 @@ fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
                 | ColumnType::Numeric { .. }
                 | ColumnType::Bytea
         ),
-        // Of decimals as above.
+        // Decimals are excluded because they too have fixed-length partition values.
         "truncate" => matches!(ty, ColumnType::Text | ColumnType::Int2 | ColumnType::Int4 | ColumnType::Int8),
         _ => {
             return Err(refused(

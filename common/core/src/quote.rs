@@ -20,7 +20,7 @@ pub fn ident(name: &str) -> String {
 
 /// Quotes `value` as a string literal that has no escape sequences: `O'B\` becomes `'O''B\'`.
 ///
-/// A NUL cannot stand in a literal; PostgreSQL text never holds one.
+/// A literal cannot contain a NUL, but neither can a PostgreSQL string.
 pub fn literal(value: &str) -> String {
     let mut out = String::with_capacity(value.len() + 2);
     out.push('\'');

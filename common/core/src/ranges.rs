@@ -1,8 +1,8 @@
-//! Sets of numbers as text: `1-5,9`.
+//! Encodes sets of numbers as range lists, such as `1-5,9`.
 
 use std::ops::RangeInclusive;
 
-/// Numbers in ascending order.
+/// Encodes numbers, which must be in ascending order.
 pub fn encode(numbers: impl IntoIterator<Item = u64>) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
@@ -15,7 +15,7 @@ pub fn encode(numbers: impl IntoIterator<Item = u64>) -> String {
     ranges.into_iter().map(text).collect::<Vec<_>>().join(",")
 }
 
-/// The ranges of such a text; None if it is none.
+/// Parses a range list. Returns `None` if it is invalid.
 pub fn decode(text: &str) -> Option<Vec<RangeInclusive<u64>>> {
     let range = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));

@@ -1,6 +1,6 @@
 //! Keeps credentials out of logs and errors.
 
-/// What stands where a secret stood.
+/// The replacement for a secret.
 pub const MASK: &str = "********";
 
 /// Replaces every occurrence of each secret in `text`.
@@ -15,7 +15,7 @@ pub fn mask(text: &str, secrets: &[String]) -> String {
     out
 }
 
-/// What is behind a user name and password in a URL, also in one that cannot be parsed.
+/// Returns the part of a URL after its user name and password, even if the URL is malformed.
 pub fn without_userinfo(url: &str) -> &str {
     url.rsplit('@').next().unwrap_or_default()
 }

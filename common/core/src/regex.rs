@@ -1,8 +1,8 @@
-//! Regular expressions for which PostgreSQL and the engine give one answer.
+//! Recognises regular expressions that give the same result in PostgreSQL and in the engine.
 //!
-//! PostgreSQL takes the longest match, the engine the first that it finds by trying repetitions longest first. Whether there is a
-//! match does not depend on it; where it ends, and what its groups hold, does. So a pattern by which text is replaced has to leave
-//! no choice, or a single one that both make alike.
+//! PostgreSQL prefers the longest match, while the engine takes the first match that greedy repetition finds. That does
+//! not affect whether a match exists, but it does affect its end and its capture groups. A pattern for replacement must
+//! therefore be unambiguous, or have a single ambiguity that both resolve in the same way.
 
 /// The characters that an atom may begin with: one bit for each ASCII character, and one for all others together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -25,7 +25,7 @@ impl Set {
         Self { ascii: self.ascii | other.ascii, others: self.others || other.others }
     }
 
-    fn meets(self, other: Self) -> bool {
+    fn intersects(self, other: Self) -> bool {
         self.ascii & other.ascii != 0 || (self.others && other.others)
     }
 }
@@ -45,10 +45,10 @@ struct Piece {
     repeated: Option<char>,
 }
 
-/// Characters that mean themselves behind a backslash, and something else without it.
+/// Metacharacters that are literal after a backslash.
 const ESCAPED: &str = r"\^$.[]()|?*+{}/-";
 /// Longer patterns are left to PostgreSQL.
-const LONGEST: usize = 500;
+const PATTERN_MAX_BYTES: usize = 500;
 
 struct Parser<'a>(std::iter::Peekable<std::str::Chars<'a>>);
 
@@ -66,9 +66,9 @@ impl Parser<'_> {
         while let Some(next) = self.0.next_if(|next| !matches!(next, '|' | ')')) {
             let atom = self.atom(next)?;
             let repeated = self.0.next_if(|next| matches!(next, '?' | '*' | '+'));
-            let is_place = matches!(atom, Atom::Start | Atom::End);
-            // Behind a repetition these prefer the shorter one, or are an error.
-            if repeated.is_some() && (is_place || matches!(self.0.peek(), Some('?' | '*' | '+'))) {
+            let is_anchor = matches!(atom, Atom::Start | Atom::End);
+            // A second quantifier makes the first one non-greedy, or is an error.
+            if repeated.is_some() && (is_anchor || matches!(self.0.peek(), Some('?' | '*' | '+'))) {
                 return None;
             }
             pieces.push(Piece { atom, repeated });
@@ -100,7 +100,7 @@ impl Parser<'_> {
         self.0.next().filter(|next| ESCAPED.contains(*next))
     }
 
-    /// What stands between `[` and `]`.
+    /// Parses a bracket expression after its `[`.
     fn bracket(&mut self) -> Option<Set> {
         let is_negated = self.0.next_if_eq(&'^').is_some();
         let mut set = Set::default();
@@ -108,7 +108,7 @@ impl Parser<'_> {
         loop {
             let low = match self.0.next()? {
                 ']' if !is_first => break,
-                // A hyphen is one at either end.
+                // A hyphen is literal at either end.
                 '-' if is_first || self.0.peek() == Some(&']') => '-',
                 '[' | ']' | '-' => return None,
                 '\\' => self.escaped()?,
@@ -130,13 +130,13 @@ impl Parser<'_> {
                 _ => return None,
             }
         }
-        // Other characters than ASCII are one bit, so that those left may be among them either way.
+        // All non-ASCII characters share one bit, so a negated set may always contain some.
         Some(if is_negated { Set { ascii: !set.ascii, others: true } } else { set })
     }
 }
 
 fn parse(pattern: &str) -> Option<Vec<Vec<Piece>>> {
-    if pattern.len() > LONGEST {
+    if pattern.len() > PATTERN_MAX_BYTES {
         return None;
     }
     let mut parser = Parser(pattern.chars().peekable());
@@ -144,7 +144,8 @@ fn parse(pattern: &str) -> Option<Vec<Vec<Piece>>> {
     parser.0.next().is_none().then_some(branches)
 }
 
-/// Whether both find the pattern in the same texts. The engine has to be told that `.` is a newline, too.
+/// Whether the pattern matches the same strings in both systems. The engine needs the flag that lets `.` match a
+/// newline.
 pub fn matches_alike(pattern: &str) -> bool {
     parse(pattern).is_some_and(|branches| has_anchors_at_ends(&branches, true, true))
 }
@@ -165,12 +166,12 @@ fn has_anchors_at_ends(branches: &[Vec<Piece>], at_start: bool, at_end: bool) ->
     })
 }
 
-/// What a pattern is made of, without the bounds of its groups.
+/// An element of a pattern whose capture groups have been flattened.
 struct Unit {
     first: Set,
     repeated: Option<char>,
-    /// The captured group that it stands in, from 1, or the text between two of them.
-    stretch: usize,
+    /// The index of its segment, which is a capture group or the part between two of them.
+    segment: usize,
 }
 
 impl Unit {
@@ -179,13 +180,13 @@ impl Unit {
     }
 }
 
-/// Whether both replace the same parts of the same texts by the same: the first match, or all.
+/// Whether replacing the first match, or all matches, gives the same result in both systems.
 pub fn replaces_alike(pattern: &str, replacement: &str, is_global: bool) -> bool {
     let Some(pieces) = parse(pattern).and_then(only_one) else { return false };
     units(&pieces).is_some_and(|(units, groups, is_ended)| {
         may_replace(replacement, groups)
             && (!is_global || units.iter().any(|unit| !unit.may_be_missing()))
-            && is_decided(&units, is_ended)
+            && is_unambiguous(&units, is_ended)
     })
 }
 
@@ -195,7 +196,7 @@ fn only_one<T>(all: Vec<T>) -> Option<T> {
 
 /// The units in their order, the number of captured groups, and whether a match has to reach the end of the text.
 fn units(pieces: &[Piece]) -> Option<(Vec<Unit>, usize, bool)> {
-    let (mut units, mut groups, mut stretch) = (Vec::new(), 0, 0);
+    let (mut units, mut groups, mut segment) = (Vec::new(), 0, 0);
     let is_ended = matches!(pieces.last(), Some(Piece { atom: Atom::End, .. }));
     for (at, piece) in pieces.iter().enumerate() {
         match &piece.atom {
@@ -203,20 +204,20 @@ fn units(pieces: &[Piece]) -> Option<(Vec<Unit>, usize, bool)> {
             Atom::End if at + 1 == pieces.len() => {}
             Atom::Group { is_captured: true, branches } if piece.repeated.is_none() => {
                 let [branch] = &branches[..] else { return None };
-                (groups, stretch) = (groups + 1, stretch + 1);
+                (groups, segment) = (groups + 1, segment + 1);
                 for inner in branch {
-                    units.push(unit(inner, stretch)?);
+                    units.push(unit(inner, segment)?);
                 }
-                stretch += 1;
+                segment += 1;
             }
-            _ => units.push(unit(piece, stretch)?),
+            _ => units.push(unit(piece, segment)?),
         }
     }
     Some((units, groups, is_ended))
 }
 
-/// A set of characters, or a group of as many as ever.
-fn unit(piece: &Piece, stretch: usize) -> Option<Unit> {
+/// Converts a character set, or a non-capturing group of fixed length.
+fn unit(piece: &Piece, segment: usize) -> Option<Unit> {
     let first = match &piece.atom {
         Atom::Characters(set) => *set,
         Atom::Group { is_captured: false, branches } => {
@@ -230,12 +231,13 @@ fn unit(piece: &Piece, stretch: usize) -> Option<Unit> {
         }
         _ => return None,
     };
-    Some(Unit { first, repeated: piece.repeated, stretch })
+    Some(Unit { first, repeated: piece.repeated, segment })
 }
 
-/// Whether the next character always says if a repetition goes on. One repetition may leave the choice, if the match ends with the
-/// text and nothing else between two bounds of groups depends on it: then both make it as long as they can.
-fn is_decided(units: &[Unit], is_ended: bool) -> bool {
+/// Whether the next character always determines if a repetition continues. One ambiguous repetition is allowed if the
+/// pattern ends with `$` and no other repetition follows in its segment, because both systems then make it as long as
+/// possible.
+fn is_unambiguous(units: &[Unit], is_ended: bool) -> bool {
     let mut open = units.iter().enumerate().filter(|(at, unit)| {
         let mut follows = Set::default();
         for next in &units[at + 1..] {
@@ -244,14 +246,14 @@ fn is_decided(units: &[Unit], is_ended: bool) -> bool {
                 break;
             }
         }
-        unit.repeated.is_some() && unit.first.meets(follows)
+        unit.repeated.is_some() && unit.first.intersects(follows)
     });
     let Some((at, choice)) = open.next() else { return true };
-    let mut rest = units[at + 1..].iter().take_while(|unit| unit.stretch == choice.stretch);
+    let mut rest = units[at + 1..].iter().take_while(|unit| unit.segment == choice.segment);
     is_ended && open.next().is_none() && rest.all(|unit| unit.repeated.is_none())
 }
 
-/// A text without a backslash but for references to groups that the pattern has.
+/// Whether every backslash in the replacement refers to an existing group.
 fn may_replace(replacement: &str, groups: usize) -> bool {
     replacement.split('\\').skip(1).all(|reference| {
         reference.chars().next().and_then(|digit| digit.to_digit(10)).is_some_and(|n| n > 0 && n as usize <= groups)
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn replacements_that_depend_on_who_looks() {
+    fn ambiguous_replacements() {
         for (pattern, replacement) in [
             ("a?(?:ab)?", "-"),         // "ab": all of it is the longest match, "a" the first
             ("^a?(?:ab)?(.*)$", r"\1"), // two choices
@@ -351,7 +353,7 @@ mod tests {
         ] {
             assert!(!replaces_alike(pattern, replacement, false), "{pattern}");
         }
-        // Where both go on after an empty match is another question.
+        // The two systems may resume at different positions after an empty match.
         assert!(!replaces_alike("x*", "-", true));
     }
 }

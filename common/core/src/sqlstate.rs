@@ -33,7 +33,7 @@ pub const SERIALIZATION_FAILURE: &str = "40001";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 /// `undefined_object`: warehouse, namespace or table is missing in the catalog.
 pub const UNDEFINED_OBJECT: &str = "42704";
-/// Something has to be done first.
+/// `object_not_in_prerequisite_state`
 pub const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 /// `snapshot_too_old`: an Iceberg snapshot that a statement asked for is not among those the engine is shown.
 pub const SNAPSHOT_TOO_OLD: &str = "72000";
@@ -45,7 +45,7 @@ pub const UNDEFINED_SCHEMA: &str = "3F000";
 pub const DUPLICATE_TABLE: &str = "42P07";
 /// `feature_not_supported`
 pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
-/// `untranslatable_character`: a text of the lake's metadata ends inside a character.
+/// `untranslatable_character`: a string in the lake's metadata ends in the middle of a character.
 pub const UNTRANSLATABLE_CHARACTER: &str = "22P05";
 /// `numeric_value_out_of_range`
 pub const NUMERIC_OUT_OF_RANGE: &str = "22003";

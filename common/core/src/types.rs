@@ -1,8 +1,8 @@
 //! The one map between PostgreSQL, DuckDB, Iceberg and Arrow types.
 //!
-//! A column keeps its exact PostgreSQL type in the foreign table; this module says what the lake stores for it
-//! and what travels in an Arrow batch. A type that is not in [`ColumnType`] is refused when a table is created.
-//! The rule for each entry: every value PostgreSQL can hold comes back equal, or its write is refused.
+//! A column keeps its exact PostgreSQL type in the foreign table. This module defines its type in the lake and in Arrow
+//! batches. A type that is not in [`ColumnType`] is rejected when the table is created. For every entry, each value
+//! either round-trips exactly or is rejected on write.
 
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ pub enum ColumnType {
     Vector {
         type_oid: u32,
     },
-    /// Any other type, stored as its text in a fixed style. Only the server knows which types have one that comes back equal.
+    /// Any other type, stored as text in a fixed output style. The extension decides which types round-trip this way.
     AsText {
         type_oid: u32,
     },
@@ -174,7 +174,7 @@ impl ColumnType {
         }
     }
 
-    /// The Arrow type in which a value travels between backend and engine.
+    /// The Arrow type in which values are sent between backend and engine.
     pub fn arrow_type(self) -> DataType {
         match self {
             Self::Bool => DataType::Boolean,
@@ -208,7 +208,7 @@ impl ColumnType {
         }
     }
 
-    /// Wraps an engine expression of the storage type so that it travels as the arrow type.
+    /// Wraps an engine expression of the storage type so that it has the Arrow type.
     pub fn to_wire(self, expression: &str) -> String {
         match self {
             Self::Uuid => format!("CAST({expression} AS VARCHAR)"),

@@ -1,53 +1,53 @@
-//! Watermarks: tokens for everything that a server had committed when it gave them out.
+//! Watermarks: tokens that represent everything a server had committed when it issued them.
 //!
-//! PostgreSQL's commits have an order already, that of their records in its WAL, and every copy of the server follows it. So a
-//! token is a position there. It says nothing to other servers, but whether the lake has what its transaction wrote.
+//! PostgreSQL orders commits by their WAL records, and standbys follow that order, so a token is a WAL position.
+//! Unrelated servers can use only its flag, which says whether the transaction's writes had reached the lake.
 
 use std::{fmt, str::FromStr};
 
-/// What a token says.
+/// The contents of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Watermark {
-    /// PostgreSQL's identifier of the server, which its copies share.
+    /// PostgreSQL's system identifier, which physical copies share.
     pub server: u64,
-    /// Begins anew when a copy takes over, or is restored to an older state.
+    /// The timeline, which changes at promotion and at point-in-time recovery.
     pub timeline: u32,
     /// End of the commit's record.
     pub position: u64,
-    /// Whatever the transaction wrote to cold relations was in the lake by then.
+    /// Whether all the transaction's writes to cold relations had reached the lake.
     pub is_in_lake: bool,
 }
 
-/// A text that is no token.
+/// The string is not a valid token.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("is not a watermark; coldfront.last_watermark() gives one")]
-pub struct NoWatermark;
+#[error("is not a watermark; coldfront.last_watermark() returns one")]
+pub struct InvalidWatermark;
 
-/// Marks tokens of this form.
-const FORM: &str = "cf1";
+/// The prefix that identifies this token format.
+const PREFIX: &str = "cf1";
 
 impl fmt::Display for Watermark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let place = if self.is_in_lake { "lake" } else { "wal" };
-        write!(f, "{FORM}-{:x}-{:x}-{:x}-{place}", self.server, self.timeline, self.position)
+        write!(f, "{PREFIX}-{:x}-{:x}-{:x}-{place}", self.server, self.timeline, self.position)
     }
 }
 
 impl FromStr for Watermark {
-    type Err = NoWatermark;
+    type Err = InvalidWatermark;
 
-    fn from_str(text: &str) -> Result<Self, NoWatermark> {
+    fn from_str(text: &str) -> Result<Self, InvalidWatermark> {
         let parts: Vec<&str> = text.split('-').collect();
-        let [FORM, server, timeline, position, place] = parts[..] else { return Err(NoWatermark) };
-        let number = |digits| u64::from_str_radix(digits, 16).map_err(|_| NoWatermark);
+        let [PREFIX, server, timeline, position, place] = parts[..] else { return Err(InvalidWatermark) };
+        let number = |digits| u64::from_str_radix(digits, 16).map_err(|_| InvalidWatermark);
         Ok(Self {
             server: number(server)?,
-            timeline: number(timeline)?.try_into().map_err(|_| NoWatermark)?,
+            timeline: number(timeline)?.try_into().map_err(|_| InvalidWatermark)?,
             position: number(position)?,
             is_in_lake: match place {
                 "lake" => true,
                 "wal" => false,
-                _ => return Err(NoWatermark),
+                _ => return Err(InvalidWatermark),
             },
         })
     }
@@ -77,7 +77,7 @@ mod tests {
             "cf1-1-100000000-1-wal",
             "cf1-1-1-1-x",
         ] {
-            assert_eq!(text.parse::<Watermark>(), Err(NoWatermark), "{text}");
+            assert_eq!(text.parse::<Watermark>(), Err(InvalidWatermark), "{text}");
         }
     }
 }

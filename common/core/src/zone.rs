@@ -1,5 +1,5 @@
-//! A time zone as PostgreSQL knows it: offsets from UTC, and when they change. It travels to the engine as text, so that both
-//! sides have the same one.
+//! A time zone's UTC offsets and transitions according to PostgreSQL. It is sent to the engine as text, so that both
+//! use the same rules.
 
 use std::fmt;
 
@@ -8,21 +8,21 @@ const PERIOD: i64 = 146_097 * 86_400;
 const DAY: i64 = 86_400;
 const MICROS: i64 = 1_000_000;
 
-/// Seconds since 1970 and seconds east of UTC throughout.
+/// A time zone. Times are in seconds since 1970, and offsets in seconds east of UTC.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Zone {
     /// The offset before the first change.
     first: i64,
     /// Each change and the offset from then on, in order.
     changes: Vec<(i64, i64)>,
-    /// Changes go on for ever as in the last 400 years before this moment.
+    /// From this time on, the transitions of the preceding 400 years repeat.
     repeats_from: Option<i64>,
 }
 
 /// Offsets around a change.
 struct Change {
     before: i64,
-    /// None where no other one comes.
+    /// The next transition and its offset, if there is one.
     next: Option<(i64, i64)>,
 }
 
@@ -31,33 +31,33 @@ impl Zone {
         Self { first, changes, repeats_from }
     }
 
-    /// What [`fmt::Display`] writes.
+    /// Parses the output of [`fmt::Display`].
     pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let first = words.next()?.parse().ok()?;
         let repeats_from = match words.next()? {
             "-" => None,
-            moment => Some(moment.parse().ok()?),
+            time => Some(time.parse().ok()?),
         };
         let change = |word: &str| {
-            let (moment, offset) = word.split_once(':')?;
-            Some((moment.parse().ok()?, offset.parse().ok()?))
+            let (time, offset) = word.split_once(':')?;
+            Some((time.parse().ok()?, offset.parse().ok()?))
         };
         Some(Self { first, changes: words.map(change).collect::<Option<_>>()?, repeats_from })
     }
 
-    /// Moves a moment into the years that the changes cover; returns by how much.
-    fn shift(&self, moment: i64) -> i64 {
+    /// Returns the number of seconds to subtract to bring a time into the range that the transitions cover.
+    fn shift(&self, time: i64) -> i64 {
         match self.repeats_from {
-            Some(end) if moment >= end => (moment - end) / PERIOD * PERIOD + PERIOD,
+            Some(end) if time >= end => (time - end) / PERIOD * PERIOD + PERIOD,
             _ => 0,
         }
     }
 
-    /// The offset at a moment, and the next change after it.
-    fn around(&self, moment: i64) -> Change {
-        let shift = self.shift(moment);
-        let next = self.changes.partition_point(|(change, _)| *change <= moment - shift);
+    /// Returns the offset at a time, and the next transition.
+    fn around(&self, time: i64) -> Change {
+        let shift = self.shift(time);
+        let next = self.changes.partition_point(|(change, _)| *change <= time - shift);
         let before = if next == 0 { self.first } else { self.changes[next - 1].1 };
         let next = match (self.changes.get(next), self.repeats_from) {
             (Some((change, after)), _) => Some((change + shift, *after)),
@@ -70,7 +70,7 @@ impl Zone {
         Change { before, next }
     }
 
-    /// The local time at a moment; both in microseconds.
+    /// Converts UTC to local time, both in microseconds.
     pub fn to_local(&self, micros: i64) -> i64 {
         let offset = match self.changes.is_empty() {
             true => self.first,
@@ -79,8 +79,9 @@ impl Zone {
         micros.saturating_add(offset * MICROS)
     }
 
-    /// The moment of a local time. Where that is left out it goes on with the offset of before; where there are two, it is the later one.
-    pub fn to_moment(&self, local: i64) -> i64 {
+    /// Converts local time to UTC. A skipped time uses the offset before the transition, and an ambiguous one resolves
+    /// to the later instant.
+    pub fn to_utc(&self, local: i64) -> i64 {
         let seconds = local.div_euclid(MICROS);
         let Change { before, next } = self.around(seconds - DAY);
         let offset = match next {
@@ -103,10 +104,10 @@ impl fmt::Display for Zone {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
         write!(out, "{} ", self.first)?;
         match self.repeats_from {
-            Some(moment) => write!(out, "{moment}")?,
+            Some(time) => write!(out, "{time}")?,
             None => write!(out, "-")?,
         }
-        self.changes.iter().try_for_each(|(moment, offset)| write!(out, " {moment}:{offset}"))
+        self.changes.iter().try_for_each(|(time, offset)| write!(out, " {time}:{offset}"))
     }
 }
 
@@ -142,9 +143,9 @@ mod tests {
     #[test]
     fn local_times_that_are_missing_or_there_twice() {
         let (zone, spring, autumn) = (berlin(), 1_743_296_400, 1_761_440_400);
-        // 02:30 in spring goes on with winter's offset, and in autumn it is the second one.
-        assert_eq!(zone.to_moment(micros(spring + 3600 + 1800)), micros(spring + 1800));
-        assert_eq!(zone.to_moment(micros(autumn + 3600 + 1800)), micros(autumn + 1800));
+        // The skipped 02:30 in spring uses the winter offset, and the repeated one in autumn is the second occurrence.
+        assert_eq!(zone.to_utc(micros(spring + 3600 + 1800)), micros(spring + 1800));
+        assert_eq!(zone.to_utc(micros(autumn + 3600 + 1800)), micros(autumn + 1800));
     }
 
     #[test]
@@ -153,10 +154,10 @@ mod tests {
         for years in [1, 2, 7] {
             let later = years * PERIOD;
             assert_eq!(zone.to_local(micros(1_750_000_000 + later)), micros(1_750_007_200 + later));
-            assert_eq!(zone.to_moment(micros(1_750_007_200 + later)), micros(1_750_000_000 + later));
+            assert_eq!(zone.to_utc(micros(1_750_007_200 + later)), micros(1_750_000_000 + later));
             let spring = 1_743_296_400 + later;
-            assert_eq!(zone.to_moment(micros(spring + 3599)), micros(spring - 1));
-            assert_eq!(zone.to_moment(micros(spring + 7200)), micros(spring));
+            assert_eq!(zone.to_utc(micros(spring + 3599)), micros(spring - 1));
+            assert_eq!(zone.to_utc(micros(spring + 7200)), micros(spring));
         }
     }
 }

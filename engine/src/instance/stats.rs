@@ -79,7 +79,7 @@ pub fn of_table(metadata: &TableMetadata) -> TableStats {
     TableStats {
         format: metadata.format_version,
         sorted: metadata.default_sort_order_id != 0,
-        obstacle: unsupported::why_not_writable(metadata, &columns),
+        why_not_writable: unsupported::why_not_writable(metadata, &columns),
         misplaced: unsupported::misplaced(metadata, &columns),
         sequence: metadata.last_sequence_number,
         ..size

@@ -25,7 +25,7 @@ pub fn run(session: &Arc<Session>) -> io::Result<()> {
         match frame.kind {
             Kind::Cancel => cancel::cancel(session, frame.seq),
             Kind::InputOpen | Kind::InputData | Kind::InputEnd => take_input(session, &mut arriving, frame)?,
-            Kind::CloseStream | Kind::Places | Kind::Settle | Kind::Fallback => {
+            Kind::CloseStream | Kind::TableContext | Kind::Settle | Kind::Fallback => {
                 session.inbox.push(Job { request: None, frame })
             }
             _ => queue(session, frame),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Failure, Place, Scope};
+use coldfront_core::frame::{Failure, MetadataLocation, Scope};
 use coldfront_core::sqlstate;
 
 use super::request::Request;
@@ -67,7 +67,7 @@ impl Transaction {
     }
 
     /// Passes metadata locations to the embedded catalog, and rewrites `sql` to use this transaction's table names.
-    pub fn locate(&self, places: Vec<Place>, sql: String) -> String {
+    pub fn locate(&self, places: Vec<MetadataLocation>, sql: String) -> String {
         match &self.lease {
             Some(lease) => {
                 lease.tell(places);

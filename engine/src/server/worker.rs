@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use coldfront_core::frame::{Failure, Frame, Kind, Place};
+use coldfront_core::frame::{Failure, Frame, Kind, MetadataLocation};
 use coldfront_core::ident::TableRef;
 use metrics::{counter, histogram};
 
@@ -29,7 +29,7 @@ pub struct Worker {
     pub streams: Streams,
     pub instance: Option<Arc<Instance>>,
     /// The metadata locations of embedded tables, for the next request.
-    pub places: Vec<Place>,
+    pub places: Vec<MetadataLocation>,
     /// For each table, a lower bound of the sequence number that the session's last read saw.
     pub served: HashMap<TableRef, i64>,
     /// The newest snapshot of each table as seen by the last query that tracked it.
@@ -100,7 +100,7 @@ impl Worker {
     fn serve(&mut self, job: Job) {
         let Some(request) = job.request else {
             match job.frame.kind {
-                Kind::Places => handlers::places(self, &job.frame),
+                Kind::TableContext => handlers::table_context(self, &job.frame),
                 Kind::Settle => handlers::settle(self, &job.frame),
                 Kind::Fallback => handlers::fallback(self, &job.frame),
                 _ => handlers::close_stream(self, &job.frame),

@@ -1,4 +1,4 @@
-//! Commits whose answer is lost: what the gateway finds out, and what it tells whom.
+//! Tests how the gateway resolves and reports a commit whose response is lost.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;

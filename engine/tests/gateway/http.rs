@@ -1,4 +1,4 @@
-//! HTTP as bytes: what a client sends and receives, nothing tidied up.
+//! A raw HTTP client, which sends and receives bytes without normalising them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! The Iceberg gateway against a catalog that misbehaves on cue, and against a real one.
+//! Tests the Iceberg gateway against a scripted faulty catalog and against a real one.
 
 mod bound;
 mod commits;

@@ -1,5 +1,4 @@
-//! A peer on a TCP port that answers, stalls or hangs up as a test tells it: it stands for network faults, not for a
-//! catalog.
+//! A scripted TCP server that responds, stalls or disconnects. It simulates network faults and is not a catalog.
 
 use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! SeaweedFS as a real catalog and object store, started here, from where `make deps` puts it or `COLDFRONT_WEED` names.
+//! Starts SeaweedFS as a real catalog and object store. The binary comes from `make deps` or `COLDFRONT_WEED`.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! A catalog that asks us to come back later.
+//! Tests retries against a catalog that throttles requests.
 
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::Gateway;

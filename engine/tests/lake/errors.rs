@@ -1,4 +1,5 @@
-//! Every outage and wrong setting is an error that names what is at fault, and is over when the cause is.
+//! Tests that each outage or wrong setting gives an error that names its source, and that the engine recovers
+//! afterwards.
 
 use coldfront_core::frame::{Failure, Lake, Scope};
 

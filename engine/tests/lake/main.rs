@@ -1,5 +1,5 @@
-//! The engine on a real catalog and object store (SeaweedFS): errors that name the part at fault, transactions, and
-//! that nothing staged stays behind.
+//! Tests the engine with a real catalog and object store (SeaweedFS): errors, transactions and the cleanup of staged
+//! files.
 
 mod errors;
 #[path = "../gateway/http.rs"]

@@ -1,4 +1,4 @@
-//! Nothing that was staged stays after a transaction that did not commit, and nothing committed ever goes.
+//! Tests that the staged files of aborted transactions are removed, and that committed files never are.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Tables of the lake.
+//! Tests operations on Iceberg tables.
 
 use coldfront_core::frame::{Done, Kind, Scope, Stats, TableStats};
 

@@ -1,4 +1,4 @@
-//! Rows that the client sends.
+//! Tests streamed and spooled inputs.
 
 use std::time::Duration;
 

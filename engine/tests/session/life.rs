@@ -1,4 +1,4 @@
-//! Start, stop, crash, and clients that misbehave.
+//! Tests startup, shutdown, crashes and protocol violations.
 
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;

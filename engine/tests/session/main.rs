@@ -1,5 +1,5 @@
-//! The engine as a process, spoken to through its socket. No catalog and no object store: tables live in the memory of
-//! the DuckDB instance, which all sessions of one database share.
+//! Tests the engine process through its socket, without a catalog or object store. Tables are in the memory of the
+//! DuckDB instance, which all sessions of a database share.
 
 mod cancel;
 mod inputs;

@@ -1,4 +1,4 @@
-//! An engine process of one test, and a client that speaks the frame protocol.
+//! Starts an engine process for a test, and provides a client for the frame protocol.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,7 +18,7 @@ use coldfront_engine::ipc::{self, Encoder};
 use serde::Serialize;
 
 /// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Engine {
     child: Child,
@@ -42,7 +42,7 @@ impl Engine {
             if let Some(status) = engine.child.try_wait().unwrap() {
                 panic!("the engine ended: {status}\n{}", engine.log());
             }
-            assert!(began.elapsed() < PATIENCE, "the engine does not start\n{}", engine.log());
+            assert!(began.elapsed() < TIMEOUT, "the engine does not start\n{}", engine.log());
             std::thread::sleep(Duration::from_millis(10));
         }
         engine
@@ -82,7 +82,7 @@ impl Engine {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(began.elapsed() < PATIENCE, "the engine does not end\n{}", self.log());
+            assert!(began.elapsed() < TIMEOUT, "the engine does not end\n{}", self.log());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -136,8 +136,8 @@ pub struct Rows {
 impl Client {
     pub fn connect(socket: &Path) -> Self {
         let socket = UnixStream::connect(socket).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.set_write_timeout(Some(TIMEOUT)).unwrap();
         Self { socket, next_seq: 1, next_stream: 1, answers: HashMap::new() }
     }
 

@@ -1,4 +1,4 @@
-//! Transactions, and what errors do to them.
+//! Tests transactions and their state after errors.
 
 use coldfront_core::frame::Scope;
 

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use coldfront_core::{
-    frame::{Bound, Kind, Place, Places, Scope, TableStats},
+    frame::{Bound, Kind, MetadataLocation, Scope, TableContext, TableStats},
     ident::TableRef,
     lake_names,
 };
@@ -34,14 +34,14 @@ impl Session {
     }
 
     fn tell(&mut self, tables: &[TableRef], place: fn(&TableRef) -> Result<Option<String>>) -> Result<()> {
-        let mut told = Places { refresh_heads: take_refresh(), ..Places::default() };
+        let mut told = TableContext { refresh_heads: take_refresh(), ..TableContext::default() };
         for table in tables {
             if embedded::is_used() {
-                told.places.extend(place(table)?.map(|metadata| Place { table: table.clone(), metadata }));
+                told.places.extend(place(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
             }
             told.bound.push(Bound { table: table.clone(), uuid: table_uuid::uuid(table) });
         }
-        self.connection()?.tell(Kind::Places, &told)
+        self.connection()?.tell(Kind::TableContext, &told)
     }
 
     /// Size and head of a table as the running statement sees it.

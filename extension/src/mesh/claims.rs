@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coldfront_bakery::{Node, Patience};
+use coldfront_bakery::{FailureDetector, Node};
 use coldfront_core::{ident::TableRef, quote, sqlstate};
 use pgrx::Spi;
 
@@ -78,7 +78,7 @@ fn take_ticket(table: &TableRef, literal: &str) -> Result<i64> {
 
 /// None if others went past the claim meanwhile.
 fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<Standing>> {
-    let mut patience = Patience::default();
+    let mut detector = FailureDetector::default();
     let (mut asked, mut behind_since, mut pause_ms) = (Instant::now(), None, 1);
     let (mut silent, mut is_in_circle) = (String::new(), false);
     loop {
@@ -96,7 +96,7 @@ fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<Standing>
         }
         let now = Instant::now();
         let signs: Vec<_> = standing.signs.iter().filter_map(|(node, sign)| Some((Node::new(*node)?, *sign))).collect();
-        let found = patience.silent(&signs, now, gucs::peer_alive_window());
+        let found = detector.silent(&signs, now, gucs::peer_alive_window());
         let found = found.iter().map(|node| node.number().to_string()).collect::<Vec<_>>().join(",");
         let has_news = found != silent;
         silent = found;

@@ -72,11 +72,11 @@ fn write_one(client: &mut SpiClient, me: Node, table: &str, change: Change, owne
         Change::Defer(ticket) => {
             run("INSERT INTO coldfront.deferred_acks (iceberg_table, ticket) SELECT $1, $2 WHERE $3 > 0", ticket)
         }
-        Change::TakeBack(ticket) => run(
+        Change::Revoke(ticket) => run(
             "INSERT INTO coldfront.claim_acks (iceberg_table, ticket, node, is_taken_back) VALUES ($1, $2, $3, true)",
             ticket,
         ),
-        Change::GoAhead(ticket) => run(
+        Change::Overtake(ticket) => run(
             "UPDATE coldfront.claims SET is_ahead = true WHERE iceberg_table = $1 AND ticket = $2 AND node = $3",
             ticket,
         ),

@@ -144,7 +144,7 @@ fn _lake_obstacle(table_ref: &str) -> Option<String> {
         1 => Some("has format version 1, which knows no deletes".to_owned()),
         3.. => Some("has a format version above 2".to_owned()),
         _ if table.sorted => Some("has a sort order, which its writers have to keep".to_owned()),
-        _ => table.obstacle,
+        _ => table.why_not_writable,
     }
 }
 

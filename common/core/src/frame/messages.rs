@@ -16,8 +16,8 @@ pub struct Hello {
     pub lake: Lake,
 }
 
-/// Where the lake is and how to get in. Two different values never share an engine instance,
-/// so a corrected credential takes effect with the next session.
+/// The location and credentials of a lake. Different values never share an engine instance, so a corrected credential
+/// takes effect with the next session.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Lake {
     /// Warehouse name as the catalog knows it; a directory for the embedded lake.
@@ -29,10 +29,10 @@ pub struct Lake {
     pub storage: Option<Storage>,
 }
 
-/// Stands for a catalog's address where the catalog is a table of PostgreSQL.
+/// The catalog URI that selects the embedded catalog.
 pub const EMBEDDED: &str = "embedded";
 
-/// How the catalog is asked.
+/// How to authenticate to the catalog.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum CatalogAuth {
     #[default]
@@ -72,7 +72,7 @@ pub enum Storage {
 }
 
 impl Lake {
-    /// Whether PostgreSQL itself has the catalog.
+    /// Whether the catalog is a table in PostgreSQL.
     pub fn is_embedded(&self) -> bool {
         self.catalog_uri == EMBEDDED
     }
@@ -100,7 +100,7 @@ impl Lake {
 }
 
 impl std::fmt::Debug for Lake {
-    /// Names the place, never a credential, also where a URL has one in it.
+    /// Omits all credentials, including any inside the URL.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Lake")
             .field("warehouse", &self.warehouse)
@@ -109,7 +109,7 @@ impl std::fmt::Debug for Lake {
     }
 }
 
-/// Answer to [`Hello`].
+/// The response to [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ready {
     pub version: u32,
@@ -186,12 +186,12 @@ impl FallbackCause {
     }
 }
 
-/// A cheaper statement for the same rows, where a condition of the data allows it.
+/// A cheaper query that returns the same rows if the data meets a condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shortcut {
     /// The one table that `unless` reads.
     pub table: TableRef,
-    /// If this query has no row, `sql` is run in place of the query's own; both in the same transaction.
+    /// If this query returns no rows, `sql` replaces the original query. Both run in the same transaction.
     pub unless: String,
     pub sql: String,
 }
@@ -208,15 +208,15 @@ pub struct Exec {
     pub scope: Scope,
     /// May read `coldfront_input(N)` for inputs of this session.
     pub sql: String,
-    /// The input that the statement reads while it arrives. Inputs that were completed before need no naming.
+    /// The input that is streamed to the statement. Inputs that are already complete need not be named.
     pub input: Option<u64>,
 }
 
-/// Tells what PostgreSQL alone knows of the tables that the next request names.
+/// Information that only PostgreSQL has about the tables of the next request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Places {
-    /// Where those of the embedded lake are, as the client's snapshot has them.
-    pub places: Vec<Place>,
+pub struct TableContext {
+    /// The metadata locations of embedded tables, as seen by the client's snapshot.
+    pub places: Vec<MetadataLocation>,
     #[serde(default)]
     pub bound: Vec<Bound>,
     /// From now on, no request may be served from table metadata that was cached before (`coldfront.head_refresh_ms`).
@@ -224,31 +224,31 @@ pub struct Places {
     pub refresh_heads: bool,
 }
 
-/// Which Iceberg table a relation has.
+/// The expected identity of a relation's Iceberg table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bound {
     pub table: TableRef,
-    /// Iceberg's `table-uuid`: another table of that name is refused. None: any will do.
+    /// Iceberg's `table-uuid`. A table with a different UUID is rejected, and `None` accepts any.
     pub uuid: Option<String>,
 }
 
-/// Where a table of the embedded lake is.
+/// The metadata location of an embedded table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct MetadataLocation {
     pub table: TableRef,
     /// Its metadata file.
     pub metadata: String,
 }
 
-/// Asks for the size of a table.
+/// Requests the statistics of a table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
     pub namespace: String,
     pub table: String,
-    /// Ask the catalog now; otherwise an answer that is some seconds old will do.
+    /// Bypass the cache, whose entries may be a few seconds old.
     #[serde(default)]
     pub fresh: bool,
-    /// Tell whether the table has this snapshot; needs `fresh`.
+    /// Also report whether the table has this snapshot. This requires `fresh`.
     #[serde(default)]
     pub has: Option<i64>,
     /// Metadata file of a table of the embedded lake.
@@ -257,7 +257,7 @@ pub struct Stats {
     /// Iceberg's `table-uuid`, as in [`Bound`].
     #[serde(default)]
     pub uuid: Option<String>,
-    /// Ask nobody: only `sequence` and `snapshot` are wanted, of the state that this session read last.
+    /// Return only `sequence` and `snapshot` of the state that this session last read, without contacting the catalog.
     #[serde(default)]
     pub served: bool,
 }
@@ -283,32 +283,32 @@ pub struct TableStats {
     /// Whether writers have to sort its files.
     #[serde(default)]
     pub sorted: bool,
-    /// Why the engine cannot write to it as other programs expect: the end of a sentence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub obstacle: Option<String>,
-    /// Columns by which the engine leaves out files that have the rows.
+    /// The reason why the engine cannot write the table correctly, as a phrase that follows the table's name.
+    #[serde(rename = "obstacle", default, skip_serializing_if = "Option::is_none")]
+    pub why_not_writable: Option<String>,
+    /// The columns on which the engine would prune files that contain matching rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub misplaced: Vec<String>,
-    /// Number of the table's last change, or of the snapshot that was asked for. Of what a session read: it saw that one, and
-    /// maybe later ones.
+    /// The sequence number of the table's last change, or of the requested snapshot. With [`Stats::served`], it is a
+    /// lower bound of what the session read.
     #[serde(default)]
     pub sequence: i64,
 }
 
-/// What a finished stream delivered.
+/// The statistics of a finished stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     pub rows: u64,
     /// Bytes of Arrow sent to the client.
     pub bytes: u64,
-    /// Data files the scan opened, where the engine knows.
+    /// The number of data files that the scan opened, if known.
     pub files: Option<u64>,
     /// The query's shortcut was run.
     #[serde(default)]
     pub shortcut: bool,
 }
 
-/// Rolls back the write transaction and leaves the rest as it is: older streams of it give what they would have given.
+/// Rolls back only the write transaction. Its older streams still return the rows that they would have returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
     /// Streams from this number on are closed.
@@ -323,7 +323,7 @@ pub struct Deltas {
     pub deltas: Vec<Delta>,
 }
 
-/// What of a relation waits to be drained, and the drains since the server started.
+/// A relation's undrained rows, and its drain statistics since the server started.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Delta {
     /// Schema and name.
@@ -332,10 +332,10 @@ pub struct Delta {
     pub bytes: i64,
     /// When the oldest of these rows was committed, in seconds since 1970; zero for none.
     pub since: f64,
-    /// Transactions that keep the next drain waiting.
+    /// The number of transactions that block the next drain.
     pub holders: i64,
     pub drains: i64,
-    /// How long they took, together.
+    /// The total duration of the drains.
     pub seconds: f64,
 }
 
@@ -344,28 +344,28 @@ pub struct Delta {
 pub struct Done {
     /// Rows changed, as DuckDB counts them; zero for statements that change none.
     pub rows: u64,
-    /// Data files that it wrote, where the engine knows.
+    /// The data files that the statement wrote, if known.
     #[serde(default)]
     pub files: Vec<String>,
 }
 
-/// What a commit leaves to the client; nothing of it counts before.
+/// The response to `Commit`. Changes to embedded tables take effect only when the client has committed them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
     #[serde(flatten)]
     pub done: Done,
-    /// In the order in which it has to be done.
+    /// The catalog updates for the client to apply, in order.
     #[serde(default)]
     pub moved: Vec<Moved>,
 }
 
-/// Tells whether PostgreSQL has committed what a `Commit` wrote to the embedded lake. Without it, nobody knows.
+/// Reports whether PostgreSQL committed the changes to the embedded lake. The engine has no other way to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settle {
     pub committed: bool,
 }
 
-/// A table of the embedded lake that has another metadata file after a commit.
+/// A commit's change to the metadata location of an embedded table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moved {
     pub table: TableRef,
@@ -373,7 +373,7 @@ pub struct Moved {
     pub from: Option<String>,
     /// None for one that was dropped.
     pub to: Option<String>,
-    /// Its files are to go too, once the drop is committed.
+    /// Whether to remove the table's files once the drop is committed.
     #[serde(default)]
     pub purge: bool,
 }

@@ -23,7 +23,7 @@ thread_local! {
 pub(super) fn register(connection: &Connection) -> Result<(), Error> {
     let add = |name: &CStr, from, to, callback| text::add(connection, name, &[from, TEXT], to, callback);
     add(c"coldfront_local", TIMESTAMPTZ, TIMESTAMP, to_local)?;
-    add(c"coldfront_moment", TIMESTAMP, TIMESTAMPTZ, to_moment)
+    add(c"coldfront_moment", TIMESTAMP, TIMESTAMPTZ, to_utc)
 }
 
 unsafe extern "C" fn to_local(
@@ -35,13 +35,13 @@ unsafe extern "C" fn to_local(
     unsafe { text::guarded(info, || convert(input, output, Zone::to_local)) }
 }
 
-unsafe extern "C" fn to_moment(
+unsafe extern "C" fn to_utc(
     info: ffi::duckdb_function_info,
     input: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
 ) {
     // SAFETY: DuckDB passes handles that are valid during the callback and match the registered signature.
-    unsafe { text::guarded(info, || convert(input, output, Zone::to_moment)) }
+    unsafe { text::guarded(info, || convert(input, output, Zone::to_utc)) }
 }
 
 /// # Safety

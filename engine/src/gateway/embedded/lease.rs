@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use coldfront_core::frame::{Moved, Place};
+use coldfront_core::frame::{MetadataLocation, Moved};
 use coldfront_core::ident::TableRef;
 use coldfront_core::lake_names;
 use coldfront_lake::embedded::Written;
@@ -56,7 +56,7 @@ impl Lease {
     }
 
     /// Updates the metadata locations. Tables that DuckDB has already loaded are not affected.
-    pub fn tell(&self, places: Vec<Place>) {
+    pub fn tell(&self, places: Vec<MetadataLocation>) {
         if let Some(state) = self.catalog.leases().get(self.number) {
             state.tables.extend(places.into_iter().map(|place| (place.table, place.metadata)));
         }

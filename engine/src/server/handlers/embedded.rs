@@ -1,14 +1,14 @@
-//! `Places` and `Settle` carry table metadata and commit outcomes that only the backend knows. They have no response.
+//! `TableContext` and `Settle` carry table metadata and commit outcomes that only the backend knows. They have no response.
 
-use coldfront_core::frame::{Frame, Places, Settle};
+use coldfront_core::frame::{Frame, Settle, TableContext};
 
 use super::instance;
 use crate::server::worker::Worker;
 
 /// Records the metadata locations and UUIDs of the tables that the next request uses.
-pub fn places(worker: &mut Worker, frame: &Frame) {
-    match frame.json::<Places>() {
-        Ok(Places { places, bound, refresh_heads }) => {
+pub fn table_context(worker: &mut Worker, frame: &Frame) {
+    match frame.json::<TableContext>() {
+        Ok(TableContext { places, bound, refresh_heads }) => {
             worker.places = places;
             // If no instance can be opened, the next request reports the error.
             if let Ok(instance) = instance(worker)

@@ -16,7 +16,7 @@ mod upkeep;
 pub use close::close_stream;
 pub use commit::commit;
 pub use deltas::deltas;
-pub use embedded::{places, settle};
+pub use embedded::{settle, table_context};
 pub use exec::exec;
 pub use fallback::fallback;
 pub use hello::hello;
