@@ -58,15 +58,6 @@ impl ReadCheck {
         Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, reads_uncommitted }
     }
 
-    /// The checks for those tables of a read-only query that have a delta.
-    pub fn of_query(tables: &[TableRef], foreign_tables: &[u32], versions: &[Version], scope: Scope) -> Vec<Self> {
-        let check = |at: usize| {
-            let foreign_table = foreign_tables[at].into();
-            Some(Self::new(&tables[at], foreign_table, crate::delta::of(foreign_table)?, versions[at], scope, false))
-        };
-        (0..tables.len()).filter_map(check).collect()
-    }
-
     /// The table, if the engine has to record which of its snapshots the query reads.
     pub fn tracked(&self) -> Option<TableRef> {
         let is_needed = self.writes || self.may_have_changes;

@@ -47,7 +47,7 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     routine.EndForeignInsert = Some(modify::end);
     routine.IsForeignRelUpdatable = Some(updatable);
     routine.AnalyzeForeignTable = Some(analyze::analyze);
-    routine.ExplainForeignScan = Some(explain::scan_node);
+    routine.ExplainForeignScan = Some(scan::explain);
     routine.ExplainForeignModify = Some(explain::modify_node);
     routine
 }

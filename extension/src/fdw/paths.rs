@@ -245,11 +245,11 @@ pub unsafe extern "C-unwind" fn plan(
         let mut values = state.values.clone();
         let limit = crate::fdw::upper::limit_clause(root, rel, relation, &mut values);
         // Of few rows it is quicker to ask which are gone than to tell the engine all that are.
-        let asks_what_is_gone =
+        let checks_tombstones =
             limit.is_none() && (wants_row_ids || ((*rel).rows <= FEW_ROWS && !state.keys.is_empty() && has_delta));
-        let with_row_ids = wants_row_ids || asks_what_is_gone;
+        let with_row_ids = wants_row_ids || checks_tombstones;
         let select = select_list(&outputs, with_row_ids);
-        let kept = match &state.often {
+        let rescan = match &state.often {
             Some((same, keys)) if !is_target && !wants_row_ids => {
                 let columns = key_columns(relation, keys).or_raise();
                 Some(RescanPlan::new(keys.clone(), columns, (*rel).tuples, |names| {
@@ -282,16 +282,16 @@ pub unsafe extern "C-unwind" fn plan(
             shortcut: None,
             keys: state.keys.clone(),
             outputs,
-            kept,
+            rescan,
             with_row_ids,
-            asks_what_is_gone,
+            checks_tombstones,
             is_target,
             locks,
             reads_nothing_else: !locks && reads_nothing_else((*root).parse, (*rel).relid),
             condition,
             is_part: is_target && (tier::is_part((*root).parse) || tier::reads_cold_tier(root, relation)),
-            row_of_nothing: None,
-            is_half: false,
+            empty_aggregate: None,
+            is_partial: false,
             not_pushed_down: crate::pushdown::reason_not_pushed_down(relation),
         };
         pg_sys::make_foreignscan(
@@ -330,8 +330,8 @@ unsafe fn reads_nothing_else(query: *mut pg_sys::Query, target: pg_sys::Index) -
     // SAFETY: valid nodes; the callback gets functions of the catalogue.
     unsafe {
         let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..);
-        let is_alone = entries.into_iter().all(|(entry, index)| index == target || tier::is_view(entry));
-        is_alone
+        let is_only_scan = entries.into_iter().all(|(entry, index)| index == target || tier::is_view(entry));
+        is_only_scan
             && !(*query).hasSubLinks
             && !node::walk(query.cast(), &mut |found, _| match pg_sys::check_functions_in_node(
                 found,

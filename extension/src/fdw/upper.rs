@@ -206,7 +206,7 @@ unsafe fn add_aggregate_path(
         let sql = statement(state.source(), &[]);
         let shortcut = shortcut::without_cutoff(&mut deparser, input)
             .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
-        let kept = match &state.often {
+        let rescan = match &state.often {
             Some((same, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
                 let columns = paths::key_columns(relation, keys).ok()?;
                 let select = |names: &[String]| statement(state.source_where(same), names);
@@ -225,7 +225,7 @@ unsafe fn add_aggregate_path(
             deparser.values.push(condition.cast());
             deparser.values.len() - 1
         });
-        let row_of_nothing = groups.is_empty().then(|| items.iter().filter_map(Item::count).collect());
+        let empty_aggregate = groups.is_empty().then(|| items.iter().filter_map(Item::count).collect());
         let plan = ScanPlan {
             table: state.cold.table.clone(),
             foreign_table: deparser.relation.to_u32(),
@@ -234,16 +234,16 @@ unsafe fn add_aggregate_path(
             shortcut,
             keys: state.keys.clone(),
             outputs: items.into_iter().map(|item| item.output).collect(),
-            kept,
+            rescan,
             with_row_ids: false,
-            asks_what_is_gone: false,
+            checks_tombstones: false,
             is_target: false,
             locks: false,
             condition,
             reads_nothing_else: false,
             is_part: false,
-            row_of_nothing,
-            is_half: tier::reads_cold_tier(root, deparser.relation),
+            empty_aggregate,
+            is_partial: tier::reads_cold_tier(root, deparser.relation),
             not_pushed_down: None,
         };
         let mut private = PgList::<std::ffi::c_void>::from_pg(plan::pack(&plan));

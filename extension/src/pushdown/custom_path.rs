@@ -58,9 +58,9 @@ pub struct PushdownPlan {
     /// The value without which there is no row.
     pub condition: Option<usize>,
     /// The first row comes when all others have been computed.
-    pub is_collected: bool,
+    pub is_blocking: bool,
     /// It is an aggregate over the cold half of a tiered relation, which the engine begins while PostgreSQL computes the other.
-    pub is_half: bool,
+    pub is_partial: bool,
     /// Run-time values that the engine must be able to represent.
     pub exact_values: Vec<(usize, ColumnType)>,
     /// The plan is expected to read all rows that the engine returns, so the first one is not urgent.
@@ -180,10 +180,10 @@ unsafe fn rows(query: *mut pg_sys::Query, whole: &PushedQuery) -> *mut pg_sys::R
             rows: whole.rows,
             condition: whole.condition,
             exact_values: whole.exact_values.clone(),
-            is_read_fully: whole.is_collected || (!(*query).limitCount.is_null() && !whole.keeps_order),
+            is_read_fully: whole.is_blocking || (!(*query).limitCount.is_null() && !whole.keeps_order),
             is_custom: false,
-            is_collected: whole.is_collected,
-            is_half: whole.reads_tier && whole.is_collected && !whole.sql.may_be_wide(),
+            is_blocking: whole.is_blocking,
+            is_partial: whole.reads_tier && whole.is_blocking && !whole.sql.may_be_wide(),
         };
         // The planner wants something there also where there are no values.
         let last = pg_sys::makeBoolConst(true, false);

@@ -60,7 +60,7 @@ pub struct PushedQuery {
     /// Rows that the engine is going to send, as far as the query tells.
     pub rows: Option<f64>,
     /// The first row comes when all others have been computed, so that a failure comes before it.
-    pub is_collected: bool,
+    pub is_blocking: bool,
     /// One of its tables is the cold half of a tiered relation.
     pub reads_tier: bool,
     /// A tiered relation in it has its work parted between the tiers.
@@ -190,7 +190,7 @@ pub unsafe fn build(
             keeps_distinct,
             keeps_order,
             rows,
-            is_collected: is_grouped,
+            is_blocking: is_grouped,
             reads_tier: statement.reads_tier,
             has_halves: statement.has_halves,
             sources,

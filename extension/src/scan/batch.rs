@@ -22,7 +22,7 @@ pub struct Batch {
 
 impl Batch {
     /// One row with zero in these attributes and NULL elsewhere.
-    pub fn of_nothing(zeros: &[i16]) -> Self {
+    pub fn empty_aggregate(zeros: &[i16]) -> Self {
         let zero = |attribute: &i16| (*attribute as usize - 1, Column::of(Datum::from(0_i64)));
         Self { rows: 1, next: 0, columns: zeros.iter().map(zero).collect(), row_ids: Vec::new() }
     }
@@ -43,9 +43,9 @@ impl Batch {
         self.row_ids.get(row).copied()
     }
 
-    /// Identity of the next row, where the scan asked for them.
-    pub fn next_id(&self) -> Option<u64> {
-        self.id(self.next)
+    /// Removes the first `count` columns and returns them as a separate batch.
+    pub fn take_columns(&mut self, count: usize) -> Self {
+        Self { rows: self.rows, next: 0, columns: self.columns.drain(..count).collect(), row_ids: Vec::new() }
     }
 
     /// Sets the values of a row, and which are NULL: those that the batch lacks, too.

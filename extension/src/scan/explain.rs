@@ -1,34 +1,42 @@
-//! EXPLAIN properties of scans.
+//! Adds the properties of scans to the output of EXPLAIN.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 
 use pgrx::pg_sys;
 
-use super::stream;
+use super::stream::ScanStats;
 
-pub unsafe fn text(label: &std::ffi::CStr, value: &str, es: *mut pg_sys::ExplainState) {
-    if let Ok(value) = CString::new(value) {
-        // SAFETY: valid C strings and explain state.
-        unsafe { pg_sys::ExplainPropertyText(label.as_ptr(), value.as_ptr(), es) }
+/// The output of an EXPLAIN in progress.
+pub struct Explain(*mut pg_sys::ExplainState);
+
+impl Explain {
+    /// # Safety
+    /// `state` is the argument of an EXPLAIN callback, which the result does not outlive.
+    pub unsafe fn new(state: *mut pg_sys::ExplainState) -> Self {
+        Self(state)
     }
-}
 
-pub unsafe fn number(label: &std::ffi::CStr, value: u64, es: *mut pg_sys::ExplainState) {
-    // SAFETY: valid C string and explain state.
-    unsafe { pg_sys::ExplainPropertyInteger(label.as_ptr(), std::ptr::null(), value as i64, es) }
-}
-
-/// What the engine sent.
-pub unsafe fn delivered(delivered: stream::ScanStats, es: *mut pg_sys::ExplainState) {
-    // SAFETY: valid explain state.
-    unsafe {
-        number(c"Engine Rows", delivered.rows, es);
-        number(c"Engine Bytes", delivered.bytes, es);
-        if let Some(taken) = delivered.shortcut {
-            text(c"Engine Shortcut Taken", if taken { "yes" } else { "no" }, es);
+    pub fn text(&self, label: &CStr, value: &str) {
+        if let Ok(value) = CString::new(value) {
+            // SAFETY: both strings are NUL-terminated, and the state is valid during the callback.
+            unsafe { pg_sys::ExplainPropertyText(label.as_ptr(), value.as_ptr(), self.0) }
         }
-        if delivered.files_known {
-            number(c"Engine Files", delivered.files, es);
+    }
+
+    pub fn number(&self, label: &CStr, value: u64) {
+        // SAFETY: the label is NUL-terminated, and the state is valid during the callback.
+        unsafe { pg_sys::ExplainPropertyInteger(label.as_ptr(), std::ptr::null(), value as i64, self.0) }
+    }
+
+    /// Adds the counters that EXPLAIN ANALYZE shows for a scan.
+    pub fn stats(&self, stats: &ScanStats, has_shortcut: bool) {
+        self.number(c"Engine Rows", stats.rows);
+        self.number(c"Engine Bytes", stats.bytes);
+        if let Some(taken) = stats.shortcut.filter(|_| has_shortcut) {
+            self.text(c"Engine Shortcut Taken", if taken { "yes" } else { "no" });
+        }
+        if let Some(files) = stats.files {
+            self.number(c"Engine Files", files);
         }
     }
 }

@@ -1,83 +1,94 @@
-//! Engine SQL as a statement sends it: a template with the values that its expressions have now.
+//! Turns a template into engine SQL by filling in table versions and run-time values.
 
 use coldfront_core::{quote, sqlstate, types::ColumnType};
-use pgrx::pg_sys::{self, Datum};
+use pgrx::pg_sys::Datum;
 
+use super::node::ScanNode;
 use crate::{
-    delta::Source,
+    delta::{Overlay, Source},
     deparse::{
-        literal::{self, LIST_MAX, limit},
-        template::{Piece, Template, UNPRUNED},
+        literal::{self, LIST_MAX},
+        local_rows,
+        template::{Piece, Template, UNPRUNED, When},
     },
+    engine::version::Version,
     error::{Error, Result},
-    pg::{expressions::evaluate, io, zone},
+    pg::{io, zone},
 };
 
-/// Renders a template with the values its expressions have now.
-///
-/// # Safety
-/// `values` were initialised for the node whose context is given.
-pub unsafe fn fill(
-    template: &Template,
-    source: Source,
-    dirty: bool,
-    values: &[*mut pg_sys::ExprState],
-    econtext: *mut pg_sys::ExprContext,
-) -> Result<String> {
+/// What a template depends on besides the node's run-time values.
+#[derive(Default)]
+pub struct Bindings<'a> {
+    /// The version of each of the node's tables.
+    pub versions: &'a [Version],
+    /// The overlay of each table. This is empty if the engine reads only the data files.
+    pub overlays: &'a [Option<Overlay>],
+    /// The SQL that reads the rows that were sent for each heap table.
+    pub heaps: &'a [String],
+    /// The scan reads files of its own transaction, which the engine must not prune.
+    pub is_dirty: bool,
+    /// Arithmetic uses wide decimals, which are slower but overflow later.
+    pub is_wide: bool,
+    /// The string bounds of a data file may be truncated in the middle of a character.
+    pub has_cut_bounds: bool,
+}
+
+impl Bindings<'_> {
+    fn source(&self, table: usize) -> Source<'_> {
+        Source { version: self.versions[table], overlay: self.overlays.get(table).and_then(Option::as_ref) }
+    }
+}
+
+/// Renders a template of the node's plan with the current values of its expressions.
+pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result<String> {
     let mut sql = String::new();
     for piece in &template.0 {
         match piece {
             Piece::Text(text) => sql.push_str(text),
-            Piece::Table(name) => sql.push_str(&source.of(name)),
-            Piece::Value(n, ty) => {
-                // SAFETY: the caller's promise.
-                let (datum, null) = unsafe { evaluate(values[*n], econtext) };
-                if null {
-                    sql.push_str(&format!("CAST(NULL AS {})", ty.storage_type()));
-                } else {
-                    // SAFETY: the planner chose the type by the expression's own.
-                    sql.push_str(&unsafe { literal::render(*ty, datum) }.ok_or_else(unrenderable)?);
-                }
+            Piece::Table(name) => sql.push_str(&bindings.source(0).of(name)),
+            Piece::Source { table, alias } => {
+                let at = node.tables.iter().position(|known| known.name.to_string() == *table);
+                let source = bindings.source(at.expect("a plan lists every table of its SQL"));
+                sql.push_str(&match (source.version, source.overlay) {
+                    // The engine's grammar puts the alias before the AT clause.
+                    (Version::At(id), None) => format!("{table} AS {alias} AT (VERSION => {id})"),
+                    _ => format!("{} AS {alias}", source.of(table)),
+                });
             }
+            Piece::Heap { number, alias, .. } => sql.push_str(&format!("{} AS {alias}", bindings.heaps[*number])),
+            Piece::Rows { value, columns } => {
+                let rows = node.value(*value).expect("an ARRAY subquery is never NULL");
+                // SAFETY: the planner built this value as an array of rows with these columns.
+                sql.push_str(&unsafe { local_rows::send(rows, columns) }?);
+            }
+            Piece::Value(n, ty) => sql.push_str(&render(node.value(*n), *ty)?),
             Piece::Values(n, ty) => {
-                // SAFETY: the caller's promise.
-                let (datum, null) = unsafe { evaluate(values[*n], econtext) };
-                let elements = if null {
-                    // NULL for the array makes the whole test unknown, as one NULL element does for what is not found.
-                    vec![None]
-                } else {
+                let elements = match node.value(*n) {
                     // SAFETY: the expression is an array of the element type.
-                    unsafe { io::array_elements(datum) }
+                    Some(array) => unsafe { io::array_elements(array) },
+                    // A NULL array makes the test unknown, and so does a list of one NULL.
+                    None => vec![None],
                 };
                 sql.push_str(&list(&elements, *ty)?);
             }
             Piece::Limit { count, offset } => {
-                let number = |n: usize| {
-                    // SAFETY: the expression was initialized for this context, and its type is bigint.
-                    let (datum, null) = unsafe { evaluate(values[n], econtext) };
-                    (!null).then(|| datum.value() as i64)
-                };
-                sql.push_str(&limit(number(*count), offset.and_then(number))?);
+                let number = |n: usize| node.value(n).map(|bigint| bigint.value() as i64);
+                sql.push_str(&literal::limit(number(*count), offset.and_then(number))?);
             }
             Piece::Zone(name) => sql.push_str(&quote::literal(&zone::text(name.as_deref()))),
-            Piece::Source { .. } | Piece::Rows { .. } | Piece::Heap { .. } | Piece::When { .. } => {
-                unreachable!("a statement for several tables is filled by its own scan")
-            }
-            Piece::Unpruned { .. } if dirty => sql.push_str(UNPRUNED),
-            Piece::Unpruned { moment: None, .. } => {}
-            Piece::Unpruned { moment: Some(n), is_array } => {
-                // SAFETY: the caller's promise.
-                let (datum, null) = unsafe { evaluate(values[*n], econtext) };
-                let is_misjudged = if null {
-                    false
-                } else if *is_array {
-                    // SAFETY: the planner says that it is an array.
-                    let moments = unsafe { io::array_elements(datum) };
-                    moments.into_iter().flatten().any(literal::is_misjudged)
-                } else {
-                    literal::is_misjudged(datum)
+            Piece::When { when, text } => {
+                let applies = match when {
+                    When::Wide => bindings.is_wide,
+                    When::Short => !bindings.is_wide,
+                    When::Cut => bindings.has_cut_bounds,
+                    When::Misjudged { moment, is_array } => is_misjudged(node, *moment, *is_array),
                 };
-                if is_misjudged {
+                if applies {
+                    sql.push_str(text);
+                }
+            }
+            Piece::Unpruned { moment, is_array } => {
+                if bindings.is_dirty || moment.is_some_and(|n| is_misjudged(node, n, *is_array)) {
                     sql.push_str(UNPRUNED);
                 }
             }
@@ -86,7 +97,16 @@ pub unsafe fn fill(
     Ok(sql)
 }
 
-/// `(a, b, NULL)`; an empty list is a sub-select without rows, because the engine has no `()`.
+/// Whether the engine would prune the wrong files for a timestamp, or for an element of an array of timestamps.
+fn is_misjudged(node: &ScanNode, index: usize, is_array: bool) -> bool {
+    node.value(index).is_some_and(|value| match is_array {
+        // SAFETY: the planner recorded that the value is an array.
+        true => unsafe { io::array_elements(value) }.into_iter().flatten().any(literal::is_misjudged),
+        false => literal::is_misjudged(value),
+    })
+}
+
+/// Renders a list such as `(a, b, NULL)`. An empty list becomes a subquery, because the engine does not accept `()`.
 pub fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
     if elements.is_empty() {
         return Ok(format!("(SELECT CAST(NULL AS {}) WHERE FALSE)", ty.storage_type()));
@@ -97,20 +117,17 @@ pub fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
     {
         return Ok(format!("({query})"));
     }
-    let mut items = Vec::with_capacity(elements.len());
-    for element in elements {
-        items.push(match element {
-            // SAFETY: elements have the type the planner chose.
-            Some(datum) => unsafe { literal::render(ty, *datum) }.ok_or_else(unrenderable)?,
-            None => format!("CAST(NULL AS {})", ty.storage_type()),
-        });
-    }
+    let items = elements.iter().map(|element| render(*element, ty)).collect::<Result<Vec<_>>>()?;
     Ok(format!("({})", items.join(", ")))
 }
 
-fn unrenderable() -> Error {
-    Error::value(
-        sqlstate::FEATURE_NOT_SUPPORTED,
-        "coldfront: a query parameter has a value that the engine cannot take",
-    )
+fn render(value: Option<Datum>, ty: ColumnType) -> Result<String> {
+    let Some(datum) = value else { return Ok(format!("CAST(NULL AS {})", ty.storage_type())) };
+    // SAFETY: the planner derived `ty` from the type of the expression.
+    unsafe { literal::render(ty, datum) }.ok_or_else(|| {
+        Error::value(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "coldfront: cannot send the value of a query parameter to the engine",
+        )
+    })
 }

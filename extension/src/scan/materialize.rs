@@ -1,47 +1,44 @@
-//! Rows of an answer that is asked for again and again, as for each row of an outer query, and is the same each time.
+//! Keeps the result of a scan that is restarted repeatedly and returns the same rows each time.
 
 use pgrx::pg_sys;
 
-use super::{
-    batch::{self, Batch},
-    rescan_cache::memory_limit,
-};
+use super::batch::{self, Batch};
 
-/// What a scan does when it begins anew.
+/// How a scan handles a rescan.
 pub enum Materialize {
-    /// It has begun once, and its answer depends on no other node.
+    /// The result depends on no other plan node, and there has been no rescan yet.
     First,
-    /// Its rows are to be kept, if they are not too many.
+    /// The next scan keeps its rows if they fit in memory.
     Due,
-    Has {
+    Filled {
         batches: Vec<Batch>,
         at: usize,
     },
-    /// The engine is asked again.
-    Never,
+    /// Each scan queries the engine.
+    Disabled,
 }
 
 impl Materialize {
-    pub fn begin_anew(&mut self) {
+    pub fn rewind(&mut self) {
         match self {
             Self::First => *self = Self::Due,
-            Self::Has { batches, at } => {
+            Self::Filled { batches, at } => {
                 batches.iter_mut().for_each(|batch| batch.next = 0);
                 *at = 0;
             }
-            Self::Due | Self::Never => {}
+            Self::Due | Self::Disabled => {}
         }
     }
 
-    /// Stores the next row; false at the end, none where no rows are kept.
+    /// Stores the next row. Returns false at the end, and `None` if the result is not materialized.
     ///
     /// # Safety
-    /// The node's slot.
+    /// `slot` is the node's scan slot, and has been cleared.
     pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Option<bool> {
-        let Self::Has { batches, at } = self else { return None };
+        let Self::Filled { batches, at } = self else { return None };
         while let Some(batch) = batches.get_mut(*at) {
             if batch.next < batch.rows {
-                // SAFETY: the caller's promise.
+                // SAFETY: the scan slot has all attributes that the batch fills.
                 unsafe { batch::store(batch, batch.next, slot) };
                 batch.next += 1;
                 return Some(true);
@@ -50,9 +47,4 @@ impl Materialize {
         }
         Some(false)
     }
-}
-
-/// Whether so many rows may be kept.
-pub fn fits(batches: &[Batch], made: usize) -> bool {
-    batches.iter().map(Batch::bytes).sum::<usize>() + made <= memory_limit()
 }

@@ -40,11 +40,11 @@ pub struct ScanPlan {
     pub outputs: Vec<Output>,
     /// What is read instead where the scan begins often, which only one of an inner query does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<RescanPlan>,
+    pub rescan: Option<RescanPlan>,
     /// Two more result columns follow the outputs: file name and row number.
     pub with_row_ids: bool,
     /// Rows that a delta says are gone are left out here, and not in the engine.
-    pub asks_what_is_gone: bool,
+    pub checks_tombstones: bool,
     /// The relation is the target of the statement, so the scan sees what the write will see.
     pub is_target: bool,
     /// The scan takes the table's write lock (FOR UPDATE and its kin).
@@ -57,10 +57,10 @@ pub struct ScanPlan {
     pub is_part: bool,
     /// The scan has one row also where the condition does not hold: zero in these attributes, which are counts, and NULL in
     /// the others. Aggregates without groups are so.
-    pub row_of_nothing: Option<Vec<i16>>,
+    pub empty_aggregate: Option<Vec<i16>>,
     /// It is the cold half of an aggregate over a tiered relation, which the engine computes while PostgreSQL does the other.
     #[serde(default)]
-    pub is_half: bool,
+    pub is_partial: bool,
     /// Why the engine does not answer the query that the scan belongs to, as EXPLAIN tells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_pushed_down: Option<String>,

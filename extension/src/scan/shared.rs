@@ -85,7 +85,7 @@ pub fn scope(estate: usize) -> u64 {
 }
 
 /// Whether the statement has one scan.
-pub fn is_alone(estate: usize) -> bool {
+pub fn is_only_scan(estate: usize) -> bool {
     SHARED.with_borrow(|map| map.get(&estate).is_some_and(|scans| Rc::strong_count(&scans[0]) == 1))
 }
 
@@ -131,7 +131,7 @@ pub fn chosen(estate: usize, table: &TableRef) -> Result<Option<Version>> {
         return Ok(session::with(|s| among(s.txn.versions(), table)));
     }
     let (version, may_renew) = with(estate, |shared| (among(&shared.versions, table), shared.may_renew));
-    if version.is_none() && may_renew && !is_alone(estate) {
+    if version.is_none() && may_renew && !is_only_scan(estate) {
         session::ensure_connected()?;
         let head = Version::of_snapshot(session::with(|s| s.seen_stats(table))?.snapshot);
         with(estate, |shared| shared.heads.insert(0, (table.clone(), head)));

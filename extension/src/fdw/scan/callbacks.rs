@@ -1,122 +1,134 @@
-//! What PostgreSQL's executor calls for a scan.
+//! The functions that PostgreSQL's executor calls for a foreign scan.
 
-use arrow_ipc::reader::StreamDecoder;
-use pgrx::{PgList, PgMemoryContexts, pg_guard, pg_sys};
+use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{Scan, plan_of, state};
+use super::ForeignScan;
 use crate::{
     delta,
     engine::session,
     error::OrRaise,
     pg::expressions::comes_from_nodes,
     scan::{
-        keys,
+        explain::Explain,
+        node::{ScanNode, ScanTable},
+        plan::{self, ScanPlan},
         rescan_cache::RescanCache,
         shared,
-        stream::{ScanStats, batch_context},
     },
     txn::{self, pending},
 };
+
+/// Returns the state of a node, or `None` under EXPLAIN without ANALYZE.
+unsafe fn state<'a>(node: *mut pg_sys::ForeignScanState) -> Option<&'a mut ForeignScan> {
+    // SAFETY: `fdw_state` is null or points to the state that `begin` gave to the executor's memory context.
+    unsafe { (*node).fdw_state.cast::<ForeignScan>().as_mut() }
+}
+
+unsafe fn plan_of(node: *mut pg_sys::ForeignScanState) -> ScanPlan {
+    // SAFETY: the private list was packed by `paths::plan` or `upper::plan`.
+    unsafe { plan::unpack((*(*node).ss.ps.plan.cast::<pg_sys::ForeignScan>()).fdw_private) }
+}
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflags: i32) {
     if eflags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 != 0 {
         return;
     }
-    // SAFETY: the executor passes a valid node; the state is dropped with the executor's memory context.
+    // SAFETY: the executor passes a valid node, and the state is dropped with the executor's memory context.
     unsafe {
         let estate = (*node).ss.ps.state;
         let scan_plan = (*node).ss.ps.plan.cast::<pg_sys::ForeignScan>();
-        let states = pg_sys::ExecInitExprList((*scan_plan).fdw_exprs, node.cast());
-        let values = PgList::<pg_sys::ExprState>::from_pg(states).iter_ptr().collect();
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         let plan = plan_of(node);
-        let delta = match plan.is_target || plan.locks {
-            true => delta::to_change(plan.foreign_table.into(), &plan.table),
-            false => delta::of(plan.foreign_table.into()),
-        };
+        let (foreign_table, writes) = (plan.foreign_table.into(), plan.is_target || plan.locks);
+        let delta = if writes { delta::to_change(foreign_table, &plan.table) } else { delta::of(foreign_table) };
         let changes_before = pending::visible_changes(&plan.table, (*(*estate).es_snapshot).curcid).or_raise();
-        let keeper = RescanCache::of(&plan);
-        shared::join(estate as usize);
-        let state = Scan {
+        let table = ScanTable { name: plan.table.clone(), foreign_table, delta };
+        let scan = ForeignScan {
+            node: ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table]),
             plan,
-            values,
-            estate: estate as usize,
             changes_before,
             was_without_rows: false,
-            stream: None,
-            decoder: StreamDecoder::new(),
-            batch: None,
-            at_end: false,
-            delta,
-            fresh: delta.filter(|_| (*scan_plan).scan.scanrelid > 0).map(delta::Rows::new),
+            is_started: false,
+            delta_rows: delta.filter(|_| (*scan_plan).scan.scanrelid > 0).map(delta::Rows::new),
             locker: None,
-            gone: None,
-            delivered: ScanStats::default(),
-            keeper,
-            batch_context: batch_context(estate),
+            tombstones: None,
+            cache: RescanCache::Counting(0),
         };
-        (*node).fdw_state = context.leak_and_drop_on_delete(state).cast();
-        let Some(scan) = self::state(node) else { return };
-        let econtext = (*node).ss.ps.ps_ExprContext;
-        let is_half = scan.plan.is_half && shared::only_reads(estate);
-        let comes_late = comes_from_nodes((*scan_plan).fdw_exprs.cast());
-        scan.gone = match delta {
-            Some(delta) if scan.plan.asks_what_is_gone && scan.fresh.is_some() => {
-                Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)))
-            }
-            _ => None,
-        };
-        // PostgreSQL looks at a changed row again with a second executor, which starts all sub-plans and may run none.
-        let is_second = !(*estate).es_epq_active.is_null();
-        if let Some(delta) = delta.filter(|_| (scan.plan.is_target || scan.plan.locks) && !is_second) {
+        (*node).fdw_state = context.leak_and_drop_on_delete(scan).cast();
+        let Some(scan) = state(node) else { return };
+        if let Some(delta) = delta.filter(|_| scan.plan.checks_tombstones && scan.delta_rows.is_some()) {
+            scan.tombstones = Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)));
+        }
+        // EvalPlanQual initializes all subplans in a second executor, but may run none of them.
+        if !(*estate).es_epq_active.is_null() {
+            return;
+        }
+        if let Some(delta) = delta.filter(|_| writes) {
             txn::lock_rows(&scan.plan.table, &scan.plan.relation).or_raise();
             if scan.plan.locks && !session::with(|s| s.txn.shared_tables().contains(&scan.plan.table)) {
                 scan.locker = Some(context.switch_to(|_| delta::Locker::open(node, delta)));
             }
         }
-        if (scan.reads_for_write() || scan.was_dirty() || is_half) && !comes_late && !is_second {
-            scan.open_at_start(econtext).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
+        let runs_ahead = scan.plan.is_partial && shared::only_reads(estate);
+        if (scan.reads_for_write() || scan.was_dirty() || runs_ahead)
+            && !comes_from_nodes((*scan_plan).fdw_exprs.cast())
+        {
+            scan.open_at_start().map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
         }
     }
 }
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn iterate(node: *mut pg_sys::ForeignScanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: `begin` made the state; slot and context belong to the node.
+    // SAFETY: `begin` has initialized the node, which owns the slot.
     unsafe {
         let slot = (*node).ss.ss_ScanTupleSlot;
-        pg_sys::ExecClearTuple(slot);
-        let Some(scan) = state(node) else { return slot };
         loop {
-            let econtext = (*node).ss.ps.ps_ExprContext;
-            let more = scan.next(slot, econtext);
-            let (plan, values) = (&scan.plan, &scan.values);
-            let found = more.map_err(|e| e.on_relation(&plan.relation)).or_raise()
-                || scan.fresh.as_mut().is_some_and(|fresh| {
-                    fresh.next(node, &|places| keys::for_heap(&plan.keys, values, econtext, places))
-                });
-            let is_gone = found && scan.locker.as_mut().is_some_and(|locker| !locker.lock(node).or_raise());
-            if !is_gone {
+            pg_sys::ExecClearTuple(slot);
+            let Some(scan) = state(node) else { return slot };
+            let found = scan.next(node).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
+            if !found || scan.locker.as_mut().is_none_or(|locker| locker.lock(node).or_raise()) {
                 return slot;
             }
-            pg_sys::ExecClearTuple(slot);
         }
     }
 }
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::ForeignScanState) {
-    // SAFETY: `begin` made the state.
+    // SAFETY: `begin` has initialized the node.
     if let Some(scan) = unsafe { state(node) } {
-        scan.close();
+        scan.rewind();
     }
 }
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn end(node: *mut pg_sys::ForeignScanState) {
-    // SAFETY: `begin` made the state; it is dropped with its memory context.
+    // SAFETY: `begin` has initialized the node.
     if let Some(scan) = unsafe { state(node) } {
         scan.end();
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es: *mut pg_sys::ExplainState) {
+    // SAFETY: EXPLAIN passes its state and a node of this wrapper.
+    unsafe {
+        let (plan, out) = (plan_of(node), Explain::new(es));
+        out.text(c"Engine SQL", &plan.sql.display());
+        if let Some(shortcut) = &plan.shortcut {
+            out.text(c"Engine Shortcut", &shortcut.sql.display());
+            out.text(c"Engine Shortcut Unless", &shortcut.unless.display());
+        }
+        if let Some(reason) = plan.not_pushed_down.filter(|_| (*es).verbose) {
+            out.text(c"Engine Does Not Answer Because Of", &reason);
+        }
+        if let Some(scan) = state(node).filter(|_| (*es).analyze) {
+            out.stats(&scan.node.stream.stats, plan.shortcut.is_some());
+            if let RescanCache::Filled(rows) = &scan.cache {
+                out.number(c"Engine Rows Kept For All Scans", rows.len() as u64);
+            }
+        }
     }
 }

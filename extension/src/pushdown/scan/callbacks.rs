@@ -2,19 +2,19 @@
 
 use std::ffi::{CStr, c_int};
 
-use arrow_ipc::reader::StreamDecoder;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::Scan;
+use super::PushdownScan;
 use crate::{
+    delta,
     error::OrRaise,
     pg::{expressions, node},
     pushdown::custom_path,
     scan::{
-        explain,
+        explain::Explain,
         materialize::Materialize,
+        node::{ScanNode, ScanTable},
         shared,
-        stream::{self, ScanStats},
     },
 };
 
@@ -25,7 +25,7 @@ pub const NAME: &CStr = c"ColdFront";
 #[repr(C)]
 struct Node {
     base: pg_sys::CustomScanState,
-    scan: *mut Scan,
+    scan: *mut PushdownScan,
 }
 
 static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
@@ -75,43 +75,37 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
     }
     // SAFETY: `create` made the node; the state is dropped with the executor's memory context.
     unsafe {
-        let plan = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let states = pg_sys::ExecInitExprList((*plan).custom_exprs, node.cast());
-        let answer = custom_path::plan_of(plan);
-        shared::join(estate as usize);
-        shared::allow_renewal(estate as usize);
-        let state = Scan {
-            is_wide: false,
-            is_cut: false,
-            sent: Vec::new(),
-            answer,
-            values: node::members(states),
-            estate: estate as usize,
+        let custom = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
+        let plan = custom_path::plan_of(custom);
+        let tables = plan.tables.iter().zip(&plan.foreign_tables).map(|(name, oid)| {
+            let foreign_table = (*oid).into();
+            ScanTable { name: name.clone(), foreign_table, delta: delta::of(foreign_table) }
+        });
+        let is_parameterized = expressions::comes_from_nodes((*custom).custom_exprs.cast());
+        let state = PushdownScan {
+            node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect()),
+            plan,
             user: pg_sys::GetUserId(),
-            fallback_query: custom_path::fallback_of(plan),
+            fallback_query: custom_path::fallback_of(custom),
             fallback: None,
             has_begun: false,
-            stream: None,
-            decoder: StreamDecoder::new(),
-            batch: None,
-            delivered: ScanStats::default(),
-            replay: match expressions::comes_from_nodes((*plan).custom_exprs.cast()) {
-                true => Materialize::Never,
-                false => Materialize::First,
-            },
-            batch_context: stream::batch_context(estate),
+            heaps: Vec::new(),
+            is_wide: false,
+            has_cut_bounds: false,
+            materialize: if is_parameterized { Materialize::Disabled } else { Materialize::First },
         };
+        shared::allow_renewal(state.node.executor());
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         (*node.cast::<Node>()).scan = context.leak_and_drop_on_delete(state);
         // If a stream that was opened ahead failed, another scan could meet the aborted transaction before this one renews it.
         let entries = node::members::<pg_sys::RangeTblEntry>((*estate).es_range_table);
         if let Some(scan) = self::state(node)
-            && scan.answer.is_half
+            && scan.plan.is_partial
             && entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count() == 1
             && shared::only_reads(estate)
-            && !expressions::comes_from_nodes((*plan).custom_exprs.cast())
+            && !is_parameterized
         {
-            scan.start((*node).ss.ps.ps_ExprContext).map_err(|e| e.on_relation(&scan.answer.relations)).or_raise();
+            scan.start().map_err(|e| e.on_relation(&scan.plan.relations)).or_raise();
         }
     }
 }
@@ -129,8 +123,8 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut pg_sys::T
         let slot = (*node).ss_ScanTupleSlot;
         pg_sys::ExecClearTuple(slot);
         if let Some(scan) = state(node.cast()) {
-            let more = scan.next(slot, (*node).ps.ps_ExprContext);
-            more.map_err(|e| e.on_relation(&scan.answer.relations)).or_raise();
+            let more = scan.next(slot);
+            more.map_err(|e| e.on_relation(&scan.plan.relations)).or_raise();
         }
         slot
     }
@@ -141,7 +135,7 @@ unsafe extern "C-unwind" fn recheck(_node: *mut pg_sys::ScanState, _slot: *mut p
     true
 }
 
-unsafe fn state<'a>(node: *mut pg_sys::CustomScanState) -> Option<&'a mut Scan> {
+unsafe fn state<'a>(node: *mut pg_sys::CustomScanState) -> Option<&'a mut PushdownScan> {
     // SAFETY: null, or the state that `begin` leaked into the executor's context.
     unsafe { (*node.cast::<Node>()).scan.as_mut() }
 }
@@ -161,7 +155,7 @@ unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::CustomScanState) {
 unsafe extern "C-unwind" fn end(node: *mut pg_sys::CustomScanState) {
     // SAFETY: the node is ours; its state is dropped with its memory context.
     if let Some(scan) = unsafe { state(node) } {
-        scan.close();
+        scan.node.stream.close();
         if let Some(fallback) = scan.fallback.take() {
             fallback.end();
         }
@@ -176,12 +170,13 @@ unsafe extern "C-unwind" fn explain_node(
 ) {
     // SAFETY: the node is ours.
     unsafe {
-        let answer = custom_path::plan_of((*node).ss.ps.plan.cast());
-        explain::text(c"Engine SQL", &answer.sql.display(), es);
+        let plan = custom_path::plan_of((*node).ss.ps.plan.cast());
+        let out = Explain::new(es);
+        out.text(c"Engine SQL", &plan.sql.display());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            explain::delivered(scan.delivered, es);
+            out.stats(&scan.node.stream.stats, false);
             if let Some(fallback) = &scan.fallback {
-                explain::text(c"Engine Fallback", fallback.cause.label(), es);
+                out.text(c"Engine Fallback", fallback.cause.label());
             }
         }
     }

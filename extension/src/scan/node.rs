@@ -1,0 +1,119 @@
+//! The executor state that every scan of cold tables has.
+
+use coldfront_core::ident::TableRef;
+use pgrx::pg_sys::{self, Datum};
+
+use super::{shared, stream::Stream};
+use crate::{
+    delta::Overlay,
+    engine::version::Version,
+    error::Result,
+    pg::{expressions, node},
+    txn::joint,
+};
+
+/// A cold table that a scan reads.
+pub struct ScanTable {
+    pub name: TableRef,
+    pub foreign_table: pg_sys::Oid,
+    /// The delta, if the scan reads the table on the write path `wal`.
+    pub delta: Option<pg_sys::Oid>,
+}
+
+/// The state of one scan node. It is dropped with the executor's memory context.
+pub struct ScanNode {
+    estate: *mut pg_sys::EState,
+    econtext: *mut pg_sys::ExprContext,
+    /// The run-time values, to which the plan refers by index.
+    values: Vec<*mut pg_sys::ExprState>,
+    /// The index of a boolean value that must be true for the scan to return rows.
+    condition: Option<usize>,
+    pub tables: Vec<ScanTable>,
+    pub stream: Stream,
+}
+
+impl Drop for ScanNode {
+    fn drop(&mut self) {
+        self.stream.close();
+        shared::leave(self.executor());
+    }
+}
+
+impl ScanNode {
+    /// # Safety
+    /// `state` is being initialized, `values` are the expressions of its plan, and the result does not outlive it.
+    pub unsafe fn new(
+        state: *mut pg_sys::PlanState,
+        values: *mut pg_sys::List,
+        condition: Option<usize>,
+        tables: Vec<ScanTable>,
+    ) -> Self {
+        // SAFETY: PostgreSQL assigns the executor state and the expression context before it begins a scan.
+        unsafe {
+            let (estate, econtext) = ((*state).state, (*state).ps_ExprContext);
+            let values = node::members(pg_sys::ExecInitExprList(values, state));
+            let stream = Stream::new((*estate).es_query_cxt);
+            shared::join(estate as usize);
+            Self { estate, econtext, values, condition, tables, stream }
+        }
+    }
+
+    pub fn estate(&self) -> *mut pg_sys::EState {
+        self.estate
+    }
+
+    /// Returns the key that identifies the executor in [`shared`].
+    pub fn executor(&self) -> usize {
+        self.estate as usize
+    }
+
+    pub fn econtext(&self) -> *mut pg_sys::ExprContext {
+        self.econtext
+    }
+
+    /// Returns the run-time values, which are initialized for [`Self::econtext`].
+    pub fn values(&self) -> &[*mut pg_sys::ExprState] {
+        &self.values
+    }
+
+    /// Returns the statement's snapshot, which stays registered while the node runs.
+    pub fn snapshot(&self) -> pg_sys::Snapshot {
+        // SAFETY: the executor state outlives its nodes.
+        unsafe { (*self.estate).es_snapshot }
+    }
+
+    /// Evaluates a run-time value. Returns `None` for NULL.
+    pub fn value(&self, index: usize) -> Option<Datum> {
+        // SAFETY: `new` initialized the expression for this node's context.
+        let (datum, is_null) = unsafe { expressions::evaluate(self.values[index], self.econtext) };
+        (!is_null).then_some(datum)
+    }
+
+    /// Whether evaluating a run-time value raises an error, which is discarded.
+    pub fn value_raises(&self, index: usize) -> bool {
+        // SAFETY: `new` initialized the expression for this node's context.
+        unsafe { expressions::raises(self.values[index], self.econtext) }
+    }
+
+    pub fn any_value_raises(&self) -> bool {
+        (0..self.values.len()).any(|index| self.value_raises(index))
+    }
+
+    /// Whether the scan's one-time condition holds.
+    pub fn may_have_rows(&self) -> bool {
+        self.condition.is_none_or(|index| self.value(index).is_some_and(|holds| holds.value() != 0))
+    }
+
+    /// Returns the version of a table that the statement's snapshot sees, given the commits that are known now.
+    pub fn visible_version(&self, table: &TableRef) -> Result<Version> {
+        // SAFETY: the snapshot stays registered while the node runs.
+        unsafe { joint::version(table, self.snapshot()) }
+    }
+
+    /// Sends the tombstones of each table's delta to the engine, and its rows too if `with_rows` is set.
+    pub fn send_overlays(&self, with_rows: bool) -> Result<Vec<Option<Overlay>>> {
+        // SAFETY: the snapshot stays registered while the node runs.
+        let send = |delta| unsafe { Overlay::send(delta, self.snapshot(), with_rows) };
+        self.tables.iter().map(|table| table.delta.map_or(Ok(None), send)).collect()
+    }
+}

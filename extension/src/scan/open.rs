@@ -1,0 +1,148 @@
+//! Sends a scan's query to the engine.
+
+use coldfront_core::{
+    allocator,
+    frame::{Delivery, Kind, Query, Scope, Shortcut},
+    pick::Pick,
+};
+
+use super::{
+    node::{ScanNode, ScanTable},
+    plan::Output,
+    shared,
+    snapshot::{self, Access, Choice},
+};
+use crate::{
+    catalog::lake,
+    convert::KEPT_BUFFER_BYTES,
+    delta::ReadCheck,
+    engine::{
+        client::{Connection, Interrupts},
+        session,
+        version::Version,
+    },
+    error::Result,
+    pg::xact,
+    watermark,
+};
+
+/// The parts of a scan that depend on the kind of its plan node.
+pub trait Scan {
+    fn node(&mut self) -> &mut ScanNode;
+
+    /// Builds the request for the given version of each table, and sends the rows that it needs from PostgreSQL.
+    fn request(&self, versions: &[Version]) -> Result<Request>;
+}
+
+/// A query for the engine, and the layout of its result.
+#[derive(Default)]
+pub struct Request {
+    pub sql: String,
+    pub shortcut: Option<Shortcut>,
+    pub pick: Option<Pick>,
+    pub delivery: Delivery,
+    pub outputs: Vec<Output>,
+    /// The file name and the row number follow the outputs.
+    pub with_row_ids: bool,
+    /// The statement may change or lock the rows that it finds.
+    pub writes: bool,
+}
+
+/// Opens the scan's stream on the table versions that match the statement's snapshot. The stream stays closed if the
+/// scan's one-time condition is false.
+pub fn open(scan: &mut impl Scan, access: Access) -> Result<()> {
+    let node = &*scan.node();
+    let mut choices =
+        node.tables.iter().map(|table| snapshot::choose(node, table, access)).collect::<Result<Vec<_>>>()?;
+    if !node.may_have_rows() {
+        return Ok(());
+    }
+    loop {
+        if let Err(error) = send(scan, &choices, access) {
+            let node = scan.node();
+            let mut read = node.tables.iter().zip(pinned(node, &choices, access));
+            return Err(read
+                .find_map(|(table, version)| snapshot::expired(&table.name, version, &error))
+                .unwrap_or(error));
+        }
+        if confirm(scan.node(), &mut choices)? {
+            break;
+        }
+        scan.node().stream.close();
+    }
+    let node = scan.node();
+    for (table, choice) in node.tables.iter().zip(choices).filter(|(_, choice)| choice.is_new) {
+        shared::choose(node.executor(), &table.name, snapshot::pinned(&table.name, choice.version, access));
+    }
+    Ok(())
+}
+
+/// Looks for commits between the choice of a head and the engine's catalog lookup, all of which are known by now.
+/// Returns false if it had to correct a choice.
+fn confirm(node: &ScanNode, choices: &mut [Choice]) -> Result<bool> {
+    let mut is_confirmed = true;
+    for (table, choice) in node.tables.iter().zip(choices) {
+        if choice.is_new && choice.version == Version::Head {
+            choice.version = node.visible_version(&table.name)?;
+            is_confirmed &= choice.version == Version::Head;
+        }
+    }
+    Ok(is_confirmed)
+}
+
+fn pinned(node: &ScanNode, choices: &[Choice], access: Access) -> Vec<Version> {
+    node.tables
+        .iter()
+        .zip(choices)
+        .map(|(table, choice)| snapshot::pinned(&table.name, choice.version, access))
+        .collect()
+}
+
+/// At REPEATABLE READ and SERIALIZABLE, records the snapshot in which the transaction first reads each table.
+fn note_heads(node: &ScanNode, choices: &[Choice]) -> Result<()> {
+    if xact::uses_transaction_snapshot() {
+        for (table, choice) in node.tables.iter().zip(choices) {
+            session::with(|s| s.note_head(&table.name, choice.version))?;
+        }
+    }
+    Ok(())
+}
+
+fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> {
+    lake::require_configured()?;
+    session::ensure_connected()?;
+    // Run-time values may come from other scans, which must not reconnect after this one has sent its inputs.
+    session::with(|s| s.txn.mark_used());
+    if access == Access::Isolated {
+        // Its SQL names the heads. Other scans note them as close to the engine's own lookup as possible.
+        note_heads(scan.node(), choices)?;
+    }
+    let versions = pinned(scan.node(), choices, access);
+    let Request { sql, shortcut, pick, delivery, outputs, with_row_ids, writes } = scan.request(&versions)?;
+    allocator::keep_buffers(KEPT_BUFFER_BYTES);
+
+    let node = scan.node();
+    // A scan that computed a run-time value may have renewed the read scope, so it is looked up only now.
+    let scope = if access.uses_write_scope() { Scope::Write } else { Scope::Read(shared::scope(node.executor())) };
+    let check = |(table, choice): (&ScanTable, &Choice)| {
+        Some(ReadCheck::new(&table.name, table.foreign_table, table.delta?, choice.version, scope, writes))
+    };
+    let checks: Vec<ReadCheck> = node.tables.iter().zip(choices).filter_map(check).collect();
+    let tracked = checks.iter().filter_map(ReadCheck::tracked).collect();
+    session::with(|s| s.refuse_doomed())?;
+    note_heads(node, choices)?;
+    let (stream, schema) = session::with(|s| {
+        s.send_context(scope, &sql)?;
+        let (stream, release) = (s.new_stream(), s.take_released());
+        let query = Query { stream, scope, sql, shortcut, pick, delivery, tracked, release };
+        let call = |c: &mut Connection| c.call(Kind::Query, Kind::Schema, &query, Interrupts::Serve);
+        let response = if scope == Scope::Write { s.write_call(call) } else { call(s.connection()?) };
+        response.map(|frame| (stream, frame.payload))
+    })?;
+    node.stream.start(stream, schema, outputs, with_row_ids)?;
+    for (table, choice) in node.tables.iter().zip(choices) {
+        watermark::served(&table.name, choice.version);
+    }
+    // SAFETY: the snapshot stays registered while the node runs.
+    checks.iter().try_for_each(|check| unsafe { check.run(node.snapshot()) })
+}

@@ -1,0 +1,125 @@
+//! Decides which Iceberg snapshot a scan reads. [`choose`] is the rule.
+
+use coldfront_core::{ident::TableRef, sqlstate};
+
+use super::{
+    node::{ScanNode, ScanTable},
+    shared,
+};
+use crate::{
+    catalog::embedded,
+    engine::{session, version::Version},
+    error::{Error, Result},
+    pg::xact,
+    txn::joint,
+    watermark::standby,
+};
+
+/// How a scan relates to the changes that its transaction makes in the lake.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The scan reads committed data, and never in the engine's write transaction, which a failure would abort.
+    Isolated,
+    /// The scan reads committed data.
+    Committed,
+    /// The scan finds rows to change or lock, or must see the first `changes` statements that changed the table.
+    Uncommitted { changes: u32 },
+}
+
+impl Access {
+    /// Whether the scan runs in the engine's write transaction.
+    pub fn uses_write_scope(self) -> bool {
+        match self {
+            Self::Isolated => false,
+            Self::Committed => xact::uses_transaction_snapshot(),
+            Self::Uncommitted { .. } => true,
+        }
+    }
+}
+
+/// The version in which a scan reads one table.
+#[derive(Clone, Copy)]
+pub struct Choice {
+    pub version: Version,
+    /// No earlier scan has fixed the version. It must be confirmed once the stream is open, and then be recorded.
+    pub is_new: bool,
+}
+
+/// Chooses the version of a table that matches the statement's snapshot.
+pub fn choose(node: &ScanNode, table: &ScanTable, access: Access) -> Result<Choice> {
+    let name = &table.name;
+    let fixed = |version| Ok(Choice { version, is_new: false });
+    if let Access::Uncommitted { changes } = access {
+        // Only the engine's write transaction has uncommitted changes, and it can read only its latest state.
+        require_current(node, name, changes)?;
+        return fixed(Version::Head);
+    }
+    if xact::uses_transaction_snapshot() && session::with(|s| s.txn.changes_of(name)) > 0 {
+        // The transaction changed the table after the statement began, for example between two fetches of a cursor.
+        return match shared::chosen(node.executor(), name)? {
+            Some(version) if version != Version::Head => fixed(version),
+            earlier => Ok(Choice { version: before_own_changes(node, name)?, is_new: earlier.is_none() }),
+        };
+    }
+    if embedded::is_used() {
+        // SAFETY: the snapshot stays registered while the node runs.
+        unsafe { joint::refuse_unreadable(name, node.snapshot()) }?;
+        // The request names the metadata file that the snapshot sees, so the head of that file is the right version.
+        return fixed(Version::Head);
+    }
+    if let Some(version) = shared::chosen(node.executor(), name)? {
+        return fixed(version);
+    }
+    let version = match table.delta {
+        None => standby::state(name, || node.visible_version(name))?,
+        Some(_) => node.visible_version(name)?,
+    };
+    Ok(Choice { version, is_new: true })
+}
+
+/// Fails unless the latest state of the engine's write transaction is the one that the statement should see.
+pub fn require_current(node: &ScanNode, table: &TableRef, changes: u32) -> Result<()> {
+    if session::with(|s| s.txn.changes_of(table)) != changes {
+        return Err(Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "coldfront: cannot read cold rows because the transaction changed the table after this statement began",
+            "Read the rows into a temporary table first, or use the write path wal.",
+        ));
+    }
+    if xact::uses_transaction_snapshot() && node.visible_version(table)? != Version::Head {
+        return Err(joint::serialization_failure("This transaction can modify only the latest version of the table."));
+    }
+    Ok(())
+}
+
+/// Returns the version that a table had before the transaction, which holds its write lock, changed it.
+fn before_own_changes(node: &ScanNode, table: &TableRef) -> Result<Version> {
+    session::ensure_connected()?;
+    let head = session::with(|s| match s.txn.head_of(table) {
+        Some(head) => Ok(head),
+        None => s.table_stats(table, true).map(|stats| stats.snapshot),
+    })?;
+    Ok(match node.visible_version(table)? {
+        Version::Head => Version::of_snapshot(head),
+        older => older,
+    })
+}
+
+/// Returns the version to name in the SQL. At REPEATABLE READ and SERIALIZABLE, a scan outside of the engine's write
+/// transaction must name the snapshot that the transaction read first. The embedded catalog follows PostgreSQL's
+/// snapshot anyway.
+pub fn pinned(table: &TableRef, version: Version, access: Access) -> Version {
+    let is_needed = access == Access::Isolated && xact::uses_transaction_snapshot() && !embedded::is_used();
+    match version {
+        Version::Head if is_needed => session::with(|s| s.txn.head_of(table)).map_or(version, Version::of_snapshot),
+        _ => version,
+    }
+}
+
+/// Returns a serialization failure to replace `error` if the version has expired or is too old for the engine.
+pub fn expired(table: &TableRef, version: Version, error: &Error) -> Option<Error> {
+    let Version::At(id) = version else { return None };
+    let is_removed = || session::with(|s| s.has_snapshot(table, id)).is_ok_and(|has| !has);
+    (error.sqlstate() == sqlstate::SNAPSHOT_TOO_OLD || is_removed())
+        .then(|| joint::serialization_failure(&format!("Snapshot {id} of table {table} was removed or is too old.")))
+}
