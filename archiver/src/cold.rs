@@ -3,13 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_core::frame::Storage;
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::{Catalog, Loaded, TableId};
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, head_manifests};
 use coldfront_lake::read::Reader;
-use coldfront_lake::store::Stores;
 use coldfront_program::claim::Claim;
 use coldfront_program::embedded;
 use coldfront_program::error::ProgramError;
@@ -114,8 +112,8 @@ impl Cold {
         let table = TableId::new(&name.namespace, &name.name);
         let catalog = embedded::catalog(&lake, &work.settings.connection)?;
         catalog.bind(&table, uuid);
-        let head = catalog.load(&table, matches!(lake.storage, Some(Storage::Vended { .. }))).await?;
-        let reader = Reader::new(Arc::new(Stores::new(&lake, head.config.clone())), Arc::default());
+        let head = catalog.load(&table).await?;
+        let reader = Reader::new(catalog.stores().clone(), Arc::default());
         Ok(Self { reference, table, catalog, reader, head, key_column })
     }
 
@@ -139,7 +137,7 @@ impl Cold {
     async fn commit_without(&self, claim: &mut Claim<'_>, keys: Keys, id: i32) -> Result<u64> {
         let mut commits = Commits::new(&self.catalog, &self.table, &self.reader);
         loop {
-            let head = self.catalog.load(&self.table, false).await?;
+            let head = self.catalog.load(&self.table).await?;
             check_owner_token(claim.connection(), &self.reference, &head).await?;
             let Found { manifests, touched, paths: removed, rows } = self.files_in(&head, keys, id).await?;
             if removed.is_empty() {

@@ -125,20 +125,14 @@ impl Session<'_> {
         // A rate misses the failure that a series begins with.
         ::metrics::counter!(metrics::FAILURES_TOTAL, &labels).increment(0);
         let catalog = Arc::clone(&self.catalog);
-        let before = catalog.requests();
         let (locations, cache) = (Arc::clone(&self.locations), Arc::clone(&self.cache));
-        let work = Work::begin(relation, self.settings, &self.lake, catalog, locations, cache, dry_run).await;
-        let (outcome, requests) = match work {
-            Err(error) => (Err(error), 0),
-            Ok(mut work) => {
-                let outcome = perform(&mut self.connection, &mut work, task, args).await;
-                let requests = work.requests() - before;
-                if let (Some(seen), false) = (work.measured.take(), dry_run) {
-                    state::record(&mut self.connection, &work, seen, args).await?;
-                }
-                (outcome, requests)
-            }
-        };
+        let mut work = Work::begin(relation, self.settings, catalog, locations, cache, dry_run);
+        let before = work.requests();
+        let outcome = perform(&mut self.connection, &mut work, task, args).await;
+        let requests = work.requests() - before;
+        if let (Some(seen), false) = (work.measured.take(), dry_run) {
+            state::record(&mut self.connection, &work, seen, args).await?;
+        }
         let seconds = began.elapsed().as_secs_f64();
         ::metrics::histogram!(metrics::TASK_SECONDS, &labels).record(seconds);
         ::metrics::counter!(metrics::REQUESTS_TOTAL, &labels).increment(requests);

@@ -39,7 +39,7 @@ pub async fn run(settings: &Settings) -> Result<ExitCode> {
 async fn measure(session: &mut Session<'_>, settings: &Settings, relation: &Relation) -> Result<Measured> {
     let (catalog, locations) = (Arc::clone(&session.catalog), Arc::clone(&session.locations));
     let cache = Arc::clone(&session.cache);
-    let work = Work::begin(relation, settings, &session.lake, catalog, locations, cache, true).await?;
+    let work = Work::begin(relation, settings, catalog, locations, cache, true);
     let (head, args) = (work.load().await?, PolicyArgs::default());
     let policy = Policy::new(&args, &relation.configured, &head.metadata)?;
     let seen = State::load(&work, &policy, head).await?;

@@ -3,10 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Lake, Storage};
 use coldfront_lake::catalog::{Catalog, Loaded};
 use coldfront_lake::read::{Cache, Reader};
-use coldfront_lake::store::Stores;
 use coldfront_program::claim::Claim;
 use coldfront_program::database;
 use sqlx::PgConnection;
@@ -34,7 +32,6 @@ pub struct Work<'a> {
     pub dry_run: bool,
     /// What compaction saw last, for the table's statistics.
     pub measured: Option<compact::State>,
-    delegates: bool,
     /// Snapshot that was loaded last, and when.
     seen: Mutex<Option<(Option<i64>, Instant)>>,
 }
@@ -57,37 +54,30 @@ impl Outcome {
 }
 
 impl<'a> Work<'a> {
-    pub async fn begin(
+    pub fn begin(
         relation: &'a Relation,
         settings: &'a Settings,
-        lake: &Lake,
         catalog: Arc<Catalog>,
         locations: Locations,
         cache: Arc<Cache>,
         dry_run: bool,
-    ) -> Result<Self> {
-        let delegates = matches!(lake.storage, Some(Storage::Vended { .. }));
+    ) -> Self {
         catalog.bind(&relation.id, relation.uuid.clone());
-        let vended = match delegates {
-            true => catalog.load(&relation.id, true).await?.config,
-            false => Default::default(),
-        };
-        Ok(Self {
+        Self {
             relation,
             settings,
-            catalog,
             locations,
-            reader: Arc::new(Reader::new(Arc::new(Stores::new(lake, vended)), cache)),
+            reader: Arc::new(Reader::new(catalog.stores().clone(), cache)),
+            catalog,
             jobs: settings.jobs,
             dry_run,
             measured: None,
-            delegates,
             seen: Mutex::default(),
-        })
+        }
     }
 
     pub async fn load(&self) -> Result<Loaded> {
-        let head = self.catalog.load(&self.relation.id, self.delegates).await?;
+        let head = self.catalog.load(&self.relation.id).await?;
         self.loaded(&head);
         Ok(head)
     }

@@ -44,7 +44,7 @@ async fn try_commit(
         .during(WHAT)?;
     let mut commits = Commits::new(catalog, table, reader);
     loop {
-        let head = catalog.load(table, false).await?;
+        let head = catalog.load(table).await?;
         cold::check_owner_token(transaction, reference, &head).await?;
         if head.metadata.current_schema_id() != export.cold.head.metadata.current_schema_id()
             || head.metadata.default_partition_spec_id() != export.cold.head.metadata.default_partition_spec_id()

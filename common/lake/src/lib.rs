@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod commit;
 pub mod embedded;
 mod error;
+mod net;
 pub mod order;
 pub mod parquet;
 pub mod partition_schema;
@@ -16,3 +17,4 @@ pub mod rest;
 pub mod store;
 
 pub use error::{InArrow, InIceberg, InParquet, LakeError, Result};
+pub use net::Profile;

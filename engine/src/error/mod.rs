@@ -70,19 +70,24 @@ const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated t
 /// Translates the failure of a catalog request that the engine itself sent.
 pub fn from_catalog(error: &ClientError) -> Failure {
     let state = match error {
-        ClientError::Unreachable(_) => sqlstate::UNABLE_TO_CONNECT,
-        ClientError::Unauthorized(_) => sqlstate::INVALID_AUTHORIZATION,
+        ClientError::Unreachable { .. } => sqlstate::UNABLE_TO_CONNECT,
+        ClientError::Unauthorized { .. } | ClientError::Anonymous { .. } => sqlstate::INVALID_AUTHORIZATION,
         ClientError::NotFound { .. } => sqlstate::UNDEFINED_TABLE,
         ClientError::OtherTable { .. } => sqlstate::NOT_IN_PREREQUISITE_STATE,
-        ClientError::Status { status: 403, .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
-        ClientError::Status { .. } | ClientError::Malformed { .. } | ClientError::Behind { .. } => sqlstate::IO_ERROR,
+        ClientError::Forbidden { .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
+        ClientError::Conflict { .. } => sqlstate::SERIALIZATION_FAILURE,
+        ClientError::InDoubt { .. } | ClientError::PartlyCommitted { .. } => sqlstate::RESOLUTION_UNKNOWN,
+        _ => sqlstate::IO_ERROR,
     };
     let hint = match error {
-        ClientError::Unreachable(_) => Some(CATALOG_HINT.to_owned()),
+        ClientError::Unreachable { .. } => Some(CATALOG_HINT.to_owned()),
         ClientError::OtherTable { .. } => Some(OTHER_TABLE_HINT.to_owned()),
+        ClientError::Unauthorized { .. } | ClientError::Anonymous { .. } => {
+            Some("Set the credentials with coldfront.set_catalog_secret.".to_owned())
+        }
         _ => None,
     };
-    Failure { hint, ..failure(state, error.to_string()) }
+    Failure { hint, ..failure(state, error.message()) }
 }
 
 /// Translates an error of the embedded catalog.

@@ -7,7 +7,6 @@
 //! `api` implements HTTP and routing, `handlers` the operations, and `store` the connection to the catalog. None of
 //! them depends on DuckDB or PostgreSQL, and credentials are written only into upstream requests.
 
-mod acknowledged;
 mod api;
 pub mod client;
 pub mod embedded;
@@ -29,8 +28,12 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{Bound, Lake};
 use coldfront_core::ident::TableRef;
+use coldfront_lake::Profile;
+use coldfront_lake::catalog::Catalog;
+use coldfront_lake::rest::error::ConfigError;
+use coldfront_lake::store::Stores;
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 
 use client::ClientError;
 pub use handlers::STATE;
@@ -39,8 +42,7 @@ use observe::{CommitEvent, CommitWatch, CommittedTable};
 use problem::Problem;
 use purge::Purging;
 use registry::{Entry, Registry};
-use store::transport::Transport;
-use store::upstream::{BadCatalogUri, Upstream};
+use store::upstream::Upstream;
 
 /// The gateway mostly waits for I/O, so few threads suffice.
 const WORKER_THREADS: usize = 2;
@@ -60,7 +62,7 @@ pub enum RegisterError {
     #[error("no Iceberg catalog is configured: set coldfront.lakekeeper_endpoint")]
     NoCatalog,
     #[error(transparent)]
-    CatalogUri(#[from] BadCatalogUri),
+    CatalogUri(#[from] ConfigError),
     #[error("could not generate a random gateway token")]
     Random,
 }
@@ -75,7 +77,6 @@ struct Shared {
     /// Present until dropped.
     runtime: Option<Runtime>,
     registry: Arc<Registry>,
-    transport: Transport,
     address: SocketAddr,
 }
 
@@ -96,14 +97,14 @@ impl Gateway {
         let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(StartError::Listen)?;
         let address = listener.local_addr().map_err(StartError::Listen)?;
         let registry = Arc::new(Registry::new(head_age));
-        // The connection pool starts its timers in the runtime that creates it.
-        let transport = {
-            let _entered = runtime.enter();
-            Transport::new()
-        };
         runtime.spawn(api::serve::serve(listener, registry.clone()));
         tracing::info!(%address, "Iceberg gateway is listening");
-        Ok(Self { shared: Arc::new(Shared { runtime: Some(runtime), registry, transport, address }) })
+        Ok(Self { shared: Arc::new(Shared { runtime: Some(runtime), registry, address }) })
+    }
+
+    /// Returns the runtime on which all requests to catalogs and object stores run.
+    pub fn runtime(&self) -> Handle {
+        self.shared.runtime.as_ref().expect("the runtime lives as long as the gateway").handle().clone()
     }
 
     /// Registers a lake for use by DuckDB. Table histories are rewritten for DuckDB, so no other client may use the
@@ -113,7 +114,7 @@ impl Gateway {
             return Err(RegisterError::NoCatalog);
         }
         let _entered = self.shared.runtime.as_ref().map(Runtime::enter);
-        let upstream = Upstream::new(lake, self.shared.transport.clone())?;
+        let upstream = Upstream::new(Arc::new(Stores::new(lake, Profile::Interactive)))?;
         let entry = self.shared.registry.add(upstream).map_err(|_| RegisterError::Random)?;
         Ok(Registration {
             id: entry.id.clone(),
@@ -137,6 +138,10 @@ pub struct Registration {
 }
 
 impl Registration {
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.entry.upstream.catalog
+    }
+
     /// Records the commits of this registration from now until the watch is dropped.
     ///
     /// DuckDB deletes the files of every commit that it sees fail, even if the catalog applied it. While a watch
@@ -189,7 +194,7 @@ impl Registration {
 
     /// Returns the highest sequence number that the catalog has shown or acknowledged for a table, or zero.
     pub fn sequence_number(&self, namespace: &str, table: &str) -> i64 {
-        self.entry.acknowledged.sequence_number(namespace, table)
+        self.catalog().client().acknowledged.sequence_number(namespace, table)
     }
 
     /// Returns the latest catalog problem, if it occurred at or after `since`. DuckDB discards the body of many error
@@ -214,7 +219,7 @@ impl Registration {
     }
 
     /// Runs `future` on the gateway's runtime and waits for it.
-    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         match &self.shared.runtime {
             Some(runtime) => runtime.block_on(future),
             None => unreachable!("the runtime lives as long as any registration"),

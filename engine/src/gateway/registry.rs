@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use coldfront_lake::rest::config::Config;
+use coldfront_lake::catalog::TableId;
+use coldfront_lake::rest::acknowledged::TableVersion;
 use subtle::ConstantTimeEq;
-use tokio::sync::OnceCell;
 
-use super::acknowledged::{Acknowledged, Shown};
-use super::client::{ClientError, table_name};
+use super::client::ClientError;
 use super::embedded;
 use super::heads::Heads;
 use super::missing::MissingNamespaces;
@@ -31,20 +30,17 @@ pub struct Entry {
     pub upstream: Upstream,
     pub commits: Commits,
     pub problems: Problems,
-    pub acknowledged: Acknowledged,
     pub purges: Purges,
     pub heads: Heads,
     pub bound: BoundTables,
     pub missing: MissingNamespaces,
-    /// The catalog's configuration, which the typed client caches here.
-    pub config: OnceCell<Config>,
 }
 
 impl Entry {
     /// Whether the catalog returned an older state of a table than before. That is not an error for the embedded
     /// catalog, which gives each transaction its own state.
-    pub fn is_behind(&self, shown: Option<&Shown>, namespace: &[String], table: &str) -> bool {
-        self.upstream.embedded().is_none() && self.acknowledged.is_newer_than(shown, namespace, table)
+    pub fn is_behind(&self, shown: Option<&TableVersion>, namespace: &[String], table: &str) -> bool {
+        self.upstream.client().is_behind(shown, namespace, table)
     }
 
     /// Whether the table's UUID differs from the one that PostgreSQL expects.
@@ -54,12 +50,7 @@ impl Entry {
 
     /// Builds the error for a UUID mismatch.
     pub fn other_table(&self, namespace: &[String], table: &str) -> ClientError {
-        let levels: Vec<&str> = namespace.iter().map(String::as_str).collect();
-        let at = match self.upstream.embedded() {
-            Some(_) => "the embedded Iceberg catalog".to_owned(),
-            None => format!("the Iceberg catalog at {}", self.upstream.address()),
-        };
-        ClientError::OtherTable { at, what: table_name(&levels, table) }
+        self.upstream.catalog.other_table(&TableId::new(&namespace.join("."), table))
     }
 
     /// Removes the transaction number that requests to the embedded catalog append to a namespace.
@@ -93,12 +84,10 @@ impl Registry {
             problems: Problems::new(upstream.address().to_owned()),
             upstream,
             commits: Commits::default(),
-            acknowledged: Acknowledged::default(),
             purges: Purges::default(),
             heads: Heads::new(head_age),
             bound: BoundTables::default(),
             missing: MissingNamespaces::default(),
-            config: OnceCell::new(),
         });
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         entries.insert(entry.id.clone(), entry.clone());

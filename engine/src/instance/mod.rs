@@ -21,6 +21,8 @@ use std::time::Instant;
 use coldfront_core::frame::{Bound, Failure, Lake, Stats, TableStats};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
+use coldfront_lake::Profile;
+use coldfront_lake::store::Stores;
 use metrics::gauge;
 
 use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream};
@@ -43,6 +45,9 @@ use stats::StatsCache;
 pub struct Instance {
     pub number: u64,
     pub lake: Lake,
+    /// Serves all object I/O of the lake. Its requests must run on [`Self::runtime`].
+    pub stores: Arc<Stores>,
+    pub runtime: tokio::runtime::Handle,
     database: Arc<Database>,
     inputs: Arc<ConnectionInputs>,
     /// The lake's registration with the gateway, or an error if no catalog is configured.
@@ -85,6 +90,10 @@ impl Instance {
             connection.execute(&attach::confine(&lake))?;
         }
         let registration = gateway.register(&lake);
+        let stores = match &registration {
+            Ok(registration) => registration.catalog().stores().clone(),
+            Err(_) => Arc::new(Stores::new(&lake, Profile::Interactive)),
+        };
         let stats = Arc::new(StatsCache::default());
         if let Ok(registration) = &registration {
             StatsCache::follow(&stats, registration);
@@ -94,7 +103,9 @@ impl Instance {
         gauge!(names::INSTANCES).increment(1);
         Ok(Arc::new(Self {
             number,
-            picker: Picker::new(&lake),
+            picker: Picker::new(stores.clone()),
+            stores,
+            runtime: gateway.runtime(),
             lake,
             database,
             inputs,

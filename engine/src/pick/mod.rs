@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coldfront_core::frame::{Lake, Storage};
+use coldfront_core::frame::Storage;
 use coldfront_core::ident::TableRef;
 use coldfront_core::pick::Pick;
 use coldfront_lake::read::{Cache, Reader};
@@ -74,11 +74,10 @@ struct Answer {
 
 impl Picker {
     /// None where the catalog hands out credentials for each table, which DuckDB then knows by the table only.
-    pub fn new(lake: &Lake) -> Option<Arc<Self>> {
-        if matches!(lake.storage, Some(Storage::Vended { .. })) {
+    pub fn new(stores: Arc<Stores>) -> Option<Arc<Self>> {
+        if matches!(stores.lake.storage, Some(Storage::Vended { .. })) {
             return None;
         }
-        let stores = Arc::new(Stores::new(lake, HashMap::new()));
         Some(Arc::new(Self {
             reader: Reader::new(stores, Arc::new(Cache::default())),
             tables: Kept::new(KEPT_MAX_BYTES),

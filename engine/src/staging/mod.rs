@@ -9,10 +9,8 @@ mod attribution;
 mod journal;
 mod recovery;
 mod remove;
-mod retry;
 mod target;
 mod transaction;
-pub mod uploads;
 mod verdict;
 
 pub use attribution::{Attribution, LOG_STORAGE};

@@ -27,7 +27,7 @@ fn another_table_of_the_name_is_refused() {
     let began = Instant::now();
     let refusal = load(Some("v"));
     let expected = format!(
-        "the Iceberg catalog at {} has another table \"n\".\"t\" than the one that the relation was made from",
+        "the Iceberg catalog at {} has another table \"n\".\"t\" in place of the one that the relation was created for",
         catalog.address
     );
     assert_eq!((refusal.status(), refusal.error()), (502, expected));

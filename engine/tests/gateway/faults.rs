@@ -169,8 +169,8 @@ fn an_answer_cut_off_in_the_middle_is_not_taken_for_whole() {
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
     let error = client::load_table(&lake, &["n"], "t").unwrap_err();
-    assert!(matches!(error, client::ClientError::Unreachable(_)), "{error}");
-    assert!(error.to_string().contains("its answer was cut off"), "{error}");
+    assert!(matches!(error, client::ClientError::Unreachable { .. }), "{error}");
+    assert!(error.to_string().contains("the response was truncated"), "{error}");
     assert_eq!(Client::of(&lake).get("/v1/config").status(), 502);
 }
 

@@ -119,8 +119,8 @@ fn wrong_client_credentials_are_named_and_not_shown() {
     );
     assert_eq!((answer.status(), answer.error()), (401, expected.clone()));
     let error = client::check_warehouse(&lake).unwrap_err();
-    assert!(matches!(error, client::ClientError::Unauthorized(_)), "{error:?}");
-    assert_eq!(error.to_string(), expected);
+    assert!(matches!(error, client::ClientError::Unauthorized { .. }), "{error:?}");
+    assert_eq!(error.message(), expected);
 }
 
 #[test]

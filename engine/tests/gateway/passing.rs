@@ -1,11 +1,11 @@
 //! What passes the gateway, and in what shape.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coldfront_core::frame::{CatalogAuth, Lake};
 use coldfront_engine::gateway::{Gateway, RegisterError, client};
 
-use crate::http::{self, Client, read_chunk};
+use crate::http::{self, Client};
 use crate::scripted::{Reply, Scripted};
 
 #[test]
@@ -68,27 +68,7 @@ fn a_lake_without_a_usable_catalog_address_is_refused() {
 }
 
 #[test]
-fn an_answer_streams_while_the_catalog_still_writes_it() {
-    let pause = Duration::from_secs(2);
-    let catalog = Scripted::start(move |_, _| {
-        Reply::Pieces(vec![
-            (Duration::ZERO, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_vec()),
-            (pause, b"6\r\nsecond\r\n0\r\n\r\n".to_vec()),
-        ])
-    });
-    let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
-    let started = Instant::now();
-    let mut stream = Client::of(&lake).open("GET", "/v1/namespaces", "", b"");
-    assert!(http::read_head(&mut stream).unwrap().start.contains("200"));
-    assert_eq!(read_chunk(&mut stream).unwrap().unwrap(), b"first");
-    assert!(started.elapsed() < pause, "the first piece waited for the second");
-    assert_eq!(read_chunk(&mut stream).unwrap().unwrap(), b"second");
-    assert!(read_chunk(&mut stream).unwrap().is_none());
-}
-
-#[test]
-fn a_request_body_too_large_to_hold_passes_whole() {
+fn a_large_request_body_passes_whole() {
     let catalog = Scripted::start(|_, request| Reply::Text(200, request.body.len().to_string()));
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();

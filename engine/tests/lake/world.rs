@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex};
 
 use coldfront_core::frame::{CatalogAuth, Lake, PROTOCOL_VERSION, Scope, Storage};
-use coldfront_engine::staging::uploads;
+use coldfront_lake::Profile;
+use coldfront_lake::store::Stores;
 use futures::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
@@ -96,7 +97,14 @@ pub fn objects(name: &str) -> BTreeSet<String> {
         let mut found: BTreeSet<String> = listed.iter().map(|object| object.location.to_string()).collect();
         found.retain(|object| !object.ends_with(".metadata.json"));
         let url = format!("s3://{WAREHOUSE}/t/{name}/");
-        found.extend(uploads::unfinished(&lake(), &url).await.unwrap().into_iter().map(|key| format!("upload {key}")));
+        found.extend(
+            Stores::new(&lake(), Profile::Batch)
+                .unfinished_uploads(&url)
+                .await
+                .unwrap()
+                .into_iter()
+                .map(|key| format!("upload {key}")),
+        );
         found
     })
 }

@@ -17,7 +17,7 @@ use iceberg::spec::{
 };
 use iceberg::{TableRequirement, TableUpdate};
 
-use crate::catalog::{Catalog, Loaded, TableId, Trace};
+use crate::catalog::{Catalog, Loaded, TableCommit, TableId};
 use crate::commit::encode::Entry;
 use crate::commit::summary::Totals;
 use crate::error::{LakeError, Result};
@@ -61,7 +61,6 @@ pub struct Prepared {
     pub snapshot_id: i64,
     requirements: Vec<TableRequirement>,
     updates: Vec<TableUpdate>,
-    trace: Trace,
     /// Metadata files that are garbage if the commit is refused.
     written: Vec<String>,
 }
@@ -75,7 +74,7 @@ impl Prepared {
 
     /// Commits. Where the table has moved on, the files written for it are removed again.
     pub async fn apply(self, catalog: &Catalog, table: &TableId, reader: &Reader) -> Result<Loaded> {
-        let outcome = catalog.commit(table, &self.requirements, &self.updates, &self.trace).await;
+        let outcome = catalog.commit_table(&TableCommit::new(table.clone(), &self.requirements, &self.updates)?).await;
         if matches!(outcome, Err(LakeError::Conflict { .. })) {
             self.discard(reader).await;
         }
@@ -361,7 +360,6 @@ impl<'a> Draft<'a> {
                 TableUpdate::AddSnapshot { snapshot },
                 TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.to_owned(), reference },
             ],
-            trace: Trace::Added { id: self.snapshot_id, parent },
             written,
         })
     }
@@ -396,13 +394,7 @@ pub fn expire(head: &Loaded, snapshots: &[i64], refs: &[String]) -> Prepared {
     requirements.extend(head.refs.iter().filter(|(name, _)| *name != MAIN_BRANCH).map(|(name, reference)| {
         TableRequirement::RefSnapshotIdMatch { r#ref: name.clone(), snapshot_id: Some(reference.snapshot_id) }
     }));
-    Prepared {
-        snapshot_id: metadata.current_snapshot_id().unwrap_or(-1),
-        requirements,
-        updates,
-        trace: Trace::Gone(snapshots.to_vec()),
-        written: Vec::new(),
-    }
+    Prepared { snapshot_id: metadata.current_snapshot_id().unwrap_or(-1), requirements, updates, written: Vec::new() }
 }
 
 /// Spec, "Snapshots": unique in the table. Positive, since some readers take -1 for none.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::embedded::{Error, Files, Next};
-use coldfront_core::frame::Lake;
+use crate::store::Stores;
 use futures::future::BoxFuture;
 use iceberg::{TableRequirement, TableUpdate};
 
@@ -24,8 +24,8 @@ pub struct Embedded {
 }
 
 impl Embedded {
-    pub fn new(lake: &Lake, pointers: Box<dyn Pointers>) -> Self {
-        Self { files: Arc::new(Files::of(lake)), pointers }
+    pub fn new(stores: &Arc<Stores>, pointers: Box<dyn Pointers>) -> Self {
+        Self { files: Arc::new(Files::of(stores)), pointers }
     }
 
     /// What a REST catalog answers to loading a table.

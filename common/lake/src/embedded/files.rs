@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-
-use coldfront_core::frame::Lake;
+use std::sync::Arc;
 
 use crate::embedded::directory::Directory;
 use crate::embedded::objects::Objects;
 use crate::embedded::{Error, Result, reserve};
+use crate::store::Stores;
 
 /// Nothing outside of the warehouse is opened, whatever a location says.
 pub struct Files {
@@ -27,11 +27,12 @@ impl Files {
     ///
     /// Has to be called inside a runtime. That one works for requests to a store, which wait for it: none may come from a
     /// task of its.
-    pub fn of(lake: &Lake) -> Self {
+    pub fn of(stores: &Arc<Stores>) -> Self {
+        let lake = &stores.lake;
         let root = lake.warehouse.clone();
         let place = match lake.has_directory() {
             true => Place::Directory(Directory::new(Path::new(&root))),
-            false => Place::Objects(Box::new(Objects::new(lake))),
+            false => Place::Objects(Box::new(Objects::new(stores))),
         };
         let is_in_data_directory =
             lake.has_directory() && Path::new(&root).ancestors().any(|directory| directory.join("PG_VERSION").exists());

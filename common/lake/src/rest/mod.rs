@@ -1,9 +1,31 @@
-//! What every client of an Iceberg REST catalog has to know: how names stand in a path, where the catalog wants to be asked,
-//! how long a token lasts, what an error says. The engine's gateway and the programs send requests by libraries of their own.
+//! The client for Iceberg REST catalogs that the engine, the archiver and the compactor share.
+//!
+//! `client` sends one request, with authentication and with the retries that are safe. `commit` follows a commit until
+//! its outcome is known. [`crate::catalog`] builds the table operations on them.
 
-pub mod config;
+pub mod acknowledged;
+mod auth;
+mod client;
+mod commit;
+mod config;
 pub mod error;
 pub mod history;
-pub(crate) mod oauth;
+mod list;
+mod oauth;
 pub mod percent;
-pub mod token;
+mod retry;
+mod table_commit;
+mod token;
+mod transport;
+
+pub use client::{Client, LocalCatalog, TableId};
+pub use commit::{OnSend, SEND_LIMIT};
+pub use table_commit::TableCommit;
+pub use transport::{Request, Response};
+
+/// The names of the counters that this module increments.
+pub mod metric {
+    pub const RETRIES_TOTAL: &str = "coldfront_gateway_upstream_retries_total";
+    pub const TOKEN_REQUESTS_TOTAL: &str = "coldfront_gateway_token_requests_total";
+    pub const COMMITS_TOTAL: &str = "coldfront_gateway_commits_total";
+}

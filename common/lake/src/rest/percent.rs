@@ -1,4 +1,4 @@
-//! Names as parts of a URL. Whatever a name holds (dots, slashes, quotes, spaces, any script) it becomes one component.
+//! Percent-encodes names, so that each becomes one component of a URL whatever characters it contains.
 
 use std::borrow::Borrow;
 
@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 /// Everything but RFC 3986's unreserved characters.
 const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Stands between the levels of a namespace in a path.
+/// Separates the levels of a namespace in a path.
 const LEVEL_SEPARATOR: &str = "\u{1f}";
 
 /// Encodes a name for use as one path segment, query value or form value.
@@ -19,12 +19,12 @@ pub fn encode_namespace<S: Borrow<str>>(levels: &[S]) -> String {
     encode(&levels.join(LEVEL_SEPARATOR))
 }
 
-/// The name in a path segment; bytes that are not UTF-8 are replaced.
+/// Decodes a path segment; bytes that are not UTF-8 are replaced.
 pub fn decode(segment: &str) -> String {
     percent_decode_str(segment).decode_utf8_lossy().into_owned()
 }
 
-/// The levels of the namespace in a path segment.
+/// Decodes a path segment into the levels of a namespace.
 pub fn decode_namespace(segment: &str) -> Vec<String> {
     decode(segment).split(LEVEL_SEPARATOR).map(str::to_owned).collect()
 }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn odd_names_come_back() {
+    fn unusual_names_round_trip() {
         for name in ["a.b", "a/b", "x \"'", "Ünï", "%2F", "a+b", "..", "\u{1f600}", "a\\b", "q?#&="] {
             let encoded = encode(name);
             assert!(encoded.bytes().all(|b| b.is_ascii_alphanumeric() || b"%-._~".contains(&b)), "{encoded}");

@@ -1,4 +1,4 @@
-//! Access tokens by OAuth2 client credentials. No text holds the client secret.
+//! The messages of the OAuth2 client credentials flow.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use serde::Deserialize;
 use crate::rest::error::message;
 use crate::rest::percent;
 
-/// Life of a token whose answer does not tell, in seconds.
+/// The lifetime in seconds that is assumed if the response states none.
 const DEFAULT_LIFE_S: u64 = 3600;
-/// A token is renewed this long before its end, or after nine tenths of its life if that is later.
+/// A token is renewed this long before it expires, or after nine tenths of its lifetime if that is later.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
 
-/// The body that asks for a token, as `application/x-www-form-urlencoded`.
+/// Returns the body of a token request, as `application/x-www-form-urlencoded`.
 pub fn form(client_id: &str, client_secret: &str, scope: Option<&str>) -> String {
     let mut form = format!(
         "grant_type=client_credentials&client_id={}&client_secret={}",
@@ -27,34 +27,34 @@ pub fn form(client_id: &str, client_secret: &str, scope: Option<&str>) -> String
     form
 }
 
-/// A token endpoint's answer.
+/// The response of a token endpoint.
 #[derive(Deserialize)]
-pub struct Answer {
+pub struct TokenResponse {
     pub access_token: String,
     expires_in: Option<u64>,
 }
 
-impl Answer {
-    /// None if there is no token in it.
+impl TokenResponse {
+    /// Returns `None` if the body contains no token.
     pub fn read(body: &[u8]) -> Option<Self> {
         serde_json::from_slice(body).ok()
     }
 
-    /// How long after it was asked for the token is to be renewed.
-    pub fn good_for(&self) -> Duration {
+    /// Returns how long after the request the token should be renewed.
+    pub fn renew_after(&self) -> Duration {
         let life = Duration::from_secs(self.expires_in.unwrap_or(DEFAULT_LIFE_S));
         life.saturating_sub(RENEWAL_MARGIN).max(life * 9 / 10)
     }
 }
 
-/// As OAuth2 has it. Some catalogs answer with their own kind of error.
+/// An OAuth2 error response. Some catalogs send an Iceberg error instead.
 #[derive(Deserialize)]
 struct Refusal {
     error: String,
     error_description: Option<String>,
 }
 
-/// Why there is no token, in one line: OAuth2's own error, or an Iceberg one.
+/// Returns the reason in an error response, with the client secret masked.
 pub fn refusal(body: &[u8], client_secret: &str) -> String {
     let text = match serde_json::from_slice::<Refusal>(body) {
         Ok(Refusal { error, error_description: Some(description) }) => format!("{error} - {description}"),
@@ -70,14 +70,14 @@ mod tests {
 
     #[test]
     fn a_token_is_renewed_before_it_ends() {
-        let good_for = |body: &str| Answer::read(body.as_bytes()).unwrap().good_for().as_secs();
-        assert_eq!(good_for(r#"{"access_token":"t"}"#), 3540);
-        assert_eq!(good_for(r#"{"access_token":"t","expires_in":100}"#), 90);
-        assert!(Answer::read(b"{}").is_none());
+        let renew_after = |body: &str| TokenResponse::read(body.as_bytes()).unwrap().renew_after().as_secs();
+        assert_eq!(renew_after(r#"{"access_token":"t"}"#), 3540);
+        assert_eq!(renew_after(r#"{"access_token":"t","expires_in":100}"#), 90);
+        assert!(TokenResponse::read(b"{}").is_none());
     }
 
     #[test]
-    fn a_refusal_is_told_without_the_secret() {
+    fn a_refusal_is_reported_without_the_secret() {
         assert_eq!(
             refusal(br#"{"error":"invalid_client","error_description":"not hush"}"#, "hush"),
             "invalid_client - not ********"

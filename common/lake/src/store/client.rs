@@ -1,80 +1,97 @@
-//! Reads, writes, lists and removes the objects of a lake.
+//! Reads, writes and lists the objects of a lake.
 
-use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use crate::store::{Access, Limits, ObjectUrl};
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
+use futures::StreamExt;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::buffered::BufWriter;
+use object_store::local::LocalFileSystem;
+use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
+use super::bucket::Bucket;
+use super::vended::Vended;
+use super::{ObjectUrl, StoreError, reason};
 use crate::error::{LakeError, Result};
+use crate::net::{self, Http, Profile};
 
-/// How long one request may take, and all tries of it together.
-const REQUEST_LIMIT: Duration = Duration::from_secs(120);
-const RETRY_LIMIT: Duration = Duration::from_secs(180);
-/// Single deletes under way at once, where a store has no bulk delete.
-const DELETES_AT_ONCE: usize = 16;
-/// Objects of one bulk delete; the most that S3 takes.
-const DELETE_BATCH: usize = 1000;
-/// Batches under way at once.
-const BATCHES_AT_ONCE: usize = 8;
-/// Parts of a long object, and how many are under way at once.
+/// The size of each part of a multipart upload, and how many parts are sent concurrently.
 const PART_BYTES: usize = 5 * 1024 * 1024;
 const PARTS_AT_ONCE: usize = 4;
-/// Objects of a page of a listing, to count requests by.
+/// The number of objects on a page of a listing, which is used to count requests.
 const LIST_PAGE: u64 = 1000;
 
-/// The stores of a lake, opened when first needed.
+/// The object stores of a lake, with their connections and credentials.
+///
+/// Pooled connections belong to the runtime that opened them, so all requests must run on a long-lived runtime.
 pub struct Stores {
-    access: Access,
-    open: Mutex<HashMap<(String, String), Arc<dyn ObjectStore>>>,
-    requests: AtomicU64,
-}
-
-/// Objects that were and were not removed.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Removed {
-    pub objects: u64,
-    pub failed: u64,
+    pub lake: Lake,
+    pub(crate) profile: Profile,
+    pub(crate) http: Arc<Http>,
+    pub(crate) vended: Arc<Vended>,
+    pub(super) requests: AtomicU64,
 }
 
 impl Stores {
-    pub fn new(lake: &Lake, vended: HashMap<String, String>) -> Self {
-        Self { access: Access::new(lake, vended), open: Mutex::default(), requests: AtomicU64::new(0) }
+    /// Sends no request.
+    pub fn new(lake: &Lake, profile: Profile) -> Self {
+        Self { lake: lake.clone(), profile, http: Arc::default(), vended: Arc::default(), requests: AtomicU64::new(0) }
     }
 
-    /// Requests made so far; retries inside a store's client are not counted.
+    /// Returns the number of requests that the methods of this type have made, not counting retries.
     pub fn requests(&self) -> u64 {
         self.requests.load(Relaxed)
     }
 
-    fn locate(&self, url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
-        let place = ObjectUrl::parse(url);
-        let path = place.path()?;
-        let key = (place.scheme.to_owned(), place.bucket.to_owned());
-        let mut open = self.open.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if let Some(store) = open.get(&key) {
-            return Ok((Arc::clone(store), path));
-        }
-        let store = crate::store::open(&self.access, &place, &limits())?;
-        open.insert(key, Arc::clone(&store));
-        Ok((store, path))
+    /// Returns a client for the store that holds `url`, and the object's path in it. The client renews its credentials
+    /// by itself. With vended credentials it is valid only for the table that `url` belongs to.
+    pub fn locate(&self, url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
+        let store: Arc<dyn ObjectStore> = match self.bucket(url)? {
+            Some(bucket) => bucket.open().map_err(|error| StoreError::Setup(reason(&error)))?,
+            None => Arc::new(LocalFileSystem::new()),
+        };
+        Ok((store, ObjectUrl::parse(url).path()?))
     }
 
-    /// A whole object.
+    /// Like [`Self::locate`], for multipart uploads with explicit identifiers. Returns `None` for a local file.
+    pub fn multipart(&self, url: &str) -> Result<Option<(Arc<dyn MultipartStore>, Path)>> {
+        let Some(bucket) = self.bucket(url)? else { return Ok(None) };
+        let store = bucket.open().map_err(|error| StoreError::Setup(reason(&error)))?;
+        Ok(Some((store, ObjectUrl::parse(url).path()?)))
+    }
+
+    /// Names the store that holds `url`, for messages.
+    pub fn describe(&self, url: &str) -> String {
+        match self.endpoint(url).ok().and_then(|endpoint| endpoint.base.parse().ok()) {
+            Some(base) => format!("the object store at {}", net::address(&base)),
+            None => "the object store".to_owned(),
+        }
+    }
+
+    /// Returns `None` for a local file.
+    pub(super) fn bucket(&self, url: &str) -> Result<Option<Bucket>, StoreError> {
+        if ObjectUrl::parse(url).scheme == "file" {
+            return Ok(None);
+        }
+        let endpoint = Arc::new(self.endpoint(url)?);
+        Ok(Some(Bucket {
+            endpoint,
+            http: self.http.client().map_err(StoreError::Setup)?.clone(),
+            profile: self.profile,
+        }))
+    }
+
+    /// Reads a whole object.
     pub async fn get(&self, url: &str) -> Result<Bytes> {
         let (store, path) = self.locate(url)?;
         self.requests.fetch_add(1, Relaxed);
-        let answer = async { store.get(&path).await?.bytes().await }.await;
-        answer.map_err(|source| failed("read", url, source))
+        let result = async { store.get(&path).await?.bytes().await }.await;
+        result.map_err(|source| failed("read", url, source))
     }
 
     pub async fn get_range(&self, url: &str, range: Range<u64>) -> Result<Bytes> {
@@ -89,21 +106,21 @@ impl Stores {
         store.put(&path, bytes.into()).await.map(drop).map_err(|source| failed("write", url, source))
     }
 
-    /// Writes an object of any length; one request if it is short, a multipart upload otherwise.
+    /// Returns a writer that sends a small object in one request and a large one as a multipart upload.
     pub fn writer(&self, url: &str) -> Result<BufWriter> {
         let (store, path) = self.locate(url)?;
         self.requests.fetch_add(1, Relaxed);
         Ok(BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(PARTS_AT_ONCE))
     }
 
-    /// Everything below a location, page by page, with the URL that leads to it.
+    /// Lists the objects below a location, each with its URL.
     pub fn list(self: &Arc<Self>, location: &str) -> Result<BoxStream<'static, Result<(String, ObjectMeta)>>> {
-        let place = ObjectUrl::parse(location);
+        let parsed = ObjectUrl::parse(location);
         let (store, path) = self.locate(location)?;
-        let base = match (place.scheme, location.contains("://")) {
+        let base = match (parsed.scheme, location.contains("://")) {
             ("file", true) => "file:///".to_owned(),
             ("file", false) => "/".to_owned(),
-            (scheme, _) => format!("{scheme}://{}/", place.bucket),
+            (scheme, _) => format!("{scheme}://{}/", parsed.bucket),
         };
         let (location, stores) = (location.to_owned(), Arc::clone(self));
         let mut seen = 0u64;
@@ -119,71 +136,8 @@ impl Stores {
         });
         Ok(objects.boxed())
     }
-
-    /// Removes objects in batches; one by one where the store refuses batches. What is gone already counts as removed.
-    pub async fn remove(&self, urls: &[String]) -> Result<Removed> {
-        let mut by_store: HashMap<(&str, &str), Vec<&String>> = HashMap::new();
-        for url in urls {
-            let place = ObjectUrl::parse(url);
-            by_store.entry((place.scheme, place.bucket)).or_default().push(url);
-        }
-        let mut batches = Vec::new();
-        for batch in by_store.values().flat_map(|urls| urls.chunks(DELETE_BATCH)) {
-            let Some(first) = batch.first() else { continue };
-            let (store, _) = self.locate(first)?;
-            let paths = batch.iter().map(|url| ObjectUrl::parse(url).path()).collect::<Result<Vec<_>, _>>()?;
-            batches.push((store, paths));
-        }
-        let removals: Vec<_> =
-            batches.into_iter().map(|(store, paths)| self.remove_batch(store, paths).boxed()).collect();
-        let removed: Vec<Removed> = futures::stream::iter(removals).buffer_unordered(BATCHES_AT_ONCE).collect().await;
-        Ok(removed.iter().fold(Removed::default(), |sum, batch| Removed {
-            objects: sum.objects + batch.objects,
-            failed: sum.failed + batch.failed,
-        }))
-    }
-
-    async fn remove_batch(&self, store: Arc<dyn ObjectStore>, paths: Vec<Path>) -> Removed {
-        self.requests.fetch_add(1, Relaxed);
-        let in_bulk = store.delete_stream(futures::stream::iter(paths.clone().into_iter().map(Ok)).boxed());
-        let gone =
-            |answer: &Result<Path, object_store::Error>| matches!(answer, Err(object_store::Error::NotFound { .. }));
-        let done: Result<Vec<_>, _> =
-            in_bulk.filter(|answer| futures::future::ready(!gone(answer))).try_collect().await;
-        match done {
-            Ok(_) => Removed { objects: paths.len() as u64, failed: 0 },
-            Err(error) => {
-                tracing::debug!(%error, "a bulk delete failed; deleting one by one");
-                self.remove_one_by_one(&store, paths).await
-            }
-        }
-    }
-
-    async fn remove_one_by_one(&self, store: &Arc<dyn ObjectStore>, paths: Vec<Path>) -> Removed {
-        self.requests.fetch_add(paths.len() as u64, Relaxed);
-        let answers: Vec<bool> = futures::stream::iter(paths)
-            .map(|path| async move {
-                match store.delete(&path).await {
-                    Ok(()) | Err(object_store::Error::NotFound { .. }) => true,
-                    Err(error) => {
-                        tracing::warn!(object = %path, %error, "cannot remove an object; the next pass tries again");
-                        false
-                    }
-                }
-            })
-            .buffer_unordered(DELETES_AT_ONCE)
-            .collect()
-            .await;
-        let objects = answers.iter().filter(|done| **done).count() as u64;
-        Removed { objects, failed: answers.len() as u64 - objects }
-    }
 }
 
-fn failed(action: &'static str, what: &str, source: object_store::Error) -> LakeError {
-    LakeError::Store { action, what: what.to_owned(), source }
-}
-
-fn limits() -> Limits {
-    let retries = RetryConfig { max_retries: 5, retry_timeout: RETRY_LIMIT, ..RetryConfig::default() };
-    Limits { request: REQUEST_LIMIT, retries }
+pub(super) fn failed(action: &'static str, what: &str, error: object_store::Error) -> LakeError {
+    LakeError::Store { action, what: what.to_owned(), error }
 }

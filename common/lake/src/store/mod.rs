@@ -1,26 +1,19 @@
-//! Opens the object stores of a lake: S3-compatible ones, Azure, Google Cloud (HMAC keys or a vended token) and files.
+//! Access to the object stores of a lake: S3 and compatible stores, Azure, Google Cloud Storage and local files.
 //!
-//! What is done with the objects is for others. No text of an error holds a credential.
+//! [`Stores`] is the entry point. `endpoint` determines the address and the credentials for a URL, `vended` keeps the
+//! credentials that the catalog supplies, and `bucket` sends the requests and repeats those whose credentials have
+//! expired. No error message contains a credential.
 
-pub mod access;
+mod bucket;
 mod client;
+mod endpoint;
+mod error;
 pub mod object_url;
-mod open;
+mod remove;
+mod uploads;
+pub(crate) mod vended;
 
-pub use access::{Access, S3Access};
-pub use client::{Removed, Stores};
+pub use client::Stores;
+pub use error::{ErrorKind, StoreError, classify, reason};
 pub use object_url::ObjectUrl;
-pub use open::{Limits, open};
-
-/// Why an object cannot be reached.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    #[error(
-        "{0} is not in a store that can be reached with the configured credentials: see coldfront.set_storage_secret"
-    )]
-    Foreign(String),
-    #[error("cannot set up access to the object store")]
-    Setup(#[source] object_store::Error),
-    #[error("{path} is not a valid object name")]
-    Name { path: String, source: object_store::path::Error },
-}
+pub use remove::Removed;

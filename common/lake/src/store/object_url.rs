@@ -1,4 +1,7 @@
-//! Where an object is: store, bucket or container, and the name in it.
+//! Splits the URL of an object into scheme, bucket or container, and key.
+//!
+//! As in Iceberg's Java library, the key is literal: it is not percent-decoded, and `+`, `?` and `#` are ordinary
+//! characters.
 
 use object_store::path::Path;
 
@@ -12,7 +15,7 @@ pub struct ObjectUrl<'a> {
 }
 
 impl<'a> ObjectUrl<'a> {
-    /// Splits an object's URL; a path without scheme is a local file.
+    /// A path without a scheme refers to a local file.
     pub fn parse(url: &'a str) -> Self {
         match url.split_once("://") {
             Some((scheme, rest)) if scheme != "file" => {
@@ -29,7 +32,7 @@ impl<'a> ObjectUrl<'a> {
         Path::parse(key).map_err(|source| StoreError::Name { path: self.key.to_owned(), source })
     }
 
-    /// The same object always has the same identity, although `s3://`, `s3a://` and `file:/` spell it differently.
+    /// Returns a value that is equal for all spellings of one object's URL, such as `s3://` and `s3a://`.
     pub fn identity(&self) -> (&'a str, &'a str, &'a str) {
         let family = match self.scheme {
             "s3a" | "s3n" => "s3",
@@ -52,8 +55,8 @@ mod tests {
 
     #[test]
     fn urls_are_split() {
-        let place = ObjectUrl::parse("s3://lake/n/t/data/p=2024-01/x.parquet");
-        assert_eq!((place.scheme, place.bucket, place.key), ("s3", "lake", "n/t/data/p=2024-01/x.parquet"));
+        let url = ObjectUrl::parse("s3://lake/n/t/data/p=2024-01/x.parquet");
+        assert_eq!((url.scheme, url.bucket, url.key), ("s3", "lake", "n/t/data/p=2024-01/x.parquet"));
         for local in ["file:///tmp/x/y", "/tmp/x/y", "file:/tmp/x/y"] {
             assert_eq!(ObjectUrl::parse(local).path().unwrap().as_ref(), "tmp/x/y");
         }

@@ -6,7 +6,6 @@ use std::time::Instant;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::header::CONTENT_LENGTH;
 use axum::http::{Method, Response, StatusCode};
 use axum::serve::ListenerExt;
 use tokio::net::TcpListener;
@@ -58,13 +57,11 @@ async fn dispatch(registry: &Registry, request: Request) -> (&'static str, Respo
     let path = path_and_query.split('?').next().unwrap_or_default();
     let route = Route::of(&parts.method, path);
     let label = route.label();
-    let length_bytes = parts.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
     let incoming = ClientRequest {
         method: parts.method,
         path_and_query: path_and_query.to_owned(),
         headers: headers::to_catalog(parts.headers),
         body,
-        length_bytes,
     };
     (label, handlers::answer(entry, route, incoming).await)
 }

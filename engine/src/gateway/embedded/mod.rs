@@ -17,11 +17,10 @@ use std::sync::{Arc, Mutex};
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
-use coldfront_core::frame::Lake;
 use coldfront_lake::embedded::{Error, Files};
+use coldfront_lake::store::Stores;
 
 use super::api::error_model::error;
-use super::store::body::{self, RequestBody};
 use super::store::upstream::UpstreamRequest;
 use super::table::TableMetadata;
 use lease::Leases;
@@ -31,9 +30,6 @@ pub use lease::{Lease, Prepared};
 pub fn plain_namespace(namespace: &str) -> &str {
     names::split(namespace).map_or(namespace, |(plain, _)| plain)
 }
-
-/// Largest body of a request, in bytes: a commit lists snapshots, not files.
-const BODY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// The catalog of one DuckDB instance.
 pub struct Catalog {
@@ -83,20 +79,13 @@ impl From<Error> for Refusal {
 
 impl Catalog {
     /// Must be called inside the runtime that will serve the catalog.
-    pub fn new(lake: &Lake) -> Arc<Self> {
-        Arc::new(Self { files: Files::of(lake), leases: Mutex::default() })
+    pub fn new(stores: &Arc<Stores>) -> Arc<Self> {
+        Arc::new(Self { files: Files::of(stores), leases: Mutex::default() })
     }
 
     /// Handles a request as a remote catalog would.
     pub async fn answer(self: &Arc<Self>, request: UpstreamRequest) -> Response<Body> {
         let UpstreamRequest { method, path_and_query, body, .. } = request;
-        let body = match body {
-            RequestBody::Held(bytes) => Ok(bytes),
-            RequestBody::Streamed { body, .. } => body::collect(body, BODY_MAX_BYTES).await,
-        };
-        let Ok(body) = body else {
-            return error(StatusCode::BAD_REQUEST, "BadRequestException", "the request body is incomplete");
-        };
         let catalog = self.clone();
         // Reading and syncing files must not block the runtime's worker threads.
         let served =

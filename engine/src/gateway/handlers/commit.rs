@@ -21,8 +21,8 @@ use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::observe::CommitOutcome;
 use crate::gateway::registry::Entry;
-use crate::gateway::store::body::RequestBody;
 use crate::metrics;
+use coldfront_lake::rest::acknowledged::TableVersion;
 
 pub async fn table(
     entry: Arc<Entry>,
@@ -48,14 +48,14 @@ async fn pass(
         Ok(request) => request,
         Err(refusal) => return refusal,
     };
-    if let Some(body) = request.body.held().and_then(|body| schema_ids::put_back(body)) {
-        request.body = RequestBody::Held(body.into());
+    if let Some(body) = schema_ids::put_back(&request.body) {
+        request.body = body.into();
     }
-    if let Some(body) = request.body.held().and_then(|body| list_columns::substitute(body)) {
-        request.body = RequestBody::Held(body.into());
+    if let Some(body) = list_columns::substitute(&request.body) {
+        request.body = body.into();
     }
     let path = request.path_and_query.clone();
-    let changes = changes(request.body.held().map(AsRef::as_ref));
+    let changes = changes(Some(&request.body));
     // What is not understood may well bring files.
     let brings_files = changes.as_ref().is_none_or(|changes| changes.iter().any(Change::brings_files));
     let mut task = tokio::spawn(run(entry.clone(), route, Commit { request, changes }));
@@ -83,7 +83,12 @@ async fn run(entry: Arc<Entry>, route: Route, commit: Commit) -> (CommitOutcome,
     match &mut outcome {
         // The embedded lake shows each transaction the state of its snapshot.
         CommitOutcome::Committed if entry.upstream.embedded().is_some() => {}
-        CommitOutcome::Committed => entry.acknowledged.applied(&tables.unwrap_or_default()),
+        CommitOutcome::Committed => {
+            for table in tables.unwrap_or_default() {
+                let version = TableVersion { table_uuid: table.uuid, last_sequence_number: table.sequence_number };
+                entry.upstream.client().acknowledged.applied(&table.namespace, &table.name, version, table.creates);
+            }
+        }
         // In the catalog's own words, if it said anything.
         CommitOutcome::Unknown { cause } => {
             if let Some(problem) = entry.problems.since(began) {

@@ -54,7 +54,7 @@ fn duckdb_retries(status: StatusCode) -> bool {
 }
 
 fn missing(entry: &Entry, route: &Route, problem: &UpstreamError) -> Response<Body> {
-    let text = redact::mask(&problem.to_string(), entry.upstream.secrets());
+    let text = redact::mask(&problem.to_string(), entry.upstream.client().secrets());
     let (status, kind, exception) = match problem {
         UpstreamError::Unreachable { .. } => {
             (StatusCode::BAD_GATEWAY, ProblemKind::Unreachable, "ServiceUnavailableException")
@@ -113,7 +113,7 @@ async fn failing(entry: &Entry, response: Response<Body>) -> Response<Body> {
 fn redirected(entry: &Entry, response: &Response<Body>) -> Response<Body> {
     let (at, status) = (entry.upstream.address(), response.status());
     let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or("nowhere");
-    let to = redact::mask(to.split('?').next().unwrap_or_default(), entry.upstream.secrets());
+    let to = redact::mask(to.split('?').next().unwrap_or_default(), entry.upstream.client().secrets());
     let text =
         format!("the Iceberg catalog at {at} redirects to {to}: set coldfront.lakekeeper_endpoint to the new address");
     entry.problems.record(ProblemKind::Failing(status.as_u16()), text.clone());
@@ -122,7 +122,7 @@ fn redirected(entry: &Entry, response: &Response<Body>) -> Response<Body> {
 
 async fn no_warehouse(entry: &Entry, response: Response<Body>) -> Response<Body> {
     let (response, reason) = read(entry, response).await;
-    let (at, warehouse) = (entry.upstream.address(), entry.upstream.warehouse());
+    let (at, warehouse) = (entry.upstream.address(), entry.upstream.client().warehouse());
     let reason = reason.unwrap_or_else(|| StatusCode::NOT_FOUND.to_string());
     let text = format!("the Iceberg catalog at {at} has no warehouse \"{warehouse}\": {reason}");
     entry.problems.record(ProblemKind::NoWarehouse, text);
@@ -140,6 +140,6 @@ async fn read(entry: &Entry, response: Response<Body>) -> (Response<Body>, Optio
     if !bytes.is_empty() {
         parts.headers.insert(CONTENT_LENGTH, bytes.len().into());
     }
-    let reason = message(&bytes).map(|text| redact::mask(&text, entry.upstream.secrets()));
+    let reason = message(&bytes).map(|text| redact::mask(&text, entry.upstream.client().secrets()));
     (Response::from_parts(parts, Body::from(bytes)), reason)
 }

@@ -21,7 +21,7 @@ pub async fn drop(
         incoming.path_and_query = with_purge(&incoming.path_and_query);
     }
     let response = forward(entry, route, incoming).await;
-    entry.acknowledged.dropped(namespace, table);
+    entry.upstream.client().acknowledged.dropped(namespace, table);
     response
 }
 

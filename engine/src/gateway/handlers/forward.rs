@@ -9,8 +9,10 @@ use crate::commit_time::ANSWER_LIMIT;
 use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
-use crate::gateway::store::body::RequestBody;
 use crate::gateway::store::upstream::UpstreamRequest;
+
+/// A request is far smaller than this, since even a commit lists snapshots and not files.
+const BODY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 pub async fn forward(entry: &Entry, route: &Route, incoming: ClientRequest) -> Response<Body> {
     let request = match upstream_request(incoming).await {
@@ -20,10 +22,10 @@ pub async fn forward(entry: &Entry, route: &Route, incoming: ClientRequest) -> R
     deliver(entry, route, entry.upstream.send(request).await).await
 }
 
-/// Builds the request for the catalog, buffering the body if it is small enough.
+/// Reads the body into memory, so that the request can be signed and repeated.
 pub async fn upstream_request(incoming: ClientRequest) -> Result<UpstreamRequest, Response<Body>> {
-    let ClientRequest { method, path_and_query, headers, body, length_bytes } = incoming;
-    match RequestBody::gather(length_bytes, body).await {
+    let ClientRequest { method, path_and_query, headers, body } = incoming;
+    match axum::body::to_bytes(body, BODY_MAX_BYTES).await {
         Ok(body) => Ok(UpstreamRequest { method, path_and_query, headers, body, limit: ANSWER_LIMIT }),
         Err(_) => Err(error(StatusCode::BAD_REQUEST, "BadRequestException", "the request body is incomplete")),
     }

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
+use coldfront_lake::rest::acknowledged::{CatchingUp, TableVersion};
 
 use super::ClientRequest;
 use super::forward::upstream_request;
 use super::{head, rewrite};
-use crate::gateway::acknowledged::{CatchingUp, Shown};
 use crate::gateway::api::error_model;
 use crate::gateway::api::target::Route;
 use crate::gateway::client::{ClientError, table_name};
@@ -25,10 +25,10 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
     };
     let key = table::key(&namespace, &name);
     let known_as = entry.plain(&namespace);
-    let is_other = |shown: Option<&Shown>| entry.is_other(&known_as, &name, shown.and_then(Shown::uuid));
-    let is_behind = |shown: Option<&Shown>| entry.is_behind(shown, &namespace, &name);
+    let is_other = |shown: Option<&TableVersion>| entry.is_other(&known_as, &name, shown.and_then(TableVersion::uuid));
+    let is_behind = |shown: Option<&TableVersion>| entry.is_behind(shown, &namespace, &name);
     if let Some(response) = entry.heads.get(&key) {
-        let shown = Shown::read(&response);
+        let shown = TableVersion::read(&response);
         // The cached response may be outdated, or describe an earlier table of the same name.
         if !is_behind(shown.as_ref()) && !is_other(shown.as_ref()) {
             return rewrite::finish(Ok((rewrite::json_head(), response)), &head::REWRITE).await;
@@ -37,9 +37,9 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
     let mut catching_up = CatchingUp::default();
     let route = Route::Table { namespace: namespace.clone(), table: name.clone() };
     loop {
-        let (again, began) = (request.copy(), Instant::now());
+        let (again, began) = (Some(request.clone()), Instant::now());
         let response = rewrite::fetch(entry, &route, request, &head::REWRITE).await;
-        let shown = response.as_ref().ok().and_then(|(_, bytes)| Shown::read(bytes));
+        let shown = response.as_ref().ok().and_then(|(_, bytes)| TableVersion::read(bytes));
         let should_retry = match &response {
             Ok(_) => is_behind(shown.as_ref()),
             Err(refusal) => refusal.status() == StatusCode::NOT_FOUND && is_behind(None),
@@ -65,7 +65,7 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
 }
 
 fn unavailable(entry: &Entry, kind: ProblemKind, error: &ClientError) -> Response<Body> {
-    let text = error.to_string();
+    let text = error.message();
     entry.problems.record(kind, text.clone());
     error_model::error(StatusCode::BAD_GATEWAY, "ServiceUnavailableException", &text)
 }

@@ -36,8 +36,6 @@ pub struct ClientRequest {
     /// The headers to forward to the catalog.
     pub headers: HeaderMap,
     pub body: Body,
-    /// The length of the body, if the client declared it.
-    pub length_bytes: Option<u64>,
 }
 
 /// Handles one request.

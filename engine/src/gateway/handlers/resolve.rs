@@ -15,7 +15,7 @@ use super::change::Change;
 use crate::commit_time::{READ_BACK_LIMIT, ROUND_PAUSE, SEND_LIMIT};
 use crate::gateway::observe::{CommitOutcome, InFlight};
 use crate::gateway::registry::Entry;
-use crate::gateway::store::body::{self, RequestBody};
+use crate::gateway::store::body;
 use crate::gateway::store::upstream::{UpstreamError, UpstreamRequest};
 use crate::gateway::table::LoadedTable;
 
@@ -67,11 +67,11 @@ enum Next {
 pub async fn send(entry: &Entry, mut commit: Commit, in_flight: &InFlight) -> (CommitOutcome, Answer) {
     let deadline = Instant::now() + SEND_LIMIT;
     commit.request.limit = SEND_LIMIT;
-    let copy = commit.request.copy();
+    let copy = commit.request.clone();
     let path = commit.request.path_and_query.clone();
     in_flight.sending();
     let mut answer = entry.upstream.send(commit.request).await;
-    let (Some(copy), Some(changes)) = (copy, commit.changes) else { return (outcome(&answer), answer) };
+    let Some(changes) = commit.changes else { return (outcome(&answer), answer) };
     let mut doubt = Doubt::default();
     loop {
         let seen = outcome(&answer);
@@ -90,7 +90,7 @@ pub async fn send(entry: &Entry, mut commit: Commit, in_flight: &InFlight) -> (C
             Next::ReadAgain => tokio::time::sleep(ROUND_PAUSE).await,
             Next::SendAgain => {
                 tokio::time::sleep(ROUND_PAUSE).await;
-                let Some(mut again) = copy.copy() else { return (doubt.unknown(), answer) };
+                let mut again = copy.clone();
                 again.limit = deadline.saturating_duration_since(Instant::now()).max(ROUND_PAUSE);
                 tracing::info!(path = %path, cause = %doubt.cause(), "sending a commit again whose answer was lost");
                 in_flight.sending();
@@ -209,7 +209,7 @@ async fn load(entry: &Entry, path: &str) -> Result<Option<Bytes>, ()> {
         method: Method::GET,
         path_and_query: path.to_owned(),
         headers,
-        body: RequestBody::empty(),
+        body: Bytes::new(),
         limit: READ_BACK_LIMIT,
     };
     let response = entry.upstream.send(request).await.map_err(drop)?;

@@ -1,7 +1,7 @@
-//! How a catalog is reached. It knows bytes, credentials and retries, and nothing of what a request means.
+//! The gateway's connection to the catalog.
 
-pub mod body;
-pub mod oauth;
-pub mod retry;
-pub mod transport;
 pub mod upstream;
+
+pub mod body {
+    pub use axum::body::to_bytes as collect;
+}

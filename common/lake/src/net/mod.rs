@@ -1,0 +1,109 @@
+//! HTTP clients and cloud credentials, which the object store and the REST catalog share.
+//!
+//! Every client is built here, so that private certificate authorities and proxies apply to all of them alike.
+
+pub(crate) mod credential;
+
+use std::error::Error;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use reqwest::{Certificate, NoProxy, Proxy};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request may wait for the start of its response, and then for each further piece of it.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// This is shorter than the idle timeout of common proxies, so that a request rarely picks a closing connection.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// Hosts that mean something else to a proxy: this machine, and the metadata services of the clouds.
+const NEVER_PROXIED: &str = "localhost,127.0.0.1,::1,169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
+
+/// Selects the timeouts and retry limits of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    /// A statement is waiting, so an outage is reported within seconds.
+    Interactive,
+    /// The archiver and the compactor lose a lot of work when a request fails, so they wait longer.
+    Batch,
+}
+
+/// An HTTP client that is built on first use, since a lake in a local directory never needs one.
+#[derive(Debug)]
+pub(crate) struct Http(LazyLock<Result<reqwest::Client, String>>);
+
+impl Default for Http {
+    fn default() -> Self {
+        Self(LazyLock::new(|| build().map_err(|e| format!("invalid proxy or TLS configuration: {}", root_cause(&e)))))
+    }
+}
+
+impl Http {
+    pub fn client(&self) -> Result<&reqwest::Client, String> {
+        self.0.as_ref().map_err(String::clone)
+    }
+}
+
+fn build() -> reqwest::Result<reqwest::Client> {
+    let mut builder = reqwest::Client::builder()
+        .user_agent(concat!("coldfront/", env!("CARGO_PKG_VERSION")))
+        .http1_only()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(READ_TIMEOUT)
+        .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+        .tcp_keepalive(TCP_KEEPALIVE)
+        .tls_built_in_native_certs(false)
+        .no_proxy();
+    for certificate in SYSTEM_CERTIFICATES.iter() {
+        builder = builder.add_root_certificate(certificate.clone());
+    }
+    let either_case = |name: &str| variable(name).or_else(|| variable(&name.to_uppercase()));
+    let excluded = either_case("no_proxy").unwrap_or_default();
+    if excluded.trim() != "*" {
+        let proxies = [
+            either_case("https_proxy").map(Proxy::https),
+            either_case("http_proxy").map(Proxy::http),
+            either_case("all_proxy").map(Proxy::all),
+        ];
+        for proxy in proxies.into_iter().flatten() {
+            builder = builder.proxy(proxy?.no_proxy(NoProxy::from_string(&format!("{NEVER_PROXIED},{excluded}"))));
+        }
+    }
+    builder.build()
+}
+
+/// The system's root certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. They are trusted in addition to the
+/// built-in public roots, and are read only once because that takes longer than most requests.
+static SYSTEM_CERTIFICATES: LazyLock<Vec<Certificate>> = LazyLock::new(|| {
+    let found = rustls_native_certs::load_native_certs();
+    for error in found.errors {
+        tracing::warn!(%error, "could not read CA certificates");
+    }
+    let valid = found.certs.into_iter().filter(|der| rustls::RootCertStore::empty().add(der.clone()).is_ok());
+    valid.filter_map(|der| Certificate::from_der(&der).ok()).collect()
+});
+
+/// Returns an environment variable, unless it is unset or empty.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Iterates over an error and its causes, outermost first.
+pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// Returns the innermost cause of an error, worded to fit into a sentence. The outer layers only repeat it.
+pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    let text = causes(error).last().unwrap_or(error).to_string();
+    match text.split_once(" (os error") {
+        Some((message, _)) => message.to_lowercase(),
+        None => text,
+    }
+}
+
+/// Returns the `host:port` of a URL.
+pub(crate) fn address(url: &reqwest::Url) -> String {
+    format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
+}

@@ -1,0 +1,334 @@
+//! Sends requests to one catalog, and passes the storage credentials in its responses on to the object stores.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use coldfront_core::frame::Storage;
+use coldfront_core::redact;
+use futures::future::BoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Method};
+use object_store::client::HttpRequest;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
+
+use super::acknowledged::{Acknowledged, CatchingUp, TableVersion};
+use super::auth::{Auth, parse_url};
+use super::config::{self, Config};
+use super::error::{ConfigError, SendError, message};
+use super::oauth::TokenError;
+use super::percent;
+use super::retry::Backoff;
+use super::transport::{self, Request, Response, TransportError};
+use crate::error::{LakeError, Result};
+use crate::net::{self, Profile};
+use crate::store::Stores;
+use crate::store::vended::Vendor;
+
+const DELEGATION_HEADER: &str = "x-iceberg-access-delegation";
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// The name of a table in the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TableId {
+    pub namespace: Vec<String>,
+    pub name: String,
+}
+
+impl TableId {
+    /// A dot in a schema's name separates namespace levels, as in the engine's SQL.
+    pub fn new(namespace: &str, name: &str) -> Self {
+        Self { namespace: namespace.split('.').map(str::to_owned).collect(), name: name.to_owned() }
+    }
+}
+
+impl std::fmt::Display for TableId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "table \"{}\".\"{}\"", self.namespace.join("\".\""), self.name)
+    }
+}
+
+/// A catalog that serves requests within this process.
+pub type LocalCatalog = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+pub struct Client {
+    pub stores: Arc<Stores>,
+    pub acknowledged: Acknowledged,
+    /// The catalog's URL without a trailing slash.
+    base: String,
+    address: String,
+    auth: Auth,
+    secrets: Vec<String>,
+    config: OnceCell<Config>,
+    local: Option<LocalCatalog>,
+    pub(crate) requests: AtomicU64,
+}
+
+impl Client {
+    /// Creates a client for the catalog of the lake that `stores` belongs to. Sends no request.
+    pub fn new(stores: Arc<Stores>, local: Option<LocalCatalog>) -> Result<Arc<Self>, ConfigError> {
+        let lake = &stores.lake;
+        let (base, address, auth) = if lake.is_embedded() {
+            (String::new(), "PostgreSQL".to_owned(), Auth::None)
+        } else {
+            let url = parse_url(lake.catalog_uri.trim()).map_err(ConfigError::Catalog)?;
+            (url.as_str().trim_end_matches('/').to_owned(), net::address(&url), Auth::new(&stores, &url)?)
+        };
+        let client = Arc::new(Self {
+            secrets: lake.secrets(),
+            stores,
+            acknowledged: Acknowledged::default(),
+            base,
+            address,
+            auth,
+            config: OnceCell::new(),
+            local,
+            requests: AtomicU64::new(0),
+        });
+        let vendor: Arc<dyn Vendor> = client.clone();
+        client.stores.vended.vendor.get_or_init(|| Arc::downgrade(&vendor));
+        Ok(client)
+    }
+
+    /// Returns the catalog's `host:port`, for messages.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub fn warehouse(&self) -> &str {
+        &self.stores.lake.warehouse
+    }
+
+    /// Returns the values that must not appear in a message.
+    pub fn secrets(&self) -> &[String] {
+        &self.secrets
+    }
+
+    /// Builds a request with the default headers and timeout. `body` is JSON or empty.
+    pub fn request(&self, method: Method, path_and_query: String, body: Bytes) -> Request {
+        let mut headers = HeaderMap::from_iter([(ACCEPT, JSON)]);
+        if !body.is_empty() {
+            headers.insert(CONTENT_TYPE, JSON);
+        }
+        let limit = Duration::from_secs(if self.stores.profile == Profile::Interactive { 25 } else { 60 });
+        Request { method, path_and_query, headers, body, limit }
+    }
+
+    /// Sends a request, repeating it as often as is safe, and returns the response whatever its status.
+    pub async fn send(&self, mut request: Request) -> Result<Response, SendError> {
+        if let Some(local) = &self.local {
+            return Ok(local(request).await);
+        }
+        let table_path = returned_table(&request);
+        let storage = &self.stores.lake.storage;
+        let is_vended = matches!(storage, Some(Storage::Vended { .. }));
+        if table_path.is_some() && is_vended {
+            request.headers.insert(DELEGATION_HEADER, HeaderValue::from_static("vended-credentials"));
+        }
+        let response = self.send_with_retries(&request).await?;
+        // With configured credentials only the encryption settings matter, so most responses need not be parsed.
+        if let Some(table_path) = table_path.filter(|_| response.status().is_success())
+            && (is_vended || storage.is_none() || str::from_utf8(response.body()).is_ok_and(|b| b.contains("s3.sse.")))
+        {
+            self.stores.vended.record(&table_path, response.body());
+        }
+        Ok(response)
+    }
+
+    async fn send_with_retries(&self, request: &Request) -> Result<Response, SendError> {
+        let (http, began) = (&self.stores.http, Instant::now());
+        let mut outgoing = self.outgoing(request)?;
+        let mut backoff = Backoff::new(self.stores.profile);
+        let (mut renew, mut has_renewed) = (false, false);
+        loop {
+            self.auth.authorize(http, &mut outgoing, renew).await.map_err(|error| self.token_error(error))?;
+            let result = transport::send(http, outgoing.clone(), request.limit.saturating_sub(began.elapsed())).await;
+            // A request whose credentials were rejected had no effect, so even a commit can be repeated.
+            renew = !has_renewed
+                && result.as_ref().is_ok_and(|response| self.auth.renews_after(response.status().as_u16()));
+            has_renewed |= renew;
+            if !renew && !backoff.should_retry(&request.method, &result).await {
+                return result.map_err(|error| match error {
+                    TransportError::NotSent(cause) => self.not_sent(&cause),
+                    lost => SendError::Lost { at: self.address.clone(), cause: lost.to_string() },
+                });
+            }
+        }
+    }
+
+    fn outgoing(&self, request: &Request) -> Result<HttpRequest, SendError> {
+        // URL parsers resolve these segments, so the request would apply to a different resource.
+        if path_of(request).split('/').any(|segment| matches!(&*percent::decode(segment), "." | "..")) {
+            return Err(self.not_sent("the names \".\" and \"..\" cannot be used in a URL"));
+        }
+        let mut outgoing = HttpRequest::new(request.body.clone().into());
+        let url = format!("{}{}", self.base, request.path_and_query);
+        *outgoing.uri_mut() = url.parse().map_err(|_| self.not_sent("the request path is not valid in a URL"))?;
+        *outgoing.method_mut() = request.method.clone();
+        *outgoing.headers_mut() = request.headers.clone();
+        Ok(outgoing)
+    }
+
+    fn not_sent(&self, cause: &str) -> SendError {
+        SendError::Unreachable { at: self.address.clone(), cause: redact::mask(cause, &self.secrets) }
+    }
+
+    fn token_error(&self, error: TokenError) -> SendError {
+        match error {
+            TokenError::Rejected { cause } => SendError::Rejected { at: self.address.clone(), cause },
+            // The message names the catalog's address already.
+            TokenError::Unreachable { at, cause } if at == self.address => self.not_sent(&cause),
+            error => self.not_sent(&error.to_string()),
+        }
+    }
+
+    /// Sends a request and returns the body of a successful response. `what` names its subject in errors.
+    pub async fn call(&self, method: Method, path: String, body: Bytes, what: &str) -> Result<Bytes> {
+        self.requests.fetch_add(1, Relaxed);
+        self.body_of(self.send(self.request(method, path, body)).await?, what)
+    }
+
+    pub async fn get(&self, path: String, what: &str) -> Result<Bytes> {
+        self.call(Method::GET, path, Bytes::new(), what).await
+    }
+
+    pub(super) fn body_of(&self, response: Response, what: &str) -> Result<Bytes> {
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response.into_body());
+        }
+        let said = message(response.body()).map_or_else(|| status.to_string(), |m| redact::mask(&m, &self.secrets));
+        Err(self.error(status.as_u16(), what, said))
+    }
+
+    /// Returns the error for a response status; `said` is the catalog's own message.
+    pub fn error(&self, status: u16, what: &str, said: String) -> LakeError {
+        let (at, what) = (self.address.clone(), what.to_owned());
+        match status {
+            404 => LakeError::NotFound { at, what, said },
+            401 | 403 if self.local.is_none() && matches!(self.auth, Auth::None) => LakeError::Anonymous { at, said },
+            401 | 419 => LakeError::Unauthorized { at, said },
+            403 => LakeError::Forbidden { at, what, said },
+            _ => LakeError::Status { at, what, status, said },
+        }
+    }
+
+    pub fn parse<T: DeserializeOwned>(&self, what: &str, body: &[u8]) -> Result<T> {
+        serde_json::from_slice(body).map_err(|error| LakeError::Malformed {
+            at: self.address.clone(),
+            what: what.to_owned(),
+            cause: redact::mask(&error.to_string(), &self.secrets),
+        })
+    }
+
+    /// Returns the catalog's configuration, which is fetched once.
+    pub(super) async fn config(&self) -> Result<&Config> {
+        let fetch = || async {
+            let what = format!("warehouse \"{}\"", self.warehouse());
+            let response = self.send(self.request(Method::GET, config::path(self.warehouse()), Bytes::new())).await?;
+            self.parse(&what, &self.body_of(response, &what)?)
+        };
+        self.config.get_or_try_init(fetch).await
+    }
+
+    /// Returns `/v1`, or `/v1/{prefix}` if the catalog uses a prefix.
+    pub async fn base_path(&self) -> Result<String> {
+        Ok(self.config().await?.base_path())
+    }
+
+    pub async fn table_path(&self, table: &TableId) -> Result<String> {
+        let namespace = percent::encode_namespace(&table.namespace);
+        Ok(format!("{}/namespaces/{namespace}/tables/{}", self.base_path().await?, percent::encode(&table.name)))
+    }
+
+    /// Returns true if the catalog has returned or acknowledged a newer state of the table before. This never applies
+    /// to a local catalog, which shows each transaction the state of its own snapshot.
+    pub fn is_behind(&self, version: Option<&TableVersion>, namespace: &[String], name: &str) -> bool {
+        self.local.is_none() && self.acknowledged.is_newer_than(version, namespace, name)
+    }
+
+    /// Loads a table, waiting for lagging replicas.
+    pub(crate) async fn load(&self, table: &TableId) -> Result<Bytes> {
+        let (path, what) = (self.table_path(table).await?, table.to_string());
+        let mut catching_up = CatchingUp::default();
+        loop {
+            let result = self.get(path.clone(), &what).await;
+            let version = match &result {
+                Ok(body) => TableVersion::read(body),
+                Err(LakeError::NotFound { .. }) => None,
+                Err(_) => return result,
+            };
+            if !self.is_behind(version.as_ref(), &table.namespace, &table.name) {
+                return result;
+            }
+            if !catching_up.wait().await {
+                return Err(LakeError::Behind { at: self.address.clone(), what });
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Vendor for Client {
+    async fn reload(&self, table_path: &str) -> Result<(), String> {
+        let what = format!("table \"{}\"", percent::decode(table_path.rsplit('/').next().unwrap_or_default()));
+        let result = match self.get(table_path.to_owned(), &what).await {
+            // A staged table cannot be loaded until it is committed, but may have a credentials endpoint.
+            Err(LakeError::NotFound { .. }) => self.get(format!("{table_path}/credentials"), &what).await,
+            result => result,
+        };
+        result.map(drop).map_err(|error| error.message())
+    }
+}
+
+fn path_of(request: &Request) -> &str {
+    request.path_and_query.split('?').next().unwrap_or_default()
+}
+
+/// Returns the path of the table whose storage properties the response to `request` will contain, if there is one.
+fn returned_table(request: &Request) -> Option<String> {
+    let (base, rest) = path_of(request).split_once("/namespaces/")?;
+    let segments: Vec<&str> = rest.split('/').collect();
+    let name = match (request.method.as_str(), &segments[1..]) {
+        ("GET", ["tables", name] | ["tables", name, "credentials"]) => (*name).to_owned(),
+        ("POST", ["tables" | "register"]) => {
+            percent::encode(serde_json::from_slice::<serde_json::Value>(&request.body).ok()?["name"].as_str()?)
+        }
+        _ => return None,
+    };
+    Some(format!("{base}/namespaces/{}/tables/{name}", segments[0]))
+}
+
+#[cfg(test)]
+mod tests {
+    use coldfront_core::frame::Lake;
+
+    use super::*;
+
+    fn client(uri: &str) -> Result<Arc<Client>, ConfigError> {
+        let lake = Lake { catalog_uri: uri.to_owned(), ..Lake::default() };
+        Client::new(Arc::new(Stores::new(&lake, Profile::Batch)), None)
+    }
+
+    #[test]
+    fn paths_are_appended_unchanged_or_refused() {
+        let client = client("https://cat.example/catalog/").unwrap();
+        assert_eq!(client.address(), "cat.example:443");
+        let outgoing = |path: &str| client.outgoing(&client.request(Method::GET, path.into(), Bytes::new()));
+        let path = "/v1/p%2Fq/namespaces/a%1Fb/tables/%C3%9C%22'..%2e?x=%20&y";
+        assert_eq!(outgoing(path).unwrap().uri().to_string(), format!("https://cat.example/catalog{path}"));
+        assert!(outgoing("/v1/namespaces/n/tables/.%2E?purgeRequested=true").is_err());
+    }
+
+    #[test]
+    fn invalid_addresses_are_reported_without_their_password() {
+        for bad in ["", "localhost", "ftp://x", "http://", "http://h/p?q=1", "http://u:pw@host:1", "u:pw@host"] {
+            let Err(error) = client(bad) else { panic!("{bad} was accepted") };
+            assert!(!error.to_string().contains("pw"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The storage properties that the catalog returns with each table, indexed by location. They include temporary
+//! credentials, which are renewed by loading the table again.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use object_store::gcp::GcpCredential;
+use serde::Deserialize;
+
+use super::ObjectUrl;
+use crate::net::credential::{Credential, NoCredential, Source};
+
+/// Credentials are renewed this long before they expire, or halfway through their lifetime if that is later.
+const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
+/// The minimum interval between early renewals, in case the catalog is down or returns the same credentials.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// With more entries than this, those that have not been refreshed for [`STALE_AFTER`] are evicted.
+const EVICTION_THRESHOLD: usize = 4096;
+const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+pub type Properties = HashMap<String, String>;
+
+/// The catalog, as the issuer of credentials.
+#[async_trait]
+pub trait Vendor: Send + Sync {
+    /// Requests the credentials of a table again and passes them to [`Vended::record`].
+    async fn reload(&self, table_path: &str) -> Result<(), String>;
+}
+
+#[derive(Default)]
+pub struct Vended {
+    /// The keys come from [`normalize`].
+    grants: RwLock<HashMap<String, Arc<Grant>>>,
+    pub vendor: OnceLock<Weak<dyn Vendor>>,
+}
+
+/// The properties for the objects below one location.
+pub(super) struct Grant {
+    pub properties: Properties,
+    /// The table's path in the REST API.
+    table_path: String,
+    received: Instant,
+    renew_at: Option<Instant>,
+    /// Locked during a renewal; holds the time and result of the last attempt.
+    renewal: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    metadata: Option<Metadata>,
+    config: Option<Properties>,
+    #[serde(rename = "storage-credentials")]
+    credentials: Option<Vec<StorageCredential>>,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    location: String,
+    properties: Option<Properties>,
+}
+
+#[derive(Deserialize)]
+struct StorageCredential {
+    #[serde(default)]
+    prefix: String,
+    config: Properties,
+}
+
+impl Vended {
+    /// Records the properties in a response to loading or creating a table, or to requesting its credentials.
+    pub fn record(&self, table_path: &str, response: &[u8]) {
+        let Ok(Response { metadata, config, credentials }) = serde_json::from_slice(response) else { return };
+        let (config, mut credentials) = (config.unwrap_or_default(), credentials.unwrap_or_default());
+        // The longest prefix is applied last and therefore wins.
+        credentials.sort_by_key(|credential| credential.prefix.len());
+        let mut grants = self.grants.write().unwrap_or_else(PoisonError::into_inner);
+        let locations: Vec<(String, Properties)> = match &metadata {
+            Some(Metadata { location, properties }) => {
+                let paths = ["write.data.path", "write.metadata.path"].map(|name| properties.as_ref()?.get(name));
+                let prefixes = credentials.iter().map(|credential| &credential.prefix);
+                let all = prefixes.chain(paths.into_iter().flatten()).chain([location]);
+                all.map(|url| (normalize(url), config.clone())).collect()
+            }
+            None => (grants.iter().filter(|(_, grant)| grant.table_path == table_path))
+                .map(|(location, grant)| (location.clone(), grant.properties.clone()))
+                .collect(),
+        };
+        for (location, mut properties) in locations {
+            let matching = credentials.iter().filter(|credential| location.starts_with(&normalize(&credential.prefix)));
+            properties.extend(matching.flat_map(|credential| credential.config.clone()));
+            grants.insert(location, Arc::new(Grant::new(table_path, properties)));
+        }
+        // A table may have imported files outside all known locations. They get the credentials received last.
+        if let Some(grant) = metadata.and_then(|metadata| grants.get(&normalize(&metadata.location)).cloned()) {
+            grants.insert(String::new(), grant);
+        }
+        if grants.len() > EVICTION_THRESHOLD {
+            grants.retain(|_, grant| grant.received.elapsed() < STALE_AFTER);
+        }
+    }
+
+    /// Returns the longest known location that contains `url`, with its grant.
+    pub(super) fn find(&self, url: &str) -> Option<(String, Arc<Grant>)> {
+        let url = normalize(url);
+        let parents = url.rmatch_indices('/').map(|(end, _)| &url[..end]);
+        let mut locations = [url.as_str()].into_iter().chain(parents).chain([""]);
+        locations.find_map(|location| self.at(location).map(|grant| (location.to_owned(), grant)))
+    }
+
+    fn at(&self, location: &str) -> Option<Arc<Grant>> {
+        self.grants.read().unwrap_or_else(PoisonError::into_inner).get(location).cloned()
+    }
+}
+
+/// Returns one spelling for a location. A prefix without a bucket, such as `s3`, matches everything.
+fn normalize(url: &str) -> String {
+    match ObjectUrl::parse(url).identity() {
+        (_, "", _) => String::new(),
+        (family, bucket, key) => format!("{family}:{bucket}/{key}").trim_end_matches('/').to_owned(),
+    }
+}
+
+impl Grant {
+    fn new(table_path: &str, properties: Properties) -> Self {
+        let expiries = properties.iter().filter(|(name, _)| name.contains("expires-at") || *name == "expiration-time");
+        let expiry_ms = expiries.filter_map(|(_, value)| value.parse::<u64>().ok()).min();
+        let received = Instant::now();
+        let renew_at = expiry_ms.and_then(|expiry_ms| {
+            let left = Duration::from_millis(expiry_ms).saturating_sub(std::time::UNIX_EPOCH.elapsed().ok()?);
+            received.checked_add(left.saturating_sub(RENEWAL_MARGIN).max(left / 2).max(RENEWAL_INTERVAL))
+        });
+        Self { properties, table_path: table_path.to_owned(), received, renew_at, renewal: Default::default() }
+    }
+
+    /// Returns the credential for a family of URL schemes; `account` applies to Azure.
+    pub fn credential(&self, family: &str, account: &str) -> Option<Credential> {
+        let get = |name: &str| self.properties.get(name).map(String::as_str);
+        match (family, get("gcs.oauth2.token")) {
+            ("gs", Some(token)) => Some(Credential::Google(Arc::new(GcpCredential { bearer: token.to_owned() }))),
+            ("az", _) => Some(Credential::azure_signature(self.azure("adls.sas-token.", account)?.1)),
+            _ => Some(Credential::aws(get("s3.access-key-id")?, get("s3.secret-access-key")?, get("s3.session-token"))),
+        }
+    }
+
+    /// Finds a property whose name ends with an Azure account or its host, and returns that ending and the value. An
+    /// empty `account` matches every account.
+    pub fn azure(&self, prefix: &str, account: &str) -> Option<(&str, &str)> {
+        let all = self.properties.iter().filter_map(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())));
+        all.filter(|(host, _)| account.is_empty() || host.split('.').next() == Some(account)).max()
+    }
+}
+
+/// The current credential for one location.
+pub(super) struct VendedSource {
+    pub vended: Arc<Vended>,
+    pub location: String,
+    pub family: String,
+    pub account: String,
+}
+
+impl VendedSource {
+    fn current(&self) -> Result<(Arc<Grant>, Credential), NoCredential> {
+        let missing = || NoCredential("the Iceberg catalog no longer supplies storage credentials".to_owned());
+        let grant = self.vended.at(&self.location).ok_or_else(missing)?;
+        let credential = grant.credential(&self.family, &self.account).ok_or_else(missing)?;
+        Ok((grant, credential.validated()?))
+    }
+}
+
+#[async_trait]
+impl Source for VendedSource {
+    async fn get(&self, rejected: Option<&Credential>) -> Result<Credential, NoCredential> {
+        let now = Instant::now();
+        let (grant, credential) = self.current()?;
+        let Some(vendor) = self.vended.vendor.get().and_then(Weak::upgrade) else { return Ok(credential) };
+        let is_rejected = rejected == Some(&credential);
+        let mut last = if is_rejected {
+            grant.renewal.lock().await
+        } else if grant.renew_at.is_some_and(|at| at <= now)
+            && let Ok(last) = grant.renewal.try_lock()
+            && last.as_ref().is_none_or(|(at, _)| at.elapsed() > RENEWAL_INTERVAL)
+        {
+            last
+        } else {
+            return Ok(credential);
+        };
+        // Requests that waited for the lock share the attempt that was made in the meantime.
+        if last.as_ref().is_none_or(|(at, _)| *at < now) {
+            let result = vendor.reload(&grant.table_path).await;
+            *last = Some((Instant::now(), result));
+        }
+        match &*last {
+            Some((_, Err(cause))) if is_rejected => {
+                Err(NoCredential(format!("could not renew the credentials: {cause}")))
+            }
+            _ => Ok(self.current()?.1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_object_gets_the_properties_of_its_own_table() {
+        let vended = Vended::default();
+        for table in ["t", "t2"] {
+            let response = json!({"metadata": {"location": format!("s3://b/{table}/")}, "config": {"k": "config"},
+                "storage-credentials": [{"prefix": format!("s3://b/{table}/private"), "config": {"k": "private"}},
+                                        {"prefix": "s3", "config": {"k": table}}]});
+            vended.record(table, response.to_string().as_bytes());
+        }
+        let found = |url| vended.find(url).unwrap().1.properties["k"].clone();
+        let urls = ["s3a://b/t/data/x", "s3://b/t", "s3://b/t2/x", "s3://b/t/private/x", "s3://imported/x"];
+        assert_eq!(urls.map(found), ["t", "t", "t2", "private", "t2"]);
+        vended.record("t", br#"{"storage-credentials": [{"prefix": "s3://b/t", "config": {"k": "new"}}]}"#);
+        assert_eq!(urls.map(found), ["new", "new", "t2", "new", "t2"]);
+    }
+}
