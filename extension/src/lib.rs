@@ -51,11 +51,11 @@ use crate::catalog::{lake, server_identity};
 
 pgrx::pg_module_magic!();
 
-/// Runs when the library is loaded, which must be at server start: hooks and the supervisor belong to every process.
+/// Initializes the library. It must be preloaded, because every backend needs the hooks and the supervisor must run.
 #[pg_guard]
 #[allow(non_snake_case)]
 pub unsafe extern "C-unwind" fn _PG_init() {
-    // SAFETY: a plain read of process-local state.
+    // SAFETY: the flag is a process-local variable, and the process has a single thread.
     if unsafe { !pg_sys::process_shared_preload_libraries_in_progress } {
         error::Error::refused(
             "55000",
@@ -64,8 +64,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
         )
         .raise();
     }
-    // With RUST_BACKTRACE in the server's environment, errors that pass through here would have stack frames for users to read.
-    // SAFETY: the postmaster has a single thread.
+    // Otherwise RUST_BACKTRACE in the server's environment would add stack frames to the errors that users see.
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     gucs::init();
     server_identity::init();

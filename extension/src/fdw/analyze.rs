@@ -1,4 +1,4 @@
-//! ANALYZE of a cold table: the engine draws the sample, and PostgreSQL makes its statistics of it.
+//! ANALYZE of a cold table. The engine draws the sample, and PostgreSQL computes the statistics.
 
 use arrow_array::RecordBatch;
 use coldfront_core::frame::Scope;
@@ -13,8 +13,8 @@ use crate::{
     scan::batch::{self, Batch},
 };
 
-/// Rows of a page, for PostgreSQL's idea of a table's size.
-const ROWS_A_PAGE: f64 = 100.0;
+/// Converts a row count to the page count that PostgreSQL expects.
+const ROWS_PER_PAGE: f64 = 100.0;
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn analyze(
@@ -25,7 +25,7 @@ pub unsafe extern "C-unwind" fn analyze(
     // SAFETY: PostgreSQL passes an open relation and valid out-pointers.
     unsafe {
         *function = Some(sample);
-        *pages = (rows_of((*relation).rd_id).or_raise() / ROWS_A_PAGE) as pg_sys::BlockNumber + 1;
+        *pages = (rows_of((*relation).rd_id).or_raise() / ROWS_PER_PAGE) as pg_sys::BlockNumber + 1;
     }
     true
 }
@@ -45,7 +45,7 @@ unsafe extern "C-unwind" fn sample(
     total: *mut f64,
     dead: *mut f64,
 ) -> i32 {
-    // SAFETY: as above; `rows` has room for so many tuples, which are made in the present memory context.
+    // SAFETY: PostgreSQL passes an open relation and valid output pointers, and `rows` has room for `wanted` tuples.
     unsafe {
         let id = (*relation).rd_id;
         (*total, *dead) = (rows_of(id).or_raise(), 0.0);
@@ -71,7 +71,7 @@ unsafe extern "C-unwind" fn sample(
 /// # Safety
 /// The descriptor is that of the relation whose columns the batch has.
 unsafe fn tuple(batch: &Batch, row: usize, descriptor: pg_sys::TupleDesc) -> pg_sys::HeapTuple {
-    // SAFETY: the caller's promise; the tuple copies the values.
+    // SAFETY: both arrays have one entry for each attribute, and the tuple copies the values.
     unsafe {
         let attributes = (*descriptor).natts as usize;
         let (mut values, mut nulls) = (vec![pg_sys::Datum::null(); attributes], vec![true; attributes]);

@@ -1,5 +1,5 @@
-//! NOT NULL and CHECK, which PostgreSQL leaves to the wrapper for foreign tables. An error names the relation that users know, also
-//! in the fields that programs read.
+//! Enforces NOT NULL and CHECK constraints, which PostgreSQL leaves to the wrapper for foreign tables. Errors name the
+//! user's relation rather than the foreign table, both in the message and in the error fields.
 
 use std::ptr::null_mut;
 
@@ -7,19 +7,20 @@ use pgrx::{PgMemoryContexts, pg_sys};
 
 use crate::pg::catalog;
 
-/// The target of a statement, under the name of its relation.
-pub struct Named {
+/// A copy of a statement's target that bears the name of the user's relation.
+pub struct NamedTarget {
     target: pg_sys::ResultRelInfo,
     foreign_table: pg_sys::RelationData,
     entry: pg_sys::FormData_pg_class,
 }
 
-/// For a target that has constraints; null for others, and for a foreign table without a relation. `relation` is `schema.name`.
+/// Creates the renamed copy. Returns null if the target has no constraints or if `relation`, given as `schema.name`,
+/// does not exist.
 ///
 /// # Safety
-/// Valid executor nodes with an open relation.
-pub unsafe fn named(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EState, relation: &str) -> *mut Named {
-    // SAFETY: the caller's promise; the copies live as long as the statement, and point at each other.
+/// The executor nodes are valid, and the target is open.
+pub unsafe fn named(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EState, relation: &str) -> *mut NamedTarget {
+    // SAFETY: the target is open. The copies point to each other, and live as long as the statement.
     unsafe {
         let foreign_table = (*info).ri_RelationDesc;
         let known = relation
@@ -30,25 +31,25 @@ pub unsafe fn named(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EStat
         let mut entry = *(*foreign_table).rd_rel;
         entry.relnamespace = pg_sys::get_rel_namespace(known);
         pg_sys::namestrcpy(&raw mut entry.relname, pg_sys::get_rel_name(known));
-        let copies = Named { target: *info, foreign_table: *foreign_table, entry };
+        let copies = NamedTarget { target: *info, foreign_table: *foreign_table, entry };
         let copies = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(copies);
         (*copies).target.ri_RelationDesc = &raw mut (*copies).foreign_table;
         copies
     }
 }
 
-/// Raises for a row that they refuse. The error goes its way untouched, with the names of constraint and column that programs look
-/// for: no Rust value lives in the callers' frames that it jumps over.
+/// Raises an error if the row violates a constraint. The error passes through unchanged, so it keeps its constraint and
+/// column fields. Its long jump must not skip a destructor in any caller.
 ///
 /// # Safety
-/// Valid executor nodes; the slot holds a row of the relation; `named` is what [`named`] made for the target.
+/// The executor nodes are valid, the slot holds a row of the target, and [`named`] returned `named` for that target.
 pub unsafe extern "C-unwind" fn check(
     info: *mut pg_sys::ResultRelInfo,
     slot: *mut pg_sys::TupleTableSlot,
     estate: *mut pg_sys::EState,
-    named: *mut Named,
+    named: *mut NamedTarget,
 ) {
-    // `executor/executor.h`, without the guard of the generated binding.
+    // Declared without pgrx's guard, so that errors pass through unchanged.
     unsafe extern "C-unwind" {
         fn ExecConstraints(
             info: *mut pg_sys::ResultRelInfo,
@@ -56,7 +57,7 @@ pub unsafe extern "C-unwind" fn check(
             estate: *mut pg_sys::EState,
         );
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the target is open, and `named` is null or a copy of it that lives as long as the statement.
     unsafe {
         let foreign_table = (*info).ri_RelationDesc;
         if (*(*foreign_table).rd_att).constr.is_null() {
@@ -66,7 +67,7 @@ pub unsafe extern "C-unwind" fn check(
             ExecConstraints(info, slot, estate);
             return;
         }
-        // PostgreSQL may have built the original anew since the last row.
+        // PostgreSQL may have rebuilt the relcache entry since the previous row.
         (*named).foreign_table = *foreign_table;
         (*named).foreign_table.rd_rel = &raw mut (*named).entry;
         ExecConstraints(&raw mut (*named).target, slot, estate);

@@ -1,5 +1,5 @@
-//! A row that others have changed since the statement's snapshot was taken: the statement's conditions and new values are
-//! computed again from what it is now, as PostgreSQL does for a heap.
+//! EvalPlanQual for cold rows. If another transaction has updated a row since the statement's snapshot, the conditions
+//! and new values are evaluated again on its latest version, as for a heap table.
 
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
@@ -19,16 +19,16 @@ unsafe extern "C-unwind" {
     );
 }
 
-/// The statement's row for the one that is held; none if that does not meet its conditions any more.
+/// Runs the subplan for the locked row. Returns `None` if the row no longer satisfies the conditions.
 ///
 /// # Safety
-/// A running UPDATE or DELETE, one of its targets, and that one's delta, which holds a row.
+/// `node` is a running UPDATE or DELETE, `info` is one of its targets, and that target's `delta` has locked a row.
 pub unsafe fn check(
     node: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
     delta: &Writer,
 ) -> Option<*mut pg_sys::TupleTableSlot> {
-    // SAFETY: the caller's promise; the slot has the foreign table's type.
+    // SAFETY: the node is running, and the EvalPlanQual slot has the foreign table's row type.
     unsafe {
         let recheck = &raw mut (*node).mt_epqstate;
         let (relation, index) = ((*info).ri_RelationDesc, (*info).ri_RangeTableIndex);
@@ -41,24 +41,24 @@ pub unsafe fn check(
     }
 }
 
-/// The new row of an UPDATE, with the values of the row that is held where the statement sets none.
+/// Returns the new row of an UPDATE. Columns that it does not assign come from the locked row.
 ///
 /// # Safety
-/// As for [`check`], which returned the slot.
+/// [`check`] returned `plan_slot` for the same target and delta.
 pub unsafe fn updated(
     estate: *mut pg_sys::EState,
     info: *mut pg_sys::ResultRelInfo,
     delta: &Writer,
     plan_slot: *mut pg_sys::TupleTableSlot,
 ) -> Result<*mut pg_sys::TupleTableSlot> {
-    // SAFETY: the caller's promise; the executor has made the projection for the row that it had first.
+    // SAFETY: the executor initialized the projection and the old tuple slot for the row's first version.
     unsafe {
         let relation = (*info).ri_RelationDesc;
         if !(*info).ri_TrigDesc.is_null() && (*(*info).ri_TrigDesc).trig_update_before_row {
             return Err(Error::refused(
                 sqlstate::SERIALIZATION_FAILURE,
                 "could not serialize access due to concurrent update",
-                "The triggers of the row have run for what it was before. Retry the transaction.",
+                "BEFORE triggers have already fired for an older version of the row. Retry the transaction.",
             ));
         }
         delta.read((*info).ri_oldTupleSlot);

@@ -1,7 +1,7 @@
 //! The foreign data wrapper `coldfront`: the access path to cold tables.
 //!
-//! Planning may ask the engine for a table's size and nothing else; the catalog and the store are touched when a scan
-//! delivers its first row or a write its first batch.
+//! Planning asks the engine only for the size of a table. Data files are not accessed until a scan returns its first
+//! row or a write sends its first batch.
 
 mod analyze;
 mod constraints;
@@ -18,13 +18,13 @@ use pgrx::{PgBox, pg_guard, pg_sys};
 
 use crate::error::Error;
 
-/// Every kind of change works.
+/// Reports that INSERT, UPDATE and DELETE are all supported.
 #[pg_guard]
 unsafe extern "C-unwind" fn updatable(_relation: pg_sys::Relation) -> i32 {
     1 << pg_sys::CmdType::CMD_INSERT | 1 << pg_sys::CmdType::CMD_UPDATE | 1 << pg_sys::CmdType::CMD_DELETE
 }
 
-/// The table of callbacks that PostgreSQL calls the wrapper through.
+/// Returns the wrapper's callbacks.
 pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     // SAFETY: the node is zeroed by its allocation, and every callback has the signature its field asks for.
     let mut routine = unsafe { PgBox::<pg_sys::FdwRoutine>::alloc_node(pg_sys::NodeTag::T_FdwRoutine) };
@@ -52,8 +52,8 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     routine
 }
 
-/// Options the wrapper knows: on a foreign table `namespace`, `table_name`, `relation` and `padded`, on a column `widened`, `nested`
-/// and `id`, on a user mapping the credentials, which pg_upgrade restores there. `catalog` is where they stand.
+/// Validates the options of a foreign table, a column or a user mapping; `catalog` says which. The options of a user
+/// mapping are the credentials, which pg_upgrade restores there.
 pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Error> {
     for option in options {
         let name = option.split_once('=').map_or(option.as_str(), |(name, _)| name);
@@ -66,7 +66,7 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
         if !is_known {
             return Err(Error::refused(
                 "HV00D",
-                format!("coldfront: option \"{name}\" is not known here"),
+                format!("coldfront: invalid option \"{name}\""),
                 "Create cold tables with coldfront.create_iceberg_table().",
             ));
         }

@@ -23,12 +23,12 @@ use crate::{
     },
 };
 
-/// State of one modification, owned by the executor's memory context.
+/// The state of one modification. The executor's memory context owns it.
 pub struct Modify {
     plan: ModifyPlan,
     destination: Destination,
-    /// Every identity so far: a row that is met twice is changed once, as in a heap. All modifications of a relation in one
-    /// statement have this together.
+    /// The IDs of the rows changed so far, so that a row that matches twice is changed once, as in a heap table. All
+    /// modifications of a relation in one statement share this set.
     seen: Rc<RefCell<RoaringTreemap>>,
     ctid_attribute: i16,
     wholerow_attribute: i16,
@@ -36,12 +36,12 @@ pub struct Modify {
     node: *mut pg_sys::ModifyTableState,
     /// The rows that a DELETE removes move to the hot tier.
     moves_rows: bool,
-    named: *mut constraints::Named,
+    named: *mut constraints::NamedTarget,
 }
 
 /// Where the rows of a modification go.
 enum Destination {
-    /// `replaced` is the identity of the row that an UPDATE replaces next.
+    /// `replaced` is the ID of the row that an UPDATE replaces next.
     Lake {
         rows: Rc<Pending>,
         replaced: Option<u64>,
@@ -68,7 +68,7 @@ impl Modify {
     /// # Safety
     /// The slot has the foreign table's row type.
     unsafe fn add(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-        // SAFETY: the caller's promise; the check deforms all attributes.
+        // SAFETY: the slot has the foreign table's row type, and `check` deforms all attributes for the writer.
         unsafe {
             match &mut self.destination {
                 Destination::Delta { writer, checker } => {
@@ -101,8 +101,8 @@ impl Modify {
     }
 }
 
-/// Whether a node has no row, because of a condition that is known as the statement starts.
-unsafe fn is_closed(node: *mut pg_sys::PlanState) -> bool {
+/// Whether a node returns no rows because of a one-time filter that can be evaluated as the statement starts.
+unsafe fn is_gated_off(node: *mut pg_sys::PlanState) -> bool {
     // SAFETY: the tag is checked before the cast; the condition was initialised for the node.
     unsafe {
         let Some(result) = node::cast::<pg_sys::ResultState, _>(node, pg_sys::NodeTag::T_ResultState) else {
@@ -111,16 +111,16 @@ unsafe fn is_closed(node: *mut pg_sys::PlanState) -> bool {
         let (condition, plan) = ((*result).resconstantqual, (*result).ps.plan.cast::<pg_sys::Result>());
         let is_known = !condition.is_null() && !expressions::comes_from_nodes((*plan).resconstantqual);
         let holds = !is_known || expressions::evaluate(condition, (*result).ps.ps_ExprContext).0.value() != 0;
-        !holds || is_closed((*result).ps.lefttree)
+        !holds || is_gated_off((*result).ps.lefttree)
     }
 }
 
-/// Makes the state and takes the table's lock, before the statement reads anything.
+/// Creates the state and takes the table's lock, before the statement reads anything.
 unsafe fn start(
     info: *mut pg_sys::ResultRelInfo,
     estate: *mut pg_sys::EState,
     mut plan: ModifyPlan,
-    alone: bool,
+    is_only_target: bool,
     lock: bool,
 ) -> &'static mut Modify {
     // SAFETY: the relation is open; the state is dropped with the executor's memory context.
@@ -143,7 +143,7 @@ unsafe fn start(
         let delta = delta.map(|delta| context.switch_to(|_| Writer::open(relation, delta)));
         let named = constraints::named(info, estate, &plan.relation);
         let ModifyPlan { table, relation: name, kind, columns, .. } = plan.clone();
-        let sender = RowSender::new(WritePlan { table, relation: name, kind, columns }, alone);
+        let sender = RowSender::new(WritePlan { table, relation: name, kind, columns }, is_only_target);
         let destination = match delta {
             Some(writer) => Destination::Delta { writer, checker: Box::new(sender) },
             None => {
@@ -179,15 +179,15 @@ pub unsafe extern "C-unwind" fn begin(
     if eflags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 != 0 {
         return;
     }
-    // SAFETY: valid executor nodes; the private list was packed by `plan`.
+    // SAFETY: the executor passes valid nodes, and `modify_plan::plan` packed the private list.
     unsafe {
         let plan: ModifyPlan = plan::unpack(fdw_private);
         let estate = (*mtstate).ps.state;
         let planned = (*estate).es_plannedstmt;
-        let alone =
+        let is_only_target =
             planned.is_null() || PgList::<std::ffi::c_void>::from_pg((*planned).resultRelations.cast()).len() <= 1;
-        let lock = !plan.lock_late && !is_closed((*mtstate).ps.lefttree);
-        let state = start(info, estate, plan, alone, lock);
+        let lock = !plan.lock_late && !is_gated_off((*mtstate).ps.lefttree);
+        let state = start(info, estate, plan, is_only_target, lock);
         if state.plan.kind != ModifyKind::Insert {
             if let Some(other) = other_modification(info, estate) {
                 state.seen = other.seen.clone();
@@ -202,12 +202,12 @@ pub unsafe extern "C-unwind" fn begin(
     }
 }
 
-/// Another UPDATE or DELETE of the same relation by the statement.
+/// Finds another UPDATE or DELETE of the same relation in the statement.
 unsafe fn other_modification<'a>(
     info: *mut pg_sys::ResultRelInfo,
     estate: *mut pg_sys::EState,
 ) -> Option<&'a mut Modify> {
-    // SAFETY: all targets of the statement so far; those of one relation have the same wrapper's state.
+    // SAFETY: the list holds open result relations, and those of the same relation belong to this wrapper.
     unsafe {
         PgList::<pg_sys::ResultRelInfo>::from_pg((*estate).es_opened_result_relations)
             .iter_ptr()
@@ -216,10 +216,10 @@ unsafe fn other_modification<'a>(
     }
 }
 
-/// COPY FROM and rows routed to a foreign partition.
+/// Begins COPY FROM, or the insertion of rows that are routed to a foreign partition.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn begin_insert(mtstate: *mut pg_sys::ModifyTableState, info: *mut pg_sys::ResultRelInfo) {
-    // SAFETY: valid executor nodes with an open relation.
+    // SAFETY: the executor passes valid nodes, and the relation is open.
     unsafe {
         let relation = (*info).ri_RelationDesc;
         let cold = catalog::cold_table((*relation).rd_id);
@@ -231,13 +231,13 @@ pub unsafe extern "C-unwind" fn begin_insert(mtstate: *mut pg_sys::ModifyTableSt
 }
 
 unsafe fn state<'a>(info: *mut pg_sys::ResultRelInfo) -> Option<&'a mut Modify> {
-    // SAFETY: ri_FdwState is null or what `start` put there.
+    // SAFETY: `ri_FdwState` is null or points to the state that `start` created.
     unsafe { (*info).ri_FdwState.cast::<Modify>().as_mut() }
 }
 
-/// What [`constraints::check`] needs.
-unsafe fn named(info: *mut pg_sys::ResultRelInfo) -> *mut constraints::Named {
-    // SAFETY: ri_FdwState is null or what `start` put there.
+/// Returns the target under the name that [`constraints::check`] reports.
+unsafe fn named(info: *mut pg_sys::ResultRelInfo) -> *mut constraints::NamedTarget {
+    // SAFETY: `ri_FdwState` is null or points to the state that `start` created.
     unsafe { state(info).map_or(std::ptr::null_mut(), |state| state.named) }
 }
 
@@ -259,7 +259,7 @@ pub unsafe extern "C-unwind" fn exec_insert(
 
 #[pg_guard]
 unsafe extern "C-unwind" fn add_row(info: *mut pg_sys::ResultRelInfo, slot: *mut pg_sys::TupleTableSlot) {
-    // SAFETY: as in `exec_insert`.
+    // SAFETY: the slot holds a row of the foreign table.
     unsafe {
         if let Some(state) = state(info) {
             state.add(slot).map_err(|e| e.on_relation(&state.plan.relation)).or_raise();
@@ -267,7 +267,7 @@ unsafe extern "C-unwind" fn add_row(info: *mut pg_sys::ResultRelInfo, slot: *mut
     }
 }
 
-/// The identity of the row a junk attribute names, unless the statement changed it already.
+/// Returns the row ID in the junk attribute, unless the statement has already changed that row.
 unsafe fn claim_row(state: &mut Modify, plan_slot: *mut pg_sys::TupleTableSlot) -> Option<u64> {
     // SAFETY: the junk attribute is a ctid made by the scan of this statement.
     unsafe {
@@ -323,8 +323,8 @@ pub unsafe extern "C-unwind" fn exec_update(
     }
 }
 
-/// Notes the row that an UPDATE replaces, and returns the new one, which follows from what the old one is now; null if the
-/// statement has changed it already, or is no longer for it.
+/// Claims the row that an UPDATE replaces, and returns the new row, recomputed if the old one was updated concurrently.
+/// Returns null if the statement has already changed the row or no longer matches it.
 #[pg_guard]
 unsafe extern "C-unwind" fn claim_old_row(
     estate: *mut pg_sys::EState,
@@ -332,7 +332,7 @@ unsafe extern "C-unwind" fn claim_old_row(
     slot: *mut pg_sys::TupleTableSlot,
     plan_slot: *mut pg_sys::TupleTableSlot,
 ) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: as in `exec_update`.
+    // SAFETY: `slot` holds the new row, and `plan_slot` the subplan's row with its junk attributes.
     unsafe {
         let nothing = std::ptr::null_mut();
         let Some(state) = state(info) else { return nothing };
@@ -397,7 +397,7 @@ pub unsafe extern "C-unwind" fn exec_delete(
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn end(_estate: *mut pg_sys::EState, info: *mut pg_sys::ResultRelInfo) {
-    // SAFETY: ri_FdwState is null or what `start` put there.
+    // SAFETY: `ri_FdwState` is null or points to the state that `start` created.
     if let Some(state) = unsafe { state(info) } {
         state.finish().map_err(|e| e.on_relation(&state.plan.relation)).or_raise();
     }

@@ -1,4 +1,4 @@
-//! Planning of INSERT, UPDATE, DELETE and COPY FROM: which rows and columns travel.
+//! Plans INSERT, UPDATE and DELETE on a cold table.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{pg_guard, pg_sys};
@@ -13,23 +13,23 @@ use crate::{
     txn::row_sender::ModifyKind,
 };
 
-/// A modification as planned.
+/// The plan of a modification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModifyPlan {
     pub table: TableRef,
     /// The user's relation, for messages.
     pub relation: String,
     pub kind: ModifyKind,
-    /// Attributes whose values travel.
+    /// The columns whose values are sent to the engine.
     pub columns: Vec<Target>,
-    /// The statement may turn out not to concern the relation: its lock is taken by the scan that finds the rows, or with
-    /// the first rows that are inserted.
+    /// The statement may turn out not to affect the table. The write lock is therefore taken by the scan that finds
+    /// rows, or when the first rows are inserted.
     pub lock_late: bool,
     /// Set for a part of a MERGE, which may not affect a row twice.
     pub merge: Option<tier::OtherActions>,
 }
 
-/// Adds what identifies a row, and the old row where RETURNING of a DELETE needs it.
+/// Adds the row ID as a junk column, and also the old row if DELETE has a RETURNING clause.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn add_update_targets(
     root: *mut pg_sys::PlannerInfo,
@@ -63,7 +63,7 @@ pub unsafe extern "C-unwind" fn plan(
     result_relation: pg_sys::Index,
     _subplan_index: i32,
 ) -> *mut pg_sys::List {
-    // SAFETY: valid planner nodes; the relation is locked by the planner.
+    // SAFETY: the planner nodes are valid, and the relation is locked by the planner.
     unsafe {
         let rte = *(*root).simple_rte_array.add(result_relation as usize);
         let cold = catalog::cold_table((*rte).relid);
@@ -112,9 +112,10 @@ unsafe extern "C-unwind" {
     -> *mut pg_sys::Bitmapset;
 }
 
-/// Columns that an UPDATE assigns, with the generated ones that follow from them; for a partition, by its own numbers.
+/// Returns the columns that an UPDATE assigns and the generated columns that depend on them. For a partition, these are
+/// its own attribute numbers.
 unsafe fn updated_columns(root: *mut pg_sys::PlannerInfo, relation: pg_sys::Index) -> *mut pg_sys::Bitmapset {
-    // SAFETY: valid planner nodes; the relation is a target of the UPDATE.
+    // SAFETY: the planner nodes are valid, and the relation is a target of the UPDATE.
     unsafe {
         let rel = pg_sys::find_base_rel(root, relation as i32);
         pg_sys::ffi::pg_guard_ffi_boundary(|| get_rel_all_updated_cols(root, rel))

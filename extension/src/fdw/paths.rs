@@ -1,4 +1,4 @@
-//! Planning of a base scan: size, path, plan.
+//! Plans the foreign scan of a base relation: its size, its path and its plan node.
 
 use coldfront_core::{frame::TableStats, ident::TableRef, quote, types::ColumnType};
 use pgrx::{PgList, pg_guard, pg_sys};
@@ -31,42 +31,42 @@ use crate::{
     },
 };
 
-/// Rows assumed where the engine cannot tell.
+/// The row estimate if the engine has no statistics.
 const DEFAULT_ROWS: f64 = 1_000.0;
-/// Cost of asking the lake at all: catalog, manifests, footers.
+/// The fixed cost of a scan, which covers the catalog lookup, manifests and Parquet footers.
 const STARTUP_COST: f64 = 1_000.0;
 /// Cost of one row through the engine, in units of `seq_page_cost`.
 const ROW_COST: f64 = 0.005;
-/// A scan that is expected to find as many at most looks for each of them in the delta.
+/// A scan that is expected to find at most this many rows looks up each of them in the delta.
 const FEW_ROWS: f64 = 1_000.0;
 
-/// What planning keeps in `RelOptInfo.fdw_private`.
+/// The planning state in `RelOptInfo.fdw_private`.
 pub struct RelState {
     pub cold: ColdTable,
     /// WHERE clauses the engine evaluates.
     pub remote: Vec<Template>,
-    /// What they say about keys.
+    /// Those of the clauses that compare a column with a value.
     pub keys: Vec<PlannedKey>,
-    /// Where the scan may begin often: its conditions that stay the same, and the others.
-    pub often: Option<(Vec<Template>, Vec<PlannedKey>)>,
+    /// If the scan can use the rescan cache, its invariant conditions and its parameterized ones.
+    pub rescan_conditions: Option<(Vec<Template>, Vec<PlannedKey>)>,
     /// Expressions whose values the executor supplies to `remote`.
     pub values: Vec<*mut pg_sys::Expr>,
     /// RestrictInfos that PostgreSQL evaluates for each row.
     pub local: Vec<*mut pg_sys::RestrictInfo>,
-    /// There is a condition without columns that is known when the statement runs; the planner puts it above a base scan,
-    /// and above nothing else. If it does not hold, the engine is not asked.
+    /// The relation has a pseudoconstant condition, which the planner places only above a base scan. If it is false,
+    /// the engine is not queried.
     pub is_gated: bool,
-    /// What has to be true for the relation to have a row for this statement, where that can be told without looking.
+    /// A condition without columns that must hold for the scan to find rows.
     pub condition: Option<*mut pg_sys::Node>,
 }
 
 impl RelState {
-    /// `FROM … WHERE …`
+    /// Returns the FROM and WHERE clauses.
     pub fn source(&self) -> Template {
         self.source_where(&self.remote)
     }
 
-    /// The same with these conditions only.
+    /// Returns the FROM clause, and a WHERE clause with only the given conditions.
     pub fn source_where<'a>(&self, clauses: impl IntoIterator<Item = &'a Template>) -> Template {
         let mut sql = Template::default();
         sql.push(" FROM ");
@@ -79,27 +79,27 @@ impl RelState {
     }
 }
 
-/// State of a planned relation.
+/// Returns the planning state of a relation.
 ///
 /// # Safety
-/// `rel` went through [`rel_size`] in this planning.
+/// [`rel_size`] has been called for `rel` in the current planner run.
 pub unsafe fn state<'a>(rel: *mut pg_sys::RelOptInfo) -> &'a RelState {
-    // SAFETY: the caller's promise; the memory belongs to the planner's context.
+    // SAFETY: `rel_size` stored a `RelState`, which the planner's memory context owns.
     unsafe { &*(*rel).fdw_private.cast::<RelState>() }
 }
 
-/// Rows of a table as its current snapshot tells, or `None` where the engine cannot say.
+/// Returns the row count of a table's current snapshot, if the engine can provide it.
 fn table_rows(table: &TableRef) -> Option<f64> {
     if !xact::may_work() || lake::require_configured().is_err() || session::with(|s| s.txn.is_streaming()) {
         return None;
     }
-    let ask = || -> Result<TableStats> {
-        // An engine that restarts is waited for by the scan, not here.
+    let fetch_stats = || -> Result<TableStats> {
+        // If the engine is restarting, the scan waits for it, but planning does not.
         session::ensure_connected_within(0)?;
         session::with(|s| s.table_stats(table, false))
     };
-    // Planning goes on without statistics; the scan itself will report what is wrong.
-    ask().ok().map(|stats| stats.rows as f64)
+    // Planning continues without statistics. The scan will report the error.
+    fetch_stats().ok().map(|stats| stats.rows as f64)
 }
 
 #[pg_guard]
@@ -117,7 +117,7 @@ pub unsafe extern "C-unwind" fn rel_size(
         }
         let mut deparser = Deparser { root, relid: (*rel).relid, relation, values: Vec::new() };
         let (mut remote, mut keys, mut local, mut is_gated) = (Vec::new(), Vec::new(), Vec::new(), false);
-        let mut often = ((*root).query_level > 1).then(|| (Vec::new(), Vec::new()));
+        let mut rescan_conditions = ((*root).query_level > 1).then(|| (Vec::new(), Vec::new()));
         for info in PgList::<pg_sys::RestrictInfo>::from_pg((*rel).baserestrictinfo).iter_ptr() {
             if (*info).pseudoconstant {
                 is_gated = true;
@@ -129,18 +129,18 @@ pub unsafe extern "C-unwind" fn rel_size(
             }
             if let Some(lists) = row_lists::lists((*info).clause.cast()) {
                 remote.extend(lists.into_iter().filter_map(|list| deparser.clause(list)));
-                local.push(info); // which says all of it
+                local.push(info); // The lists only approximate the condition.
                 continue;
             }
             match deparser.clause((*info).clause.cast()) {
                 Some(clause) => {
                     let key = keys::of_clause(&mut deparser, (*info).clause.cast());
                     if !comes_from_nodes((*info).clause.cast()) {
-                        often.iter_mut().for_each(|(same, _)| same.push(clause.clone()));
+                        rescan_conditions.iter_mut().for_each(|(invariant, _)| invariant.push(clause.clone()));
                     } else if let Some(key) = key.clone().filter(PlannedKey::is_comparison) {
-                        often.iter_mut().for_each(|(_, others)| others.push(key.clone()));
+                        rescan_conditions.iter_mut().for_each(|(_, parameterized)| parameterized.push(key.clone()));
                     } else {
-                        often = None;
+                        rescan_conditions = None;
                     }
                     remote.push(clause);
                     keys.extend(key);
@@ -148,23 +148,23 @@ pub unsafe extern "C-unwind" fn rel_size(
                 None => local.push(info),
             }
         }
-        // A scan that would have no row now is not worth asking the engine.
+        // Statistics are not worth a request if the scan is currently known to be empty.
         let is_empty_now =
             condition.is_some_and(|c| bounds::is_not_true(pg_sys::estimate_expression_value(root, node::copy(c))));
         let known = if is_empty_now || is_gated { None } else { table_rows(&cold.table) };
-        let fresh = delta::of(relation).map_or(0.0, delta::rows);
-        let tuples = (known.unwrap_or(DEFAULT_ROWS) + fresh).max(1.0);
+        let delta_rows = delta::of(relation).map_or(0.0, delta::rows);
+        let tuples = (known.unwrap_or(DEFAULT_ROWS) + delta_rows).max(1.0);
         (*rel).tuples = tuples;
         // Selectivity needs reltuples and pages in proportion; set_baserel_size_estimates reads rel->tuples.
         pg_sys::set_baserel_size_estimates(root, rel);
         let values = deparser.values;
-        let state = RelState { cold, remote, keys, often, values, local, is_gated, condition };
+        let state = RelState { cold, remote, keys, rescan_conditions, values, local, is_gated, condition };
         (*rel).fdw_private = pgrx::PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state).cast();
     }
 }
 
-/// What the relation's clauses together need to be true, where one of them bounds a column from above by a constant, as
-/// the view of a tiered relation does. Folded as far as it is constant.
+/// Derives a condition without columns that the relation's clauses imply, and folds its constants. This works if one
+/// clause gives a column a constant upper bound, as the view of a tiered table does.
 unsafe fn condition(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo) -> Option<*mut pg_sys::Node> {
     // SAFETY: the planner's clauses are only read.
     unsafe {
@@ -190,7 +190,7 @@ pub unsafe extern "C-unwind" fn paths(
     rel: *mut pg_sys::RelOptInfo,
     _relation: pg_sys::Oid,
 ) {
-    // SAFETY: valid planner nodes; rel_size ran before.
+    // SAFETY: the planner passes valid nodes, and has called `rel_size` for the base relation.
     unsafe {
         let state = state(rel);
         let remote_rows = if state.local.is_empty() { (*rel).rows } else { (*rel).tuples.max((*rel).rows) };
@@ -208,7 +208,7 @@ pub unsafe extern "C-unwind" fn paths(
     }
 }
 
-/// Makes the plan node of a base or of an upper scan.
+/// Creates the plan node of a base scan or an aggregate scan.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn plan(
     root: *mut pg_sys::PlannerInfo,
@@ -219,10 +219,10 @@ pub unsafe extern "C-unwind" fn plan(
     scan_clauses: *mut pg_sys::List,
     outer_plan: *mut pg_sys::Plan,
 ) -> *mut pg_sys::ForeignScan {
-    // SAFETY: valid planner nodes; rel_size ran before.
+    // SAFETY: the planner passes valid nodes, and has called `rel_size` for the base relation.
     unsafe {
         if (*rel).reloptkind == pg_sys::RelOptKind::RELOPT_UPPER_REL {
-            return crate::fdw::upper::plan(best_path, tlist, outer_plan);
+            return super::upper::plan(best_path, tlist, outer_plan);
         }
         let state = state(rel);
         // A scan below LATERAL also receives join clauses, which were never considered for pushdown.
@@ -231,7 +231,7 @@ pub unsafe extern "C-unwind" fn plan(
             .into_iter()
             .partition(|info| state.local.contains(info) || !considered.contains(info));
         let local = pg_sys::extract_actual_clauses(node::list(local), false);
-        // Rows that are not in the lake yet have to meet them too.
+        // PostgreSQL must apply the shipped conditions to the rows of the delta.
         let has_delta = delta::of(relation).is_some();
         let recheck = match has_delta {
             true => pg_sys::extract_actual_clauses(node::list(remote), false),
@@ -239,24 +239,24 @@ pub unsafe extern "C-unwind" fn plan(
         };
         let locks = locks_rows(root, (*rel).relid, &state.cold.relation).or_raise();
         let is_target = locks || is_target(root, (*rel).relid);
-        // A row that is locked on the write path `wal` goes to the delta as it is.
+        // On the write path `wal`, locking a row may copy it to the delta, which needs all columns.
         let copies_rows = locks && has_delta;
         let (outputs, wants_row_ids) = outputs(rel, relation, local, is_target, copies_rows).or_raise();
         let mut values = state.values.clone();
-        let limit = crate::fdw::upper::limit_clause(root, rel, relation, &mut values);
-        // Of few rows it is quicker to ask which are gone than to tell the engine all that are.
+        let limit = super::upper::limit_clause(root, rel, relation, &mut values);
+        // For a few rows, looking up their tombstones is faster than sending all tombstones to the engine.
         let checks_tombstones =
             limit.is_none() && (wants_row_ids || ((*rel).rows <= FEW_ROWS && !state.keys.is_empty() && has_delta));
         let with_row_ids = wants_row_ids || checks_tombstones;
         let select = select_list(&outputs, with_row_ids);
-        let rescan = match &state.often {
-            Some((same, keys)) if !is_target && !wants_row_ids => {
+        let rescan = match &state.rescan_conditions {
+            Some((invariant, keys)) if !is_target && !wants_row_ids => {
                 let columns = key_columns(relation, keys).or_raise();
                 Some(RescanPlan::new(keys.clone(), columns, (*rel).tuples, |names| {
                     let mut sql = Template::text("SELECT ");
                     names.iter().for_each(|name| sql.push(&format!("{name}, ")));
                     sql.push(select.trim_start_matches("SELECT "));
-                    sql.append(state.source_where(same));
+                    sql.append(state.source_where(invariant));
                     sql
                 }))
             }
@@ -267,7 +267,7 @@ pub unsafe extern "C-unwind" fn plan(
         if let Some(limit) = limit {
             sql.append(limit);
         }
-        // What the planner puts above the scan is asked here too: a scan for a write may be opened as the statement starts.
+        // The scan checks the gating conditions too, because it may be opened as the statement starts.
         let above = pg_sys::extract_actual_clauses(scan_clauses, true);
         let conditions: Vec<_> = node::members(above).into_iter().chain(state.condition).collect();
         let condition = (!conditions.is_empty()).then(|| {
@@ -307,7 +307,7 @@ pub unsafe extern "C-unwind" fn plan(
     }
 }
 
-/// The executor's expressions as a list.
+/// Converts the run-time values to a List.
 pub unsafe fn value_list(values: &[*mut pg_sys::Expr]) -> *mut pg_sys::List {
     let mut list = PgList::<pg_sys::Expr>::new();
     for value in values {
@@ -318,16 +318,16 @@ pub unsafe fn value_list(values: &[*mut pg_sys::Expr]) -> *mut pg_sys::List {
 
 /// Whether the statement writes to this relation.
 unsafe fn is_target(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index) -> bool {
-    // SAFETY: valid planner nodes.
+    // SAFETY: `root` is the state of the running planner.
     unsafe {
         (*(*root).parse).resultRelation as pg_sys::Index == relid
             || pg_sys::bms_is_member(relid as i32, (*root).all_result_relids)
     }
 }
 
-/// Whether a statement compares the rows of its target with nothing that its snapshot decides about.
+/// Whether a statement reads nothing with its snapshot except the target rows.
 unsafe fn reads_nothing_else(query: *mut pg_sys::Query, target: pg_sys::Index) -> bool {
-    // SAFETY: valid nodes; the callback gets functions of the catalogue.
+    // SAFETY: `query` is a valid Query, and the callback ignores its context.
     unsafe {
         let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..);
         let is_only_scan = entries.into_iter().all(|(entry, index)| index == target || tier::is_view(entry));
@@ -344,16 +344,16 @@ unsafe fn reads_nothing_else(query: *mut pg_sys::Query, target: pg_sys::Index) -
     }
 }
 
-/// Whether a function may read relations, and does so with the snapshot of the statement.
+/// Whether a function may read relations with the statement's snapshot.
 #[pg_guard]
 unsafe extern "C-unwind" fn may_read(function: pg_sys::Oid, _context: *mut std::ffi::c_void) -> bool {
-    // SAFETY: a function of the catalogue.
+    // SAFETY: the OID comes from an analyzed expression, so the function exists.
     function.to_u32() >= pg_sys::FirstNormalObjectId
         && unsafe { pg_sys::func_volatile(function) } as u8 == pg_sys::PROVOLATILE_STABLE
 }
 
-/// Whether the query locks the relation's rows. A cold table has no row locks: the table's write lock stands for them,
-/// which can be waited for but not passed over.
+/// Whether the query locks the relation's rows. The table's write lock takes the place of row locks, so NOWAIT and SKIP
+/// LOCKED cannot be supported.
 unsafe fn locks_rows(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, relation: &str) -> Result<bool> {
     // SAFETY: rowMarks is a list of PlanRowMarks.
     unsafe {
@@ -365,18 +365,16 @@ unsafe fn locks_rows(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, relat
         if (*mark).waitPolicy != pg_sys::LockWaitPolicy::LockWaitBlock {
             return Err(Error::refused(
                 coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
-                format!(
-                    "coldfront: NOWAIT and SKIP LOCKED do not work on {relation}, whose rows have no locks of their own"
-                ),
-                "Use FOR UPDATE without them; it takes the table's write lock. See also lock_timeout.",
+                format!("coldfront: cannot use NOWAIT or SKIP LOCKED on cold rows of {relation}"),
+                "Omit the option, and set lock_timeout to limit the wait.",
             ));
         }
         Ok(true)
     }
 }
 
-/// The columns that upper nodes and local clauses need. The plan's own target list may name more (a physical one names
-/// all), which nobody reads.
+/// Returns the columns that upper nodes and local clauses need, and whether row IDs are needed. A physical target list
+/// names all columns, but nothing reads the others.
 unsafe fn outputs(
     rel: *mut pg_sys::RelOptInfo,
     relation: pg_sys::Oid,
@@ -384,7 +382,7 @@ unsafe fn outputs(
     is_target: bool,
     copies_rows: bool,
 ) -> Result<(Vec<Output>, bool)> {
-    // SAFETY: valid nodes; the relation is locked by the planner, and closed again without releasing that lock.
+    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
     unsafe {
         let mut used: *mut pg_sys::Bitmapset = std::ptr::null_mut();
         pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), (*rel).relid, &raw mut used);
@@ -400,15 +398,15 @@ unsafe fn outputs(
 }
 
 /// # Safety
-/// An open relation, and its number.
+/// `opened` is the open relation with the OID `relation`.
 pub unsafe fn all_columns(opened: pg_sys::Relation, relation: pg_sys::Oid) -> Result<Vec<Output>> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the relation is open.
     unsafe { columns(opened, relation, |_| true) }
 }
 
-/// The column of each key.
+/// Returns the column of each key.
 pub fn key_columns(relation: pg_sys::Oid, keys: &[PlannedKey]) -> Result<Vec<Output>> {
-    // SAFETY: the planner has locked the relation, which is closed again without releasing that.
+    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
     unsafe {
         let opened = pg_sys::RelationIdGetRelation(relation);
         let one = |key: &PlannedKey| columns(opened, relation, |attribute| key.attribute() == Some(attribute as i16));
@@ -418,16 +416,16 @@ pub fn key_columns(relation: pg_sys::Oid, keys: &[PlannedKey]) -> Result<Vec<Out
     }
 }
 
-/// The columns whose numbers are wanted.
+/// Returns the columns whose attribute numbers satisfy `is_wanted`.
 ///
 /// # Safety
-/// As for [`all_columns`].
+/// `opened` is the open relation with the OID `relation`.
 unsafe fn columns(
     opened: pg_sys::Relation,
     relation: pg_sys::Oid,
     is_wanted: impl Fn(i32) -> bool,
 ) -> Result<Vec<Output>> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the descriptor is valid while the relation is open.
     unsafe {
         let descriptor = (*opened).rd_att;
         let mut out = Vec::new();
@@ -447,7 +445,7 @@ unsafe fn columns(
     }
 }
 
-/// `SELECT …` for the outputs of a base scan.
+/// Returns the SELECT clause of a base scan.
 pub fn select_list(outputs: &[Output], with_row_ids: bool) -> String {
     let mut items: Vec<String> = outputs
         .iter()
@@ -460,7 +458,7 @@ pub fn select_list(outputs: &[Output], with_row_ids: bool) -> String {
         items.extend(["filename".to_owned(), "file_row_number".to_owned()]);
     }
     if items.is_empty() {
-        // The engine wants a column; PostgreSQL only counts the rows.
+        // The engine requires a column even if PostgreSQL only counts the rows.
         items.push("TRUE".to_owned());
     }
     format!("SELECT {}", items.join(", "))

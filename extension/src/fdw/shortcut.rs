@@ -1,8 +1,8 @@
-//! Aggregates over a cold tier without the view's cutoff, where no row of the lake reaches it.
+//! Omits the cutoff condition from an aggregate over a cold tier if no row in the lake reaches the cutoff.
 //!
-//! Rows at or beyond the cutoff are in the lake only while a partition moves, so nearly always `key < C` costs a column
-//! read for each row and drops none. The engine asks first whether there is such a row, which the bounds of manifests and
-//! row groups answer, and does so in the transaction that reads the rows afterwards.
+//! The lake has rows at or beyond the cutoff only while a partition is being moved. At other times, `key < cutoff`
+//! reads a column and filters out nothing. The engine therefore first checks for such a row, which needs only the
+//! bounds in manifests and row groups. It does so in the same transaction that then reads the rows.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -14,10 +14,10 @@ use crate::{
     tier::{self, bounds::Bound},
 };
 
-/// What must have no row, and the source of rows to read then.
+/// Returns the query that must be empty, and the FROM and WHERE clauses to use if it is.
 ///
 /// # Safety
-/// `rel` is a base relation of the wrapper whose conditions all go to the engine.
+/// `rel` is a base relation of this wrapper, and all of its conditions are shipped.
 pub unsafe fn without_cutoff(deparser: &mut Deparser, rel: *mut pg_sys::RelOptInfo) -> Option<(Template, Template)> {
     // SAFETY: the planner's nodes are only read; each condition of the relation has its text in `remote`, in order.
     unsafe {

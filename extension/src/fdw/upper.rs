@@ -1,8 +1,9 @@
-//! Planning above the base scan: ORDER BY with LIMIT, and aggregates that the engine computes.
+//! Pushes ORDER BY with LIMIT, and aggregates, into a foreign scan.
 //!
-//! An aggregate is shipped only when its result is exact and has PostgreSQL's type: counts, sums and averages of
-//! integers and decimals (an average travels as sum and count, and PostgreSQL divides), minimum and maximum of types
-//! whose order both sides share. Sums of floats depend on the order of rows and stay in PostgreSQL.
+//! An aggregate is shipped only if its result is exact and has PostgreSQL's type. That holds for counts, for sums and
+//! averages of integers and decimals, and for the minimum and maximum of types that both sides order alike. An average
+//! is returned as a sum and a count, which PostgreSQL divides. Sums of floats depend on the order of the rows, so they
+//! are not shipped.
 
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
@@ -30,25 +31,25 @@ use crate::{
 const AGGREGATED_ROW_COST: f64 = 0.000_2;
 const STARTUP_COST: f64 = 1_000.0;
 const GROUP_COST: f64 = 0.01;
-/// Digits a decimal may have so that 10^10 rows cannot overflow the sum's 38.
+/// The highest precision for which a sum over 10^10 rows fits in 38 digits.
 const SUMMABLE_DIGITS: u8 = 28;
 
-/// `ORDER BY … LIMIT n` where the whole query is this scan, its order one that both sides share, and its limit known when
-/// the scan starts. PostgreSQL sorts and counts the rows again, so only which rows there are has to be right. The limit
-/// joins the scan's run-time values.
+/// Returns `ORDER BY … LIMIT n` if the query consists of this scan, both sides agree on the order, and the limit is
+/// known when the scan starts. PostgreSQL sorts and limits the rows again, so only the set of rows must be right. A
+/// limit that is not constant is appended to `values`.
 ///
 /// # Safety
-/// Valid planner nodes of one planning.
+/// `root` and `rel` belong to the current planner run.
 pub unsafe fn limit_clause(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
     relation: pg_sys::Oid,
     values: &mut Vec<*mut pg_sys::Expr>,
 ) -> Option<Template> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the planner nodes are valid, and `rel_size` has been called for `rel`.
     unsafe {
         let parse = (*root).parse;
-        let alone = pg_sys::bms_membership((*root).all_baserels) == pg_sys::BMS_Membership::BMS_SINGLETON
+        let is_plain_scan = pg_sys::bms_membership((*root).all_baserels) == pg_sys::BMS_Membership::BMS_SINGLETON
             && (*parse).commandType == pg_sys::CmdType::CMD_SELECT
             && !(*parse).limitCount.is_null()
             && (*parse).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
@@ -61,7 +62,7 @@ pub unsafe fn limit_clause(
             && (*parse).distinctClause.is_null()
             && (*parse).havingQual.is_null()
             && (*parse).setOperations.is_null();
-        if !alone || !paths::state(rel).local.is_empty() {
+        if !is_plain_scan || !paths::state(rel).local.is_empty() {
             return None;
         }
         let mut sql = Template::default();
@@ -90,7 +91,7 @@ pub unsafe fn limit_clause(
     }
 }
 
-/// A constant of type bigint; nothing at all is zero.
+/// Returns the value of a bigint constant, or zero for a missing expression.
 unsafe fn constant(expression: *mut pg_sys::Node) -> Option<i64> {
     // SAFETY: the tag is checked before the cast.
     unsafe {
@@ -108,7 +109,7 @@ unsafe fn order_term(
     clause: *mut pg_sys::SortGroupClause,
     targets: *mut pg_sys::List,
 ) -> Option<String> {
-    // SAFETY: a clause of the query and its target list.
+    // SAFETY: the clause refers to an entry of `targets`.
     unsafe {
         let target = pg_sys::get_sortgroupclause_tle(clause, targets);
         let (column, ty) = deparser.column((*target).expr.cast())?;
@@ -142,7 +143,7 @@ unsafe fn order_term(
 struct Item {
     sql: Template,
     output: Output,
-    /// The value is zero where there are no rows; others are NULL.
+    /// The value for an empty input is zero rather than NULL.
     is_count: bool,
 }
 
@@ -162,7 +163,7 @@ pub unsafe extern "C-unwind" fn upper_paths(
     output: *mut pg_sys::RelOptInfo,
     _extra: *mut std::ffi::c_void,
 ) {
-    // SAFETY: valid planner nodes; a base relation of this wrapper went through rel_size.
+    // SAFETY: the planner passes valid nodes, and has called `rel_size` for any base relation of this wrapper.
     unsafe {
         if stage != pg_sys::UpperRelationKind::UPPERREL_GROUP_AGG
             || (*input).reloptkind != pg_sys::RelOptKind::RELOPT_BASEREL
@@ -182,7 +183,7 @@ unsafe fn add_aggregate_path(
     input: *mut pg_sys::RelOptInfo,
     output: *mut pg_sys::RelOptInfo,
 ) -> Option<()> {
-    // SAFETY: as in `upper_paths`.
+    // SAFETY: the planner nodes are valid, and `input` is a base relation of this wrapper.
     unsafe {
         let parse = (*root).parse;
         if !(*parse).groupingSets.is_null() || !(*parse).havingQual.is_null() || (*parse).hasTargetSRFs {
@@ -206,10 +207,10 @@ unsafe fn add_aggregate_path(
         let sql = statement(state.source(), &[]);
         let shortcut = shortcut::without_cutoff(&mut deparser, input)
             .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
-        let rescan = match &state.often {
-            Some((same, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
+        let rescan = match &state.rescan_conditions {
+            Some((invariant, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
                 let columns = paths::key_columns(relation, keys).ok()?;
-                let select = |names: &[String]| statement(state.source_where(same), names);
+                let select = |names: &[String]| statement(state.source_where(invariant), names);
                 Some(RescanPlan::new(keys.clone(), columns, (*input).tuples, select))
             }
             _ => None,
@@ -257,13 +258,13 @@ unsafe fn add_aggregate_path(
     }
 }
 
-/// What the scan has to deliver: the different grouping columns, which are returned by themselves too, and every aggregate
-/// inside the target's expressions.
+/// Returns the scan's target list and its grouping columns. The list holds the distinct grouping columns, followed by
+/// every aggregate in the target's expressions.
 unsafe fn scan_target_list(
     parse: *mut pg_sys::Query,
     target: *mut pg_sys::PathTarget,
 ) -> Option<(*mut pg_sys::List, Vec<*mut pg_sys::Node>)> {
-    // SAFETY: valid planner nodes; sortgrouprefs, where present, has one entry for each expression.
+    // SAFETY: the planner nodes are valid, and `sortgrouprefs` is null or has one entry for each expression.
     unsafe {
         let mut tlist: *mut pg_sys::List = std::ptr::null_mut();
         let (mut given, mut groups) = (Vec::new(), Vec::<*mut pg_sys::Node>::new());
@@ -274,7 +275,7 @@ unsafe fn scan_target_list(
                 && !pg_sys::get_sortgroupref_clause_noerr(reference(i), (*parse).groupClause).is_null();
             if grouping {
                 given.push(expr);
-                // `SELECT a, a … GROUP BY 1, 2` has two, of which the engine is to deliver one.
+                // For `SELECT a, a … GROUP BY 1, 2`, the engine returns the column only once.
                 if groups.iter().any(|known| pg_sys::equal((*known).cast(), expr.cast())) {
                     continue;
                 }
@@ -284,7 +285,7 @@ unsafe fn scan_target_list(
                 tlist = pg_sys::add_to_flat_tlist(tlist, one.into_pg());
             }
         }
-        // Every grouping column must be in the target, or the engine would group by less.
+        // Every grouping column must be in the target, or the engine would group by too few.
         if given.len() != PgList::<std::ffi::c_void>::from_pg((*parse).groupClause.cast()).len() {
             return None;
         }
@@ -300,7 +301,7 @@ unsafe fn scan_target_list(
     }
 }
 
-/// `SELECT … FROM … WHERE … GROUP BY 1, 2`; grouping columns come first, and before them those of `keys`.
+/// Builds `SELECT … FROM … WHERE … GROUP BY 1, 2`. The select list has `keys` first, then the grouping columns.
 fn statement(source: Template, keys: &[String], items: &[Item], groups: usize) -> Template {
     let mut sql = Template::text("SELECT ");
     keys.iter().for_each(|key| sql.push(&format!("{key}, ")));
@@ -320,7 +321,7 @@ fn statement(source: Template, keys: &[String], items: &[Item], groups: usize) -
 }
 
 unsafe fn group_column(deparser: &Deparser, expr: *mut pg_sys::Node, attribute: i16) -> Option<Item> {
-    // SAFETY: a valid expression.
+    // SAFETY: `expr` is a valid expression of the query.
     unsafe {
         let (name, ty) = deparser.column(expr)?;
         let shared_equality = match ty {
@@ -350,7 +351,7 @@ unsafe fn group_column(deparser: &Deparser, expr: *mut pg_sys::Node, attribute: 
 }
 
 unsafe fn aggregate(deparser: &mut Deparser, node: *mut pg_sys::Aggref, attribute: i16) -> Option<Item> {
-    // SAFETY: a valid Aggref of the query; its arguments are TargetEntries.
+    // SAFETY: the node is a valid Aggref, whose arguments are TargetEntries.
     unsafe {
         if (*node).aggsplit != pg_sys::AggSplit::AGGSPLIT_SIMPLE
             || !(*node).aggorder.is_null()
@@ -425,7 +426,7 @@ unsafe fn aggregate(deparser: &mut Deparser, node: *mut pg_sys::Aggref, attribut
     }
 }
 
-/// Scale of an exact sum over the type, where 38 digits are enough for it.
+/// Returns the scale of an exact sum of the type, if 38 digits are enough for it.
 fn summable_scale(ty: ColumnType) -> Option<i8> {
     match ty {
         ColumnType::Int2 | ColumnType::Int4 | ColumnType::Int8 => Some(0),
@@ -434,7 +435,7 @@ fn summable_scale(ty: ColumnType) -> Option<i8> {
     }
 }
 
-/// Makes the plan node of an aggregate scan.
+/// Creates the plan node of an aggregate scan.
 ///
 /// # Safety
 /// `best_path` was made by [`upper_paths`].

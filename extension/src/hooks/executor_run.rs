@@ -19,7 +19,8 @@ struct Run;
 
 impl compat::ExecutorRunHook for Run {
     unsafe fn run(description: *mut pg_sys::QueryDesc, proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy) {
-        // SAFETY: the arguments are those of this call; the callback is taken off the stack before it goes.
+        // SAFETY: the executor has started. The callback is popped before it goes out of scope, and whoever catches an
+        // error restores the stack of error contexts.
         unsafe {
             let before = pg_sys::error_context_stack;
             let mut callback = errors::reword_errors_of(description);
@@ -35,9 +36,9 @@ impl compat::ExecutorRunHook for Run {
     }
 }
 
-/// As [`run`], for what the executor leaves to the end: parts of a statement that nobody reads.
+/// Rewords the errors of data-modifying CTEs that nothing reads, which the executor runs last.
 unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: as in `run`.
+    // SAFETY: the callback is popped before it goes out of scope, or by whoever catches an error.
     unsafe {
         let before = pg_sys::error_context_stack;
         let mut callback = errors::reword_errors_of(description);

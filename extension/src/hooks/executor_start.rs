@@ -1,6 +1,7 @@
-//! A statement that waited for a write lock as it started begins again, with a snapshot from after the wait.
+//! The `ExecutorStart` hook, which waits for `coldfront.min_watermark` and restarts statements with a stale snapshot.
 //!
-//! It is going to change the rows of now, and must not compare them with other relations, or with other rows, as they were.
+//! A statement that waited for a write lock during its start will change the latest rows. It must not compare them with
+//! older versions of other rows, so it starts again with a snapshot from after the wait.
 
 use pgrx::{pg_guard, pg_sys};
 
@@ -12,35 +13,33 @@ use crate::{
     watermark,
 };
 
-type Locked = (usize, usize);
+type LockCounts = (usize, usize);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
 unsafe extern "C-unwind" {
-    /// `executor/executor.h`, without the guard of the generated binding: errors only pass through here.
+    /// Declared without pgrx's guard, so that errors pass through unchanged.
     fn standard_ExecutorStart(description: *mut pg_sys::QueryDesc, flags: i32);
 }
 
-/// Called for every statement, so it decides before it does anything. No Rust value lives across the call of the executor,
-/// which may leave by a long jump.
 unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i32) {
-    // SAFETY: the arguments are those of this call.
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
         if watermark::is_wanted() {
             reach_watermark(description);
         }
         loop {
-            let before = locked();
+            let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
-            // Each round takes a lock more, of the tables that the statement names.
-            if locked() == before || !begins_again(description, &raw const before) {
+            // The loop ends because each iteration must have locked another of the statement's tables.
+            if lock_counts() == before || !undo_if_stale(description, &raw const before) {
                 break;
             }
         }
     }
 }
 
-/// Waits until the server has what the session wants to see at least, and lets the statement see it.
+/// Waits until the server has reached `coldfront.min_watermark`, and renews the snapshot if necessary.
 #[pg_guard]
 unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc) {
     if watermark::reach_wanted().or_raise() {
@@ -49,33 +48,33 @@ unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc)
     }
 }
 
-/// Locks that the transaction holds: of tables for writing, and of rows.
-fn locked() -> Locked {
+/// Returns the number of tables on which the transaction holds write locks, and row locks.
+fn lock_counts() -> LockCounts {
     session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len())).unwrap_or_default()
 }
 
-/// Whether others changed a table, whose lock the statement took, after its snapshot; then its start is undone.
+/// Undoes the executor's start if a table that it locked was changed after the snapshot. Returns whether it did.
 #[pg_guard]
-unsafe extern "C-unwind" fn begins_again(description: *mut pg_sys::QueryDesc, before: *const Locked) -> bool {
+unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, before: *const LockCounts) -> bool {
     if xact::uses_transaction_snapshot() {
         return false;
     }
-    // SAFETY: the caller's variable.
+    // SAFETY: `before` points to a local variable of `start`.
     let before = unsafe { *before };
     let taken = session::with(|s| [&s.txn.write_locks()[before.0..], &s.txn.row_locks()[before.1..]].concat());
     // SAFETY: the statement's snapshot is registered; the executor has just started.
     unsafe {
         let snapshot = (*description).snapshot;
-        let is_late = taken.iter().any(|table| !matches!(joint::version(table, snapshot), Ok(Version::Head)));
-        if is_late {
+        let is_stale = taken.iter().any(|table| !matches!(joint::version(table, snapshot), Ok(Version::Head)));
+        if is_stale {
             executor::undo_start(description);
         }
-        is_late
+        is_stale
     }
 }
 
 pub fn install() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::ExecutorStart_hook;
         pg_sys::ExecutorStart_hook = Some(start);

@@ -1,7 +1,7 @@
-//! Keeps credentials out of the server's log: statements that set them are not written there.
+//! The `emit_log` hook, which keeps statements that set credentials out of the server log.
 //!
-//! The log gets a statement's text in three ways: with an error (`log_min_error_statement`), by `log_statement`, and
-//! with its parameters by `log_min_duration_statement`. The error itself stays.
+//! A statement can be logged through `log_min_error_statement`, through `log_statement`, and with its parameters
+//! through `log_min_duration_statement`. Error messages themselves are still logged.
 
 use std::ffi::CStr;
 
@@ -20,12 +20,12 @@ const SETTERS: [&str; 9] = [
     // pg_upgrade quotes every name.
     "\"public\" server \"coldfront\"",
 ];
-/// What stands in the log in place of such a statement.
-const INSTEAD: &CStr = c"statement or setting with credentials (its text is not logged)";
+/// The text that is logged instead of such a statement.
+const REPLACEMENT: &CStr = c"statement or setting with credentials (its text is not logged)";
 
 static mut PREVIOUS: pg_sys::emit_log_hook_type = None;
 
-/// Whether a text may hold credentials.
+/// Whether a string may contain credentials.
 fn sets_credentials(text: &CStr) -> bool {
     let bytes = text.to_bytes();
     SETTERS
@@ -47,7 +47,7 @@ unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
             (*data).detail_log = std::ptr::null_mut();
             let logs_the_statement = (*data).elevel <= pg_sys::LOG as i32;
             if logs_the_statement && (holds((*data).message) || holds((*data).detail)) {
-                (*data).message = pg_sys::MemoryContextStrdup((*data).assoc_context, INSTEAD.as_ptr());
+                (*data).message = pg_sys::MemoryContextStrdup((*data).assoc_context, REPLACEMENT.as_ptr());
                 (*data).detail = std::ptr::null_mut();
             }
         }
@@ -59,7 +59,7 @@ unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
 
 /// Installs the hook. Runs once, at load.
 pub fn install() {
-    // SAFETY: runs once, while libraries are preloaded.
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::emit_log_hook;
         pg_sys::emit_log_hook = Some(emit_log);

@@ -6,8 +6,7 @@ use crate::ddl::guard;
 
 static mut PREVIOUS: pg_sys::object_access_hook_type = None;
 
-/// Called for every look at every object, functions in expressions included, so it decides before it does anything.
-/// No Rust value lives across the call of the previous hook, which may leave by a long jump.
+/// Runs for every object access, including each function of an expression.
 unsafe extern "C-unwind" fn object_access(
     access: pg_sys::ObjectAccessType::Type,
     class: pg_sys::Oid,
@@ -15,7 +14,7 @@ unsafe extern "C-unwind" fn object_access(
     sub_object: i32,
     argument: *mut std::ffi::c_void,
 ) {
-    // SAFETY: the arguments are those of this call.
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
         if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
             guard::relation_dropped(object, argument);
@@ -27,7 +26,7 @@ unsafe extern "C-unwind" fn object_access(
 }
 
 pub fn install() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::object_access_hook;
         pg_sys::object_access_hook = Some(object_access);

@@ -6,14 +6,12 @@ use crate::tier::target;
 
 static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
 
-/// Called for every statement, so it decides before it does anything. No Rust value lives across the call of the
-/// previous hook, which may leave by a long jump.
 unsafe extern "C-unwind" fn analyzed(
     pstate: *mut pg_sys::ParseState,
     query: *mut pg_sys::Query,
     jumble: *mut pg_sys::JumbleState,
 ) {
-    // SAFETY: the arguments are those of this call.
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
         if let Some(previous) = PREVIOUS {
             previous(pstate, query, jumble);
@@ -25,7 +23,7 @@ unsafe extern "C-unwind" fn analyzed(
 }
 
 pub fn install() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::post_parse_analyze_hook;
         pg_sys::post_parse_analyze_hook = Some(analyzed);

@@ -44,14 +44,14 @@ unsafe extern "C-unwind" fn plan(
     }
 }
 
-/// Called for every relation of every statement, so it decides before it does anything.
+/// Gives each pushed-down query its custom scan path.
 unsafe extern "C-unwind" fn paths(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
     index: pg_sys::Index,
     entry: *mut pg_sys::RangeTblEntry,
 ) {
-    // SAFETY: the arguments are those of this call.
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
         if let Some(previous) = PREVIOUS_PATHS {
             previous(root, rel, index, entry);

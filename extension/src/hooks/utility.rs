@@ -6,8 +6,7 @@ use crate::ddl::{copy_cold, dispatch};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
-/// `tcop/utility.h`, without the guard of the generated binding: an error of the statement passes through here untouched,
-/// with everything PostgreSQL reports about it.
+/// Declared without pgrx's guard, so that the statement's errors pass through with all of their fields.
 mod raw {
     use pgrx::pg_sys;
 
@@ -26,8 +25,7 @@ mod raw {
     }
 }
 
-// PostgreSQL fixes the number of arguments. No Rust value lives across the call of the next function, which may leave by
-// a long jump: the plan belongs to a memory context.
+// PostgreSQL defines the signature. A memory context owns the plan, so a long jump skips no destructor.
 #[allow(clippy::too_many_arguments)]
 unsafe extern "C-unwind" fn process_utility(
     statement: *mut pg_sys::PlannedStmt,
@@ -66,7 +64,7 @@ unsafe extern "C-unwind" fn process_utility(
 }
 
 pub fn install() {
-    // SAFETY: runs once, while libraries are preloaded, before any statement.
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::ProcessUtility_hook;
         pg_sys::ProcessUtility_hook = Some(process_utility);

@@ -25,9 +25,7 @@ pub unsafe extern "C-unwind" fn would_scroll_on_heap(query: *mut pg_sys::Query) 
         let is_scan = !(*query).hasAggs
             && from.len() <= 1
             && from.iter().all(|item| (**item).type_ != pg_sys::NodeTag::T_JoinExpr);
-        !crate::pushdown::looks_again(query)
-            && (is_scan || !(*query).sortClause.is_null())
-            && crate::pushdown::reads(query, crate::pushdown::is_cold)
+        !super::may_recheck(query) && (is_scan || !(*query).sortClause.is_null()) && super::reads(query, super::is_cold)
     }
 }
 

@@ -1,10 +1,10 @@
-//! What PostgreSQL plans in the place of a query that the engine answers.
+//! Replaces a pushed-down query with a custom scan.
 //!
-//! The query keeps its columns, its names and the stages that PostgreSQL keeps, and reads one relation: an entry of the
-//! range table that stands for the engine's rows, and for which the planner is given one path, a custom scan. The tables and
-//! views of the query stay in the range table, so that privileges, locks and invalidation are PostgreSQL's as ever, and
-//! run-time values are arguments of the entry, so that the planner makes parameters of them as it does for a function in
-//! FROM. Nothing of the query is planned twice, and what the planner moves about, it moves above the scan.
+//! The query keeps its output columns and the stages that PostgreSQL still performs. It reads a single placeholder
+//! entry in the range table, whose only path is the custom scan. The original tables and views stay in the range table,
+//! so PostgreSQL handles privileges, locks and invalidation as usual. Run-time values are arguments of the placeholder,
+//! so the planner turns them into parameters as it does for a function in FROM. No part of the query is planned twice,
+//! and any condition that the planner moves ends up above the scan.
 
 use coldfront_core::{ident::TableRef, types::ColumnType};
 use pgrx::{
@@ -36,14 +36,14 @@ use crate::{
     },
 };
 
-/// Marks the entry. The parser gives entries for functions no kind of relation, so that no statement can name one.
+/// The `relkind` of the placeholder. The parser never sets one for a function, so no statement can forge it.
 const MARK: u8 = b'E';
-/// Rows assumed of an answer.
+/// The row estimate for a query that implies none.
 const ROWS_ASSUMED: f64 = 1_000.0;
 const STARTUP_COST: f64 = 1_000.0;
 const ROW_COST: f64 = 0.005;
 
-/// A scan of the engine's answer, as planned.
+/// The plan of a custom scan.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PushdownPlan {
     pub sql: Template,
@@ -55,11 +55,12 @@ pub struct PushdownPlan {
     /// The user's relations, for messages.
     pub relations: String,
     pub rows: Option<f64>,
-    /// The value without which there is no row.
+    /// The index of a run-time value that must be true for the scan to return rows.
     pub condition: Option<usize>,
-    /// The first row comes when all others have been computed.
+    /// The engine computes the entire result before it returns the first row.
     pub is_blocking: bool,
-    /// It is an aggregate over the cold half of a tiered relation, which the engine begins while PostgreSQL computes the other.
+    /// The query is the partial aggregate of a cold tier, which the engine computes while PostgreSQL aggregates the hot
+    /// tier.
     pub is_partial: bool,
     /// Run-time values that the engine must be able to represent.
     pub exact_values: Vec<(usize, ColumnType)>,
@@ -70,7 +71,7 @@ pub struct PushdownPlan {
 }
 
 struct Methods<T>(T);
-// SAFETY: constant tables of function pointers and names.
+// SAFETY: the tables are immutable and point only to functions and static strings.
 unsafe impl<T> Sync for Methods<T> {}
 
 static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
@@ -81,22 +82,22 @@ static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMeth
 static SCAN: Methods<pg_sys::CustomScanMethods> =
     Methods(pg_sys::CustomScanMethods { CustomName: scan::NAME.as_ptr(), CreateCustomScanState: Some(scan::create) });
 
-/// Makes the query read the engine's answer. `is_fence` keeps the planner from joining it into the query around it.
+/// Makes the query read the engine's result. `is_fence` keeps the planner from pulling it up into its parent.
 ///
 /// # Safety
-/// `whole` was made of `query`, which is the planner's.
-pub unsafe fn put(query: *mut pg_sys::Query, whole: PushedQuery, is_fence: bool) {
-    // SAFETY: new nodes; the entries are copied before their query goes.
+/// `pushed` was built from `query`, which the planner owns.
+pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_fence: bool) {
+    // SAFETY: the planner owns the query, and the entries are copied before its range table is replaced.
     unsafe {
         let (mut entries, mut permissions) = (Vec::new(), Vec::new());
-        relations(query, &whole.shape, &mut entries, &mut permissions);
-        entries.insert(0, rows(query, &whole));
+        relations(query, &pushed.shape, &mut entries, &mut permissions);
+        entries.insert(0, rows(query, &pushed));
         (*query).rtable = node::list(entries);
         (*query).rteperminfos = node::list(permissions);
         let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
         (*from).fromlist = node::list([node::table_ref(ROWS)]);
         (*query).jointree = from;
-        (*query).targetList = whole.targets;
+        (*query).targetList = pushed.targets;
         (*query).cteList = std::ptr::null_mut();
         (*query).setOperations = std::ptr::null_mut();
         (*query).groupClause = std::ptr::null_mut();
@@ -104,22 +105,22 @@ pub unsafe fn put(query: *mut pg_sys::Query, whole: PushedQuery, is_fence: bool)
         (*query).groupDistinct = false;
         (*query).havingQual = std::ptr::null_mut();
         (*query).hasAggs = false;
-        (*query).hasSubLinks |= whole.has_new_sub_selects;
+        (*query).hasSubLinks |= pushed.has_new_sub_selects;
         crate::pg::compat::forget_groups(query);
-        if !whole.keeps_windows {
+        if !pushed.keeps_windows {
             (*query).hasWindowFuncs = false;
             (*query).windowClause = std::ptr::null_mut();
         }
-        if !whole.keeps_distinct {
+        if !pushed.keeps_distinct {
             (*query).distinctClause = std::ptr::null_mut();
             (*query).hasDistinctOn = false;
         }
-        if !whole.keeps_order {
+        if !pushed.keeps_order {
             (*query).sortClause = std::ptr::null_mut();
         }
         // The original could not be pulled up into its parent, where a constant column might be folded into an expression that
         // fails. Without row marks, this flag has no other effect, and the parent's conditions are still pushed into the query.
-        let targets = node::members::<pg_sys::TargetEntry>(whole.targets);
+        let targets = node::members::<pg_sys::TargetEntry>(pushed.targets);
         (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known((*entry).expr.cast()));
         if is_fence && (*query).limitOffset.is_null() {
             (*query).limitOffset =
@@ -129,7 +130,7 @@ pub unsafe fn put(query: *mut pg_sys::Query, whole: PushedQuery, is_fence: bool)
     }
 }
 
-/// Tables and views of a query and of all queries in it, with their privileges.
+/// Collects the tables and views of a query and its subqueries, with their required privileges.
 unsafe fn relations(
     query: *mut pg_sys::Query,
     shape: &Shape,
@@ -165,36 +166,36 @@ unsafe fn relations(
     }
 }
 
-/// The entry that stands for the engine's rows. In the place of its one function stands the list of run-time values, which the
-/// planner treats like arguments, and in that of its column names the plan and the fallback query.
-unsafe fn rows(query: *mut pg_sys::Query, whole: &PushedQuery) -> *mut pg_sys::RangeTblEntry {
-    // SAFETY: fresh nodes.
+/// Builds the placeholder entry. Its function expression holds the run-time values, which the planner treats like
+/// arguments. Its column names hold the plan and the fallback query.
+unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::RangeTblEntry {
+    // SAFETY: `pushed` was built from `query`, and only new nodes are modified.
     unsafe {
-        let answer = PushdownPlan {
-            sql: whole.sql.clone(),
-            outputs: whole.outputs.clone(),
-            tables: whole.tables.clone(),
-            foreign_tables: whole.foreign_tables.clone(),
-            heaps: whole.heaps.clone(),
-            relations: whole.relations.join(", "),
-            rows: whole.rows,
-            condition: whole.condition,
-            exact_values: whole.exact_values.clone(),
-            is_read_fully: whole.is_blocking || (!(*query).limitCount.is_null() && !whole.keeps_order),
+        let planned = PushdownPlan {
+            sql: pushed.sql.clone(),
+            outputs: pushed.outputs.clone(),
+            tables: pushed.tables.clone(),
+            foreign_tables: pushed.foreign_tables.clone(),
+            heaps: pushed.heaps.clone(),
+            relations: pushed.relations.join(", "),
+            rows: pushed.rows,
+            condition: pushed.condition,
+            exact_values: pushed.exact_values.clone(),
+            is_read_fully: pushed.is_blocking || (!(*query).limitCount.is_null() && !pushed.keeps_order),
             is_custom: false,
-            is_blocking: whole.is_blocking,
-            is_partial: whole.reads_tier && whole.is_blocking && !whole.sql.may_be_wide(),
+            is_blocking: pushed.is_blocking,
+            is_partial: pushed.reads_tier && pushed.is_blocking && !pushed.sql.may_be_wide(),
         };
-        // The planner wants something there also where there are no values.
+        // The planner needs a nonempty expression even if there are no values.
         let last = pg_sys::makeBoolConst(true, false);
         let function: *mut pg_sys::RangeTblFunction = node::make(Tag::T_RangeTblFunction);
-        (*function).funcexpr = node::list(whole.values.iter().copied().chain([last])).cast();
-        (*function).funccolnames = pg_sys::lappend(plan::pack(&answer), fallback::query(query, whole).cast());
-        (*function).funccolcount = whole.columns.len() as i32;
-        (*function).funccoltypes = node::oid_list(whole.columns.iter().map(|column| (**column).vartype));
-        (*function).funccoltypmods = node::int_list(whole.columns.iter().map(|column| (**column).vartypmod));
-        (*function).funccolcollations = node::oid_list(whole.columns.iter().map(|column| (**column).varcollid));
-        let names = (1..=whole.columns.len()).map(|n| pg_sys::makeString(node::c_string(&format!("c{n}"))));
+        (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last])).cast();
+        (*function).funccolnames = pg_sys::lappend(plan::pack(&planned), fallback::query(query, pushed).cast());
+        (*function).funccolcount = pushed.columns.len() as i32;
+        (*function).funccoltypes = node::oid_list(pushed.columns.iter().map(|column| (**column).vartype));
+        (*function).funccoltypmods = node::int_list(pushed.columns.iter().map(|column| (**column).vartypmod));
+        (*function).funccolcollations = node::oid_list(pushed.columns.iter().map(|column| (**column).varcollid));
+        let names = (1..=pushed.columns.len()).map(|n| pg_sys::makeString(node::c_string(&format!("c{n}"))));
         let entry: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
         (*entry).rtekind = pg_sys::RTEKind::RTE_FUNCTION;
         (*entry).relkind = MARK as std::ffi::c_char;
@@ -205,7 +206,7 @@ unsafe fn rows(query: *mut pg_sys::Query, whole: &PushedQuery) -> *mut pg_sys::R
     }
 }
 
-/// Values, plan and columns of a marked entry.
+/// Returns the node that holds a placeholder's values, plan and columns.
 unsafe fn function(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::RangeTblFunction {
     // SAFETY: `rows` made the entry.
     unsafe { node::members::<pg_sys::RangeTblFunction>((*entry).functions)[0] }
@@ -222,10 +223,10 @@ pub unsafe extern "C-unwind" fn replace_paths(
     rel: *mut pg_sys::RelOptInfo,
     entry: *mut pg_sys::RangeTblEntry,
 ) {
-    // SAFETY: the planner's nodes; joins are sized later, by the number of rows that is set here.
+    // SAFETY: the planner passes valid nodes. It sizes joins later, using the row count that is set here.
     unsafe {
-        let answer: PushdownPlan = plan::unpack((*function(entry)).funccolnames);
-        (*rel).tuples = answer.rows.unwrap_or(ROWS_ASSUMED);
+        let planned: PushdownPlan = plan::unpack((*function(entry)).funccolnames);
+        (*rel).tuples = planned.rows.unwrap_or(ROWS_ASSUMED);
         pg_sys::set_baserel_size_estimates(root, rel);
         let path: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
         (*path).path.pathtype = Tag::T_CustomScan;
@@ -244,7 +245,7 @@ pub unsafe extern "C-unwind" fn replace_paths(
     }
 }
 
-/// Makes the plan node.
+/// Creates the plan node.
 #[pg_guard]
 unsafe extern "C-unwind" fn plan(
     root: *mut pg_sys::PlannerInfo,
@@ -254,14 +255,14 @@ unsafe extern "C-unwind" fn plan(
     clauses: *mut pg_sys::List,
     _plans: *mut pg_sys::List,
 ) -> *mut pg_sys::Plan {
-    // SAFETY: the planner's nodes; range table indexes count from one.
+    // SAFETY: the planner passes valid nodes, and range table indexes start at one.
     unsafe {
         let entry = pg_sys::list_nth((*(*root).parse).rtable, (*rel).relid as i32 - 1).cast::<pg_sys::RangeTblEntry>();
         let function = function(entry);
-        let mut answer: PushdownPlan = plan::unpack((*function).funccolnames);
-        answer.sql = settled(answer.sql, &node::members((*function).funcexpr.cast()));
-        answer.is_read_fully |= (*root).tuple_fraction <= 0.0;
-        answer.is_custom = !(*(*root).glob).boundParams.is_null();
+        let mut planned: PushdownPlan = plan::unpack((*function).funccolnames);
+        planned.sql = inline_constants(planned.sql, &node::members((*function).funcexpr.cast()));
+        planned.is_read_fully |= (*root).tuple_fraction <= 0.0;
+        planned.is_custom = !(*(*root).glob).boundParams.is_null();
         let out: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
         (*out).scan.plan.targetlist = targets;
         (*out).scan.plan.qual = pg_sys::extract_actual_clauses(clauses, false);
@@ -275,15 +276,15 @@ unsafe extern "C-unwind" fn plan(
         fallback::omit_columns(query, |column| {
             pg_sys::bms_is_member(i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber, read)
         });
-        (*out).custom_private = pg_sys::lappend(plan::pack(&answer), query.cast());
+        (*out).custom_private = pg_sys::lappend(plan::pack(&planned), query.cast());
         (*out).custom_scan_tlist = columns(function, (*rel).relid as i32);
         (*out).methods = &raw const SCAN.0;
         out.cast()
     }
 }
 
-/// Values that turned out to be constant stand in the text, where people see them.
-unsafe fn settled(template: Template, values: &[*mut pg_sys::Node]) -> Template {
+/// Inlines the values that the planner has folded to constants, so that EXPLAIN shows them.
+unsafe fn inline_constants(template: Template, values: &[*mut pg_sys::Node]) -> Template {
     let constant = |n: usize, ty| {
         // SAFETY: the tag is checked before the cast; the value has the type that the template says.
         unsafe {
@@ -292,7 +293,7 @@ unsafe fn settled(template: Template, values: &[*mut pg_sys::Node]) -> Template 
         }
     };
     let array = |n: usize, ty| {
-        // SAFETY: as above, for an array of the type.
+        // SAFETY: the tag is checked before the cast, and the value is an array of the template's type.
         unsafe {
             let constant: *mut pg_sys::Const = node::cast(values[n], Tag::T_Const)?;
             if (*constant).constisnull { None } else { list(&io::array_elements((*constant).constvalue), ty).ok() }
@@ -330,12 +331,12 @@ unsafe fn columns(function: *mut pg_sys::RangeTblFunction, index: i32) -> *mut p
     }
 }
 
-/// The answer that a plan node scans.
+/// Returns the private data of a plan node.
 ///
 /// # Safety
 /// The node was made by [`plan`].
 pub unsafe fn plan_of(scan: *mut pg_sys::CustomScan) -> PushdownPlan {
-    // SAFETY: the caller's promise.
+    // SAFETY: `plan` packs a `PushdownPlan` into the private list.
     unsafe { plan::unpack((*scan).custom_private) }
 }
 

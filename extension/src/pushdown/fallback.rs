@@ -1,8 +1,8 @@
-//! Runs a pushed-down query in PostgreSQL after the engine has failed at it.
+//! Runs a pushed-down query in PostgreSQL after it has failed in the engine.
 //!
-//! The engine cannot bind every query on the whitelist, and it evaluates expressions for rows that PostgreSQL would skip. Each
+//! The engine cannot bind every shippable query, and it evaluates expressions for rows that PostgreSQL would skip. Each
 //! scan therefore keeps a query that returns the same columns. If the engine fails before the first row, that query is
-//! planned and run in a nested executor, under the same snapshot. An error that is real is then raised by PostgreSQL.
+//! planned and run in a nested executor with the same snapshot. PostgreSQL then raises any genuine error.
 
 use coldfront_core::{frame::FallbackCause, sqlstate};
 use pgrx::{
@@ -18,7 +18,8 @@ use crate::{
     scan::shared,
 };
 
-/// Why an error calls for a fallback. Returns `None` if PostgreSQL's plan would meet it too, as with a store that is down.
+/// Classifies an error that calls for a fallback. Returns `None` if PostgreSQL's plan would fail too, as it would
+/// during an outage of the object store.
 pub fn cause(error: &Error) -> Option<FallbackCause> {
     match error.sqlstate() {
         state if state.starts_with("21") || state.starts_with("22") => Some(FallbackCause::Data),
@@ -29,26 +30,26 @@ pub fn cause(error: &Error) -> Option<FallbackCause> {
     }
 }
 
-/// The query that returns what the engine would: the scan's columns, before the stages that PostgreSQL keeps.
+/// Builds a query that returns the same rows as the engine, without the stages that run above the scan.
 ///
 /// # Safety
-/// `whole` was made of `original`, which has not been changed since.
-pub unsafe fn query(original: *mut pg_sys::Query, whole: &PushedQuery) -> *mut pg_sys::Query {
+/// `pushed` was built from `original`, which has not been changed since.
+pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::Query {
     // SAFETY: only copies are changed, and every clause that remains keeps its target entry.
     unsafe {
         let mut query = node::copy(original);
-        if whole.keeps_distinct {
+        if pushed.keeps_distinct {
             (*query).distinctClause = std::ptr::null_mut();
         }
-        if whole.keeps_order && !(*query).hasDistinctOn {
+        if pushed.keeps_order && !(*query).hasDistinctOn {
             (*query).sortClause = std::ptr::null_mut();
         }
         // The Limit node above the scan skips the rows of OFFSET, and stops reading.
-        if whole.keeps_order || !(*query).limitOffset.is_null() {
+        if pushed.keeps_order || !(*query).limitOffset.is_null() {
             (*query).limitCount = std::ptr::null_mut();
             (*query).limitOffset = std::ptr::null_mut();
         }
-        let columns = node::copy(node::list(whole.origins.iter().copied()));
+        let columns = node::copy(node::list(pushed.origins.iter().copied()));
         if !(*query).setOperations.is_null() {
             query = as_subquery(query, columns);
         }
@@ -64,7 +65,7 @@ pub unsafe fn query(original: *mut pg_sys::Query, whole: &PushedQuery) -> *mut p
         let entries: Vec<_> = node::members(columns).into_iter().map(entry).chain(keys).collect();
         for (at, entry) in entries.iter().enumerate() {
             (**entry).resno = at as i16 + 1;
-            (**entry).resjunk = at >= whole.origins.len();
+            (**entry).resjunk = at >= pushed.origins.len();
         }
         (*query).targetList = node::list(entries);
         (*query).queryId = 0;
@@ -125,7 +126,7 @@ impl Fallback {
             PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                 let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
                 let known = if is_custom { params } else { std::ptr::null_mut() };
-                let plan = crate::pushdown::plan_fallback(node::copy(query), text, known, cause);
+                let plan = super::plan_fallback(node::copy(query), text, known, cause);
                 for privileges in node::members::<pg_sys::RTEPermissionInfo>((*plan).permInfos) {
                     if (*privileges).checkAsUser == pg_sys::InvalidOid {
                         (*privileges).checkAsUser = user;

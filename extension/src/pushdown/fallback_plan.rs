@@ -1,27 +1,27 @@
-//! PostgreSQL's own plan beside one whose heap rows travel to the engine.
+//! Chooses between sending heap rows to the engine and joining them in PostgreSQL.
 //!
-//! It is made if there are many of these rows, and chosen if it is cheaper.
+//! The local plan is considered only if many heap rows would be sent.
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use crate::pg::node;
 
-/// Rows that PostgreSQL's plan may read, for each page that need not travel then, to be preferred. How many rows of a table meet the
-/// conditions is known well enough, unlike what it takes to join them, which may be underrated by far.
-const ROWS_BY_PAGE: f64 = 5.0;
+/// The local plan wins if it reads fewer rows than this for each page that it avoids sending. Scan estimates are used
+/// because they are fairly reliable, whereas the cost of joins can be greatly underestimated.
+const ROWS_PER_PAGE: f64 = 5.0;
 
-/// Whether PostgreSQL's own plan is better than to send so many pages.
+/// Whether the local plan is cheaper than sending this many pages.
 ///
 /// # Safety
-/// A plan of the same statement.
-pub unsafe fn is_better(own: *mut pg_sys::PlannedStmt, pages: u32) -> bool {
-    // SAFETY: the caller's promise.
-    f64::from(pages) * ROWS_BY_PAGE > unsafe { rows_read(own) }
+/// `local` is a valid plan.
+pub unsafe fn is_better(local: *mut pg_sys::PlannedStmt, pages: u32) -> bool {
+    // SAFETY: `local` is a valid plan, which is only read.
+    f64::from(pages) * ROWS_PER_PAGE > unsafe { rows_read(local) }
 }
 
-/// Rows that the plan's scans are going to find.
+/// Returns the estimated number of rows that the plan's scans produce.
 unsafe fn rows_read(planned: *mut pg_sys::PlannedStmt) -> f64 {
-    // SAFETY: a plan's nodes; tags are checked before the casts.
+    // SAFETY: all nodes belong to a valid plan, and tags are checked before the casts.
     unsafe {
         let mut open = node::members::<pg_sys::Plan>((*planned).subplans);
         open.push((*planned).planTree);

@@ -1,16 +1,12 @@
-//! Queries that the engine answers whole.
+//! Query pushdown: runs entire queries in the engine.
 //!
-//! Before PostgreSQL plans a statement, the outermost queries in it that the engine can answer are written down in the
-//! engine's SQL: the statement itself, or else sub-queries, queries in WITH, branches of a UNION, sub-selects. What
-//! PostgreSQL then plans in the place of each is in [`custom_path`].
+//! Before PostgreSQL plans a statement, its outermost shippable queries are translated to engine SQL ([`root`]). Such a
+//! query is the statement itself, a subquery, a CTE or a branch of a set operation. [`custom_path`] replaces it with a
+//! custom scan, which [`scan`] executes. The rules for what is shippable are in [`crate::deparse`].
 //!
-//! [`statement`] knows what names mean; [`translate`], [`compare`], [`functions`], [`aggregate`], [`window`] and
-//! [`grouping`] have the whitelist; [`sources`] and [`query`] write sub-queries, [`local_rows`] those that PostgreSQL computes,
-//! [`root`] the outermost one. Rows of heap tables travel ([`heap`]), where that is quicker than PostgreSQL's
-//! [`fallback_plan`].
+//! Rows of heap tables are sent along with the query, unless a plan without them is cheaper ([`fallback_plan`]).
 //!
-//! [`shape`] and [`correlation`] hold the whitelist of query shapes. If the engine fails before the first row, PostgreSQL runs
-//! the query itself ([`fallback`]).
+//! If the engine fails before the first row, PostgreSQL runs the query itself ([`fallback`]).
 
 pub mod cursor;
 pub mod custom_path;
@@ -33,8 +29,8 @@ use crate::{
 };
 
 thread_local! {
-    /// Why queries stayed in PostgreSQL that read a cold table, by that table, since the statement's planning began.
-    static STAYED: RefCell<Vec<(u32, String)>> = const { RefCell::new(Vec::new()) };
+    /// Why queries of the statement that is being planned were not pushed down, by the OID of each cold table in them.
+    static REASONS: RefCell<Vec<(u32, String)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The variants of a statement that the planner has to compare.
@@ -77,7 +73,7 @@ impl Candidates {
     }
 }
 
-/// Plans the query of a [`fallback`]. If only its heap rows were the obstacle, the parts without them are still pushed down.
+/// Plans the query of a [`fallback`]. If only its heap rows could not be sent, the other parts are still pushed down.
 unsafe fn plan_fallback(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
@@ -93,7 +89,7 @@ unsafe fn plan_fallback(
     }
 }
 
-/// One pass over a statement that replaces the queries which the engine can answer.
+/// One pass over a statement that replaces its shippable queries.
 #[derive(Clone, Copy)]
 struct Pass {
     params: pg_sys::ParamListInfo,
@@ -102,9 +98,9 @@ struct Pass {
     heap_pages: u32,
 }
 
-/// Whether a foreign table or a query in which there may be one stands in the range table, by a look that costs nothing.
+/// A cheap test of whether a query may read a foreign table. It needs no catalog access.
 pub unsafe fn may_read_cold(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: valid nodes.
+    // SAFETY: `query` is a valid Query, and its range table holds RangeTblEntry nodes.
     unsafe {
         if (*query).hasSubLinks || !(*query).cteList.is_null() {
             return true;
@@ -122,20 +118,20 @@ pub unsafe fn may_read_cold(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Where a query stands.
+/// The position of a query in its statement.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
-    /// It is the statement.
+    /// The statement itself.
     Top,
-    /// A condition or a value of a query around it, or the like, that stays as it is.
+    /// A subquery that the planner does not pull up, such as one in an expression.
     SubSelect,
-    /// It is a tiered relation, whose tiers are better read one by one where nothing else goes with them.
+    /// The view of a tiered table. If nothing above it is pushed down, it is cheaper to scan each tier separately.
     Tiers,
-    /// In FROM or in WITH, from where the planner may take a simple one apart, to join its tables with others.
+    /// A subquery in FROM or WITH. The planner may pull up a simple one to join its tables with others.
     From,
 }
 
-/// Replaces what the engine can answer. Returns the query as PostgreSQL is to plan it by itself too, if it is.
+/// Replaces the shippable queries. If they send many heap rows, returns a variant that sends none; otherwise null.
 #[pg_guard]
 unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) -> *mut pg_sys::Query {
     // SAFETY: the planner owns the tree.
@@ -144,21 +140,21 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
         if relocation::may_need_relocation() && reads(query, is_cold) {
             relocation::await_relocation();
         }
-        STAYED.with_borrow_mut(Vec::clear);
+        REASONS.with_borrow_mut(Vec::clear);
         if !gucs::whole_queries() || !xact::may_work() || !reads(query, is_cold) || node::is_deep(query.cast()) {
             return std::ptr::null_mut();
         }
-        let as_it_was = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
+        let original = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
         visit(query, &mut *pass, Position::Top, false);
-        if as_it_was.is_null() || (*pass).heap_pages <= heap::PAGES_OF_FEW {
+        if original.is_null() || (*pass).heap_pages <= heap::PAGES_OF_FEW {
             return std::ptr::null_mut();
         }
-        let stayed = STAYED.take();
-        visit(as_it_was, &mut Pass { may_send_heaps: false, ..*pass }, Position::Top, false);
-        if !stayed.is_empty() {
-            STAYED.set(stayed);
+        let reasons = REASONS.take();
+        visit(original, &mut Pass { may_send_heaps: false, ..*pass }, Position::Top, false);
+        if !reasons.is_empty() {
+            REASONS.set(reasons);
         }
-        as_it_was
+        original
     }
 }
 
@@ -170,7 +166,7 @@ fn is_heap(entry: &pg_sys::RangeTblEntry) -> bool {
     matches!(entry.relkind as u8, b'r' | b'p')
 }
 
-/// Whether a relation of this kind stands anywhere in a statement.
+/// Whether a relation of the wanted kind occurs anywhere in a statement.
 unsafe fn reads(query: *mut pg_sys::Query, is_wanted: fn(&pg_sys::RangeTblEntry) -> bool) -> bool {
     // SAFETY: tags are checked before the casts.
     unsafe {
@@ -192,31 +188,31 @@ unsafe fn reads(query: *mut pg_sys::Query, is_wanted: fn(&pg_sys::RangeTblEntry)
     }
 }
 
-/// Whether a query changes or locks rows, which PostgreSQL may have to look at again.
-unsafe fn looks_again(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a query of the planner.
+/// Whether a query changes or locks rows, and may therefore recheck them with EvalPlanQual.
+unsafe fn may_recheck(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: `query` is a valid Query that the planner owns.
     unsafe { (*query).commandType != pg_sys::CmdType::CMD_SELECT || !(*query).rowMarks.is_null() }
 }
 
-/// Replaces the query, or else those in it. `is_fence` is for those in one that may look at rows again, which needs copies of them: the
-/// scan is not joined with other relations then, but scanned as a sub-query.
+/// Replaces the query if it is shippable, and otherwise tries its subqueries. `is_fence` is set below a query that may
+/// use EvalPlanQual. That needs copies of the rows, so the custom scan must remain a subquery.
 unsafe fn visit(query: *mut pg_sys::Query, pass: &mut Pass, place: Position, is_fence: bool) {
-    // SAFETY: the planner's tree; tags are checked before the casts.
+    // SAFETY: the planner owns the tree, and tags are checked before the casts.
     unsafe {
-        let is_fence = is_fence || looks_again(query);
+        let is_fence = is_fence || may_recheck(query);
         if place != Position::Tiers && (*query).commandType == pg_sys::CmdType::CMD_SELECT && reads(query, is_cold) {
             match root::build(query, pass.params, !is_fence, pass.may_send_heaps) {
-                Ok(whole) if is_worthwhile(query, &whole, place) => {
-                    pass.heap_pages = pass.heap_pages.saturating_add(whole.heap_pages);
-                    return custom_path::put(query, whole, is_fence && place != Position::Top);
+                Ok(pushed) if is_worthwhile(query, &pushed, place) => {
+                    pass.heap_pages = pass.heap_pages.saturating_add(pushed.heap_pages);
+                    return custom_path::replace_query(query, pushed, is_fence && place != Position::Top);
                 }
                 Ok(_) => {}
-                Err(why) => note(query, &why.0),
+                Err(why) => record_reason(query, &why.0),
             }
         }
-        // The planner takes nothing apart that is a branch of a UNION, or all that is inserted.
-        let stays_whole = !(*query).setOperations.is_null() || (*query).commandType == pg_sys::CmdType::CMD_INSERT;
-        let place = if stays_whole { Position::SubSelect } else { Position::From };
+        // A branch of a set operation and the source of an INSERT are not joined with other tables.
+        let prevents_pull_up = !(*query).setOperations.is_null() || (*query).commandType == pg_sys::CmdType::CMD_INSERT;
+        let place = if prevents_pull_up { Position::SubSelect } else { Position::From };
         for entry in node::members::<pg_sys::RangeTblEntry>((*query).rtable) {
             if (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY && !(*entry).subquery.is_null() {
                 let is_tiered = (*entry).relkind as u8 == b'v'
@@ -254,10 +250,11 @@ unsafe extern "C-unwind" fn sub_selects(found: *mut pg_sys::Node, context: *mut 
     }
 }
 
-/// A scan of one table is planned as ever, unless its conditions compute something, which a scan leaves to PostgreSQL. So is a
-/// simple join in FROM, whose tables the planner may join with others first.
-unsafe fn is_worthwhile(query: *mut pg_sys::Query, whole: &root::PushedQuery, place: Position) -> bool {
-    // SAFETY: a query of the planner.
+/// Whether pushdown gains anything over foreign scans. It does not for a plain scan of one table, unless the conditions
+/// contain computations, which a foreign scan leaves to PostgreSQL. Nor does it for a simple join in FROM, whose tables
+/// the planner may prefer to join with others first.
+unsafe fn is_worthwhile(query: *mut pg_sys::Query, pushed: &root::PushedQuery, place: Position) -> bool {
+    // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
         let is_simple = !(*query).hasAggs
             && (*query).groupClause.is_null()
@@ -266,24 +263,24 @@ unsafe fn is_worthwhile(query: *mut pg_sys::Query, whole: &root::PushedQuery, pl
             && (*query).setOperations.is_null()
             && (*query).limitCount.is_null()
             && !(*query).hasWindowFuncs;
-        if whole.tables.is_empty() {
+        if pushed.tables.is_empty() {
             return false;
         }
-        if whole.has_halves && whole.sources == 1 {
+        if pushed.has_halves && pushed.sources == 1 {
             return false;
         }
         match is_simple {
             true if place == Position::From => false,
-            true => whole.sources > 1 || (whole.sources == 1 && !compares_columns((*query).jointree.cast())),
-            false => whole.sources > 0 && !(whole.reads_tier && whole.sources == 1 && is_of_columns(query)),
+            true => pushed.sources > 1 || (pushed.sources == 1 && !compares_columns((*query).jointree.cast())),
+            false => pushed.sources > 0 && !(pushed.reads_tier && pushed.sources == 1 && uses_plain_columns(query)),
         }
     }
 }
 
-/// Whether a query of one table has nothing but comparisons and aggregates of columns. A scan of a cold half does as much, and
-/// leaves out the comparison with the cutoff where it can.
-unsafe fn is_of_columns(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a query of the planner.
+/// Whether a query of one table only compares and aggregates columns. A foreign scan of a cold tier can do that too,
+/// and can often omit the comparison with the cutoff.
+unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
         (*query).havingQual.is_null()
             && (*query).groupingSets.is_null()
@@ -292,7 +289,7 @@ unsafe fn is_of_columns(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Whether nothing in a part of a query computes with columns, but for comparisons and aggregates.
+/// Whether a part of a query uses columns only in comparisons and aggregates.
 unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
     use pg_sys::NodeTag as Tag;
     // SAFETY: tags are checked before the casts.
@@ -314,16 +311,15 @@ unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// Remembers for EXPLAIN why a query stayed, with each cold table in it. The first reason that a table has is that of the
-/// outermost query.
-unsafe fn note(query: *mut pg_sys::Query, why: &str) {
-    // SAFETY: a query of the planner; tags are checked before the casts.
+/// Records for EXPLAIN why a query was not pushed down. The first reason for a table is that of the outermost query.
+unsafe fn record_reason(query: *mut pg_sys::Query, why: &str) {
+    // SAFETY: `query` is a valid Query, and tags are checked before the casts.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
             if let Some(inner) = node::cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) {
                 for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
                     if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && (*entry).relkind as u8 == b'f' {
-                        STAYED.with_borrow_mut(|stayed| stayed.push(((*entry).relid.to_u32(), why.to_owned())));
+                        REASONS.with_borrow_mut(|reasons| reasons.push(((*entry).relid.to_u32(), why.to_owned())));
                     }
                 }
             }
@@ -332,8 +328,9 @@ unsafe fn note(query: *mut pg_sys::Query, why: &str) {
     }
 }
 
-/// Why the query that reads a cold table was not sent whole, in the statement that is being planned.
+/// Returns why the query that reads a cold table was not pushed down in the statement that is being planned.
 pub fn reason_not_pushed_down(relation: pg_sys::Oid) -> Option<String> {
-    STAYED
-        .with_borrow(|stayed| stayed.iter().find(|(known, _)| *known == relation.to_u32()).map(|(_, why)| why.clone()))
+    REASONS.with_borrow(|reasons| {
+        reasons.iter().find(|(known, _)| *known == relation.to_u32()).map(|(_, why)| why.clone())
+    })
 }

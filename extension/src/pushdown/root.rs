@@ -1,8 +1,8 @@
-//! The outermost query that goes to the engine: what the engine computes of it, and what PostgreSQL does with the rows.
+//! Splits the outermost pushed-down query between the engine and PostgreSQL.
 //!
-//! The engine takes the stages of a query in their order, FROM to GROUP BY, then DISTINCT, ORDER BY and LIMIT, up to the
-//! first that it cannot take; PostgreSQL has the others. So it is with the expressions that are returned: of one that the
-//! engine cannot compute, it computes the parts.
+//! The engine performs the stages of the query in order (FROM through GROUP BY, then DISTINCT, ORDER BY and LIMIT)
+//! until one is not shippable, and PostgreSQL performs the rest. Likewise, if an output expression is not shippable,
+//! the engine computes its operands.
 
 use coldfront_core::{ident::TableRef, types::ColumnType};
 use pgrx::{
@@ -29,13 +29,13 @@ use crate::{
     tier::bounds::Bound,
 };
 
-/// Range table index of what stands for the engine's rows.
+/// The range table index of the placeholder for the engine's rows.
 pub const ROWS: i32 = 1;
 
-/// A query that the engine can answer.
+/// A query that has been translated for the engine.
 pub struct PushedQuery {
     pub sql: Template,
-    /// The engine's columns, with the attribute of the scan that each makes.
+    /// The engine's result columns, and the scan attribute that each one fills.
     pub outputs: Vec<Output>,
     /// The scan's columns, as PostgreSQL knows them.
     pub columns: Vec<*mut pg_sys::Var>,
@@ -46,32 +46,32 @@ pub struct PushedQuery {
     /// The target list over these columns.
     pub targets: *mut pg_sys::List,
     pub values: Vec<*mut pg_sys::Node>,
-    /// There are sub-selects among them that the query did not have.
+    /// The values include subqueries that the original query did not have.
     pub has_new_sub_selects: bool,
     pub tables: Vec<TableRef>,
     pub foreign_tables: Vec<u32>,
     pub relations: Vec<String>,
     pub heaps: Vec<Heap>,
     pub heap_pages: u32,
-    /// Stages that PostgreSQL keeps.
+    /// The stages that PostgreSQL still performs.
     pub keeps_windows: bool,
     pub keeps_distinct: bool,
     pub keeps_order: bool,
-    /// Rows that the engine is going to send, as far as the query tells.
+    /// The number of rows that the engine will return, if the query implies it.
     pub rows: Option<f64>,
-    /// The first row comes when all others have been computed, so that a failure comes before it.
+    /// The engine computes the entire result before it returns the first row, so any failure comes before that row.
     pub is_blocking: bool,
-    /// One of its tables is the cold half of a tiered relation.
+    /// One of the tables is the cold tier of a tiered table.
     pub reads_tier: bool,
-    /// A tiered relation in it has its work parted between the tiers.
+    /// The work on a tiered table in the query has been split between its tiers.
     pub has_halves: bool,
-    /// Tables and sub-queries in it.
+    /// The number of tables and subqueries.
     pub sources: usize,
-    /// The value without which there is no row, so that the engine need not be asked.
+    /// The index of a run-time value that must be true for the query to return rows.
     pub condition: Option<usize>,
 }
 
-/// The target list under way.
+/// The target list under construction.
 struct Targets<'a> {
     statement: &'a mut Statement,
     at: usize,
@@ -80,26 +80,26 @@ struct Targets<'a> {
     outputs: Vec<Output>,
     columns: Vec<*mut pg_sys::Var>,
     origins: Vec<*mut pg_sys::Node>,
-    /// Expressions that have a column already, and which.
+    /// The expressions that already have a column, with its index.
     known: Vec<(*mut pg_sys::Node, usize)>,
     why: Option<NotShippable>,
-    /// Inside of an expression that PostgreSQL may not evaluate: nothing that can fail is computed ahead.
+    /// Set inside an expression that PostgreSQL may skip, where nothing that can fail may be computed in advance.
     is_conditional: bool,
 }
 
-/// The query as the engine answers it.
+/// Translates a query for the engine.
 ///
-/// `may_read_tiers` is for statements that change nothing.
+/// `may_read_tiers` may be set only for statements that neither change nor lock rows.
 ///
 /// # Safety
-/// A query of the planner.
+/// `query` is a valid Query that the planner owns.
 pub unsafe fn build(
     query: *mut pg_sys::Query,
     params: pg_sys::ParamListInfo,
     may_read_tiers: bool,
     may_send_heaps: bool,
 ) -> Shippable<PushedQuery> {
-    // SAFETY: valid nodes of the query.
+    // SAFETY: all nodes belong to the valid query, and only copies are modified.
     unsafe {
         refuse_query(query)?;
         let mut statement = Statement::new(Shape::check(query)?, params, may_read_tiers, may_send_heaps);
@@ -121,14 +121,14 @@ pub unsafe fn build(
             is_conditional: false,
         };
         let mut list = Vec::new();
-        // Whether the engine returns each expression as it is.
-        let mut is_whole = true;
+        // Whether the engine computes every output expression completely.
+        let mut are_all_direct = true;
         for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
             let copy: *mut pg_sys::TargetEntry = node::make(Tag::T_TargetEntry);
             *copy = *entry;
             let (expression, is_direct) = targets.target((*entry).expr.cast())?;
             (*copy).expr = expression.cast();
-            is_whole &= is_direct;
+            are_all_direct &= is_direct;
             list.push(copy);
         }
         let Targets { items, outputs, columns, origins, known, .. } = targets;
@@ -138,10 +138,10 @@ pub unsafe fn build(
             _ => Step::Into,
         });
         let is_distinct = !(*query).distinctClause.is_null() && !(*query).hasDistinctOn;
-        // Rows are distinct by what is selected, and not by what GROUP BY adds to it.
+        // DISTINCT applies to the selected columns only, not to the junk columns that GROUP BY adds.
         let has_more = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().any(|e| (*e).resjunk);
-        let are_same_if_equal = are_groupable(query) && !outputs.iter().any(is_text_of_others);
-        let keeps_distinct = is_distinct && !(is_whole && !has_more && are_same_if_equal);
+        let are_same_if_equal = are_groupable(query) && !outputs.iter().any(has_ambiguous_text);
+        let keeps_distinct = is_distinct && !(are_all_direct && !has_more && are_same_if_equal);
         let mut keeps_order = keeps_distinct || keeps_windows;
         let mut sql = with;
         sql.push(if is_distinct && !keeps_distinct { "SELECT DISTINCT " } else { "SELECT " });
@@ -157,7 +157,7 @@ pub unsafe fn build(
             match statement.order_by(query, at, is_distinct.then_some(&known[..])) {
                 Ok((order, may_limit)) => {
                     sql.append(order);
-                    // PostgreSQL counts the rows again, and passes over those before OFFSET.
+                    // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
                     if may_limit {
                         sql.append(statement.limit(query, false)?);
                     }
@@ -173,9 +173,10 @@ pub unsafe fn build(
             _ => None,
         };
         let sources = statement.sources() - statement.in_tiered;
-        // Aggregates without groups have a row in any case.
-        let has_rows_alone = is_grouped && (*query).groupClause.is_null();
-        let condition = if statement.reads_tier && sources == 1 && !has_rows_alone { needed(query) } else { None };
+        // An aggregate without GROUP BY always returns a row.
+        let always_has_row = is_grouped && (*query).groupClause.is_null();
+        let condition =
+            if statement.reads_tier && sources == 1 && !always_has_row { one_time_condition(query) } else { None };
         let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
         Ok(PushedQuery {
             condition,
@@ -205,19 +206,20 @@ pub unsafe fn build(
     }
 }
 
-/// What has to be true, whatever the rows are, for a query of one cold tier to find any.
-unsafe fn needed(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Node> {
-    // SAFETY: a query of the planner, whose conditions are only read.
+/// Derives a condition without columns that must hold for a query of one cold tier to find rows.
+unsafe fn one_time_condition(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Node> {
+    // SAFETY: `query` is a valid Query, and its conditions are only read.
     unsafe {
         let clauses = joins::conjuncts((*(*query).jointree).quals);
         let bound = clauses.iter().find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
-        let needed: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
-        (!needed.is_empty()).then(|| node::copy(pg_sys::make_ands_explicit(node::list(needed))).cast())
+        let one_time_condition: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
+        (!one_time_condition.is_empty())
+            .then(|| node::copy(pg_sys::make_ands_explicit(node::list(one_time_condition))).cast())
     }
 }
 
-/// Whether the engine has a column as text whose equal values may look different.
-fn is_text_of_others(output: &Output) -> bool {
+/// Whether a column is stored as text, and equal values of its type may have different text forms.
+fn has_ambiguous_text(output: &Output) -> bool {
     match output {
         Output::Column { ty: ColumnType::AsText { type_oid }, .. } => {
             convert::enumeration((*type_oid).into()).is_none()
@@ -227,7 +229,7 @@ fn is_text_of_others(output: &Output) -> bool {
 }
 
 unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a query of the planner.
+    // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
         node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().all(|entry| {
             let expression: *mut pg_sys::Node = (*entry).expr.cast();
@@ -243,15 +245,15 @@ unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
 }
 
 impl Statement {
-    /// ORDER BY of the outermost query, and whether LIMIT may follow. Of DISTINCT rows the engine sorts by what is selected,
-    /// so by the number of a column.
+    /// Returns the ORDER BY clause of the outermost query, and whether LIMIT may follow it. With DISTINCT, the sort
+    /// keys must be output columns, so they are written as column numbers.
     unsafe fn order_by(
         &mut self,
         query: *mut pg_sys::Query,
         at: usize,
         distinct: Option<&[(*mut pg_sys::Node, usize)]>,
     ) -> Shippable<(Template, bool)> {
-        // SAFETY: clauses of the query.
+        // SAFETY: the sort clauses refer to the target list of the same valid query.
         unsafe {
             let (mut sql, mut terms, mut may_limit) = (Template::default(), 0, true);
             for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause) {
@@ -264,14 +266,14 @@ impl Statement {
                     continue;
                 }
                 let mut key = self.expression(expression, at)?;
-                // What rows are grouped by is a Var, also where it is a constant. The engine would take that for a column's number.
+                // A grouping key is a Var even if it is constant. The engine would read it as a column number.
                 if key.is_known() {
                     continue;
                 }
                 if let Some(columns) = distinct {
                     let selected = columns.iter().find(|(known, _)| pg_sys::equal((*known).cast(), expression.cast()));
                     let Some((_, column)) = selected else { return not_shippable("DISTINCT") };
-                    // The engine would pass the smallest one so far down to the scan.
+                    // With LIMIT, the engine would prune files by its current top-N bound.
                     may_limit &= !table_scan::has_wrong_bounds(key.ty);
                     key = Expr::computed(Template::text(&(column + 1).to_string()), key.ty);
                 }
@@ -284,7 +286,7 @@ impl Statement {
     }
 }
 
-/// LIMIT, where it is a constant.
+/// Returns the LIMIT if it is a constant.
 unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
     // SAFETY: the tag is checked before the cast; LIMIT is a bigint.
     unsafe {
@@ -294,9 +296,10 @@ unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
 }
 
 impl Targets<'_> {
-    /// An expression of the target list over the scan's columns, and whether it is one of them, or the same for all rows.
+    /// Rewrites an output expression in terms of the scan's columns. Also returns whether the result is a plain column
+    /// or has the same value for all rows.
     unsafe fn target(&mut self, expression: *mut pg_sys::Node) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: an expression of the query; tags are checked before the casts.
+        // SAFETY: the expression belongs to the valid query, and tags are checked before the casts.
         unsafe {
             if constants::is_known(expression) {
                 return Ok((node::copy(expression), !pg_sys::contain_volatile_functions(expression)));
@@ -307,15 +310,15 @@ impl Targets<'_> {
                 return Ok((node::copy(self.columns[*column]).cast(), true));
             }
             let may_fail = !matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref);
-            let whole = match self.is_conditional && may_fail {
+            let direct = match self.is_conditional && may_fail {
                 true => not_shippable("a part of a conditional expression"),
                 false => self.statement.as_it_is(expression, self.at).and_then(|value| self.column(expression, value)),
             };
-            let why = match whole {
+            let why = match direct {
                 Ok(column) => return Ok(column),
                 Err(why) => why,
             };
-            // Rows are grouped by it and not by its parts.
+            // The operands of a grouping key are not available after grouping.
             if self.statement.is_group_key(expression, self.at) {
                 return Err(why);
             }
@@ -326,7 +329,7 @@ impl Targets<'_> {
                 && !self.is_conditional
                 && let Ok((sum, count)) = self.statement.average_over(window, self.at)
             {
-                return Ok((self.divided(expression, sum, count)?, false));
+                return Ok((self.average_column(expression, sum, count)?, false));
             }
             match (*expression).type_ {
                 Tag::T_Var | Tag::T_SubLink | Tag::T_GroupingFunc | Tag::T_CaseTestExpr | Tag::T_Param => {
@@ -351,7 +354,7 @@ impl Targets<'_> {
 
     /// Makes the value a column of the scan.
     unsafe fn column(&mut self, expression: *mut pg_sys::Node, value: Expr) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: an expression of the query.
+        // SAFETY: the argument is a valid expression of the query that is being planned.
         unsafe {
             let typmod = pg_sys::exprTypmod(expression);
             if value.ty == ColumnType::Bpchar && typmod < 0 {
@@ -363,14 +366,14 @@ impl Targets<'_> {
                     let scale = Expr::computed(scale.clone(), ColumnType::Int4).loose();
                     (value, Some(scale))
                 }
-                // PostgreSQL divides by itself, which is quicker for many rows.
+                // Let PostgreSQL divide the sum by the count, which is faster for many rows.
                 Decimals::Written { is_close: true, .. }
                     if matches!((*expression).type_, Tag::T_Aggref | Tag::T_WindowFunc) =>
                 {
                     return not_shippable("an average");
                 }
-                Decimals::Written { text, .. } => return Ok((self.shown_by(expression, text.clone()), false)),
-                Decimals::Unknown => return not_shippable("numbers whose decimals differ from row to row"),
+                Decimals::Written { text, .. } => return Ok((self.numeric_from_text(expression, text.clone()), false)),
+                Decimals::Unknown => return not_shippable("numeric values whose scale varies between rows"),
             };
             let var = self.add(expression, value);
             let Some(scale) = scale else {
@@ -387,8 +390,8 @@ impl Targets<'_> {
         }
     }
 
-    /// A numeric that the engine sends as text.
-    unsafe fn shown_by(&mut self, expression: *mut pg_sys::Node, text: Template) -> *mut pg_sys::Node {
+    /// Adds a column for a numeric that the engine sends as text.
+    unsafe fn numeric_from_text(&mut self, expression: *mut pg_sys::Node, text: Template) -> *mut pg_sys::Node {
         // SAFETY: the expression is a numeric of the query, and the column holds its text.
         unsafe {
             let column = self.add(via_text(expression, pg_sys::TEXTOID), Expr::computed(text, ColumnType::Text));
@@ -401,7 +404,7 @@ impl Targets<'_> {
         aggregate: *mut pg_sys::Aggref,
         why: NotShippable,
     ) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: an expression of the query.
+        // SAFETY: the argument is a valid expression of the query that is being planned.
         unsafe {
             if !matches!(
                 crate::deparse::aggregate::shape((*aggregate).aggfnoid.to_u32()),
@@ -410,14 +413,19 @@ impl Targets<'_> {
                 return Err(why);
             }
             let (sum, count) = self.statement.average(aggregate, self.at)?;
-            // PostgreSQL sorts and compares by it.
-            Ok((self.divided(aggregate.cast(), sum, count)?, false))
+            // Only PostgreSQL has the quotient, so it must do any sorting and comparing.
+            Ok((self.average_column(aggregate.cast(), sum, count)?, false))
         }
     }
 
-    /// A column that PostgreSQL makes of two of the engine's.
-    unsafe fn divided(&mut self, average: *mut pg_sys::Node, sum: Expr, count: Expr) -> Shippable<*mut pg_sys::Node> {
-        // SAFETY: an expression of the query.
+    /// Adds a column that PostgreSQL computes from the engine's sum and count.
+    unsafe fn average_column(
+        &mut self,
+        average: *mut pg_sys::Node,
+        sum: Expr,
+        count: Expr,
+    ) -> Shippable<*mut pg_sys::Node> {
+        // SAFETY: the argument is a valid expression of the query that is being planned.
         unsafe {
             let ColumnType::Numeric { scale, .. } = sum.ty else { return not_shippable("an average") };
             let mut sql = sum.firm().sql;
@@ -433,7 +441,7 @@ impl Targets<'_> {
     }
 
     unsafe fn add(&mut self, origin: *mut pg_sys::Node, value: Expr) -> *mut pg_sys::Node {
-        // SAFETY: fresh nodes.
+        // SAFETY: `origin` is a valid expression, and the Var is newly allocated.
         unsafe {
             let value = value.firm();
             let var = self.var(origin);
@@ -480,7 +488,7 @@ unsafe fn via_text(value: *mut pg_sys::Node, result: pg_sys::Oid) -> *mut pg_sys
 
 #[pg_guard]
 unsafe extern "C-unwind" fn part(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
-    // SAFETY: the context is the target list of this walk; lists have no tag of an expression.
+    // SAFETY: `context` points to the `Targets` of this walk, and only expression nodes reach `target`.
     unsafe {
         let targets = context.cast::<Targets>();
         if found.is_null() || (*targets).why.is_some() {

@@ -1,4 +1,4 @@
-//! Batches of rows that came from the engine, turned into tuples.
+//! Converts the engine's Arrow batches to datums and tuples.
 
 use arrow_array::RecordBatch;
 use coldfront_core::types::ColumnType;
@@ -11,34 +11,34 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Rows of the engine, as columns of datums.
+/// A batch of rows, stored as columns of datums.
 pub struct Batch {
     pub rows: usize,
     pub next: usize,
     columns: Vec<(usize, Column)>,
-    /// Row identities, one for each row, where the plan asks for them.
+    /// The ID of each row, if the plan requested row IDs.
     row_ids: Vec<u64>,
 }
 
 impl Batch {
-    /// One row with zero in these attributes and NULL elsewhere.
+    /// Returns one row with zero in the given attributes and NULL in the others.
     pub fn empty_aggregate(zeros: &[i16]) -> Self {
         let zero = |attribute: &i16| (*attribute as usize - 1, Column::of(Datum::from(0_i64)));
         Self { rows: 1, next: 0, columns: zeros.iter().map(zero).collect(), row_ids: Vec::new() }
     }
 
-    /// Memory that its columns take.
+    /// Returns the memory that the columns use.
     pub fn bytes(&self) -> usize {
         self.columns.iter().map(|(_, column)| column.bytes()).sum()
     }
 
-    /// A value of the n-th column, unless it is NULL.
+    /// Returns a value, or `None` for NULL.
     pub fn value(&self, column: usize, row: usize) -> Option<Datum> {
         let (_, column) = &self.columns[column];
         (!column.nulls.get(row).copied().unwrap_or(false)).then(|| column.datums[row])
     }
 
-    /// Identity of a row, where the scan asked for them.
+    /// Returns the ID of a row, if the plan requested row IDs.
     pub fn id(&self, row: usize) -> Option<u64> {
         self.row_ids.get(row).copied()
     }
@@ -48,7 +48,7 @@ impl Batch {
         Self { rows: self.rows, next: 0, columns: self.columns.drain(..count).collect(), row_ids: Vec::new() }
     }
 
-    /// Sets the values of a row, and which are NULL: those that the batch lacks, too.
+    /// Copies a row into the arrays of a tuple. Attributes that the batch lacks become NULL.
     pub fn fill(&self, row: usize, values: &mut [Datum], nulls: &mut [bool]) {
         nulls.fill(true);
         for (attribute, column) in &self.columns {
@@ -63,7 +63,7 @@ impl Batch {
 /// # Safety
 /// The slot's descriptor has all attributes that the batch fills.
 pub unsafe fn store(batch: &Batch, row: usize, slot: *mut pg_sys::TupleTableSlot) {
-    // SAFETY: the caller's promise.
+    // SAFETY: both arrays of the slot have one entry for each attribute of its descriptor.
     unsafe {
         let natts = (*(*slot).tts_tupleDescriptor).natts as usize;
         let values = std::slice::from_raw_parts_mut((*slot).tts_values, natts);

@@ -1,4 +1,4 @@
-//! What the planner hands to the executor: a serialisable value in a String node, so that plans can be copied and cached.
+//! The private data of plan nodes. It is serialized into a String node, so that PostgreSQL can copy and cache plans.
 
 use std::ffi::CString;
 
@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{keys::PlannedKey, rescan_cache::RescanPlan};
 use crate::deparse::template::Template;
 
-/// How one slot attribute is made from the engine's result columns, which come in the order of the outputs.
+/// How a slot attribute is computed from the engine's result columns, which are in the order of the outputs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Output {
     /// One result column.
     Column { attribute: i16, ty: ColumnType, typmod: i32, name: String },
-    /// Two result columns, sum and count, that make PostgreSQL's `avg`.
+    /// Two result columns, a sum and a count, from which PostgreSQL computes `avg`.
     Average { attribute: i16, scale: i8, name: String },
 }
 
-/// A statement with fewer conditions, for when the data fulfils the others: `unless` has no row.
+/// A query with fewer conditions, which is equivalent to the full one if `unless` returns no row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shortcut {
     pub unless: Template,
     pub sql: Template,
 }
 
-/// A scan as planned.
+/// The plan of a foreign scan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanPlan {
     pub table: TableRef,
@@ -38,30 +38,31 @@ pub struct ScanPlan {
     /// Conditions by which the engine may choose files.
     pub keys: Vec<PlannedKey>,
     pub outputs: Vec<Output>,
-    /// What is read instead where the scan begins often, which only one of an inner query does.
+    /// The query that fills the rescan cache. Only a scan in a subquery has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rescan: Option<RescanPlan>,
     /// Two more result columns follow the outputs: file name and row number.
     pub with_row_ids: bool,
-    /// Rows that a delta says are gone are left out here, and not in the engine.
+    /// The backend, rather than the engine, filters out the rows that have a tombstone in the delta.
     pub checks_tombstones: bool,
     /// The relation is the target of the statement, so the scan sees what the write will see.
     pub is_target: bool,
-    /// The scan takes the table's write lock (FOR UPDATE and its kin).
+    /// The query has a locking clause, such as FOR UPDATE, for this table.
     pub locks: bool,
-    /// What the statement does to its target depends on no other relation, nor on other rows of it.
+    /// The change of each target row depends on no other relation and on no other row.
     pub reads_nothing_else: bool,
-    /// The executor's value that tells whether the scan can have a row at all; without it the engine is always asked.
+    /// The index of a run-time value that must be true for the scan to query the engine.
     pub condition: Option<usize>,
-    /// The statement concerns a tiered relation, of which it may turn out to change or lock hot rows only.
+    /// The scan is part of a statement on a tiered table, which may turn out to change or lock only hot rows.
     pub is_part: bool,
-    /// The scan has one row also where the condition does not hold: zero in these attributes, which are counts, and NULL in
-    /// the others. Aggregates without groups are so.
+    /// For an aggregate without GROUP BY, the attributes that are counts. If `condition` is false, the scan returns one
+    /// row with zero in these and NULL in the others.
     pub empty_aggregate: Option<Vec<i16>>,
-    /// It is the cold half of an aggregate over a tiered relation, which the engine computes while PostgreSQL does the other.
+    /// The scan is the partial aggregate of a cold tier, which the engine computes while PostgreSQL aggregates the hot
+    /// tier.
     #[serde(default)]
     pub is_partial: bool,
-    /// Why the engine does not answer the query that the scan belongs to, as EXPLAIN tells.
+    /// Why the enclosing query was not pushed down, for EXPLAIN.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_pushed_down: Option<String>,
 }
@@ -79,9 +80,9 @@ pub fn pack<T: Serialize>(value: &T) -> *mut pg_sys::List {
 /// Takes a value out of a plan's private list.
 ///
 /// # Safety
-/// `list` was made by [`pack`] from the same type.
+/// `list` was created by [`pack`] from a value of the same type.
 pub unsafe fn unpack<T: DeserializeOwned>(list: *mut pg_sys::List) -> T {
-    // SAFETY: the caller's promise; the first member is a String node.
+    // SAFETY: `pack` stored a String node as the first member.
     let text = unsafe {
         let node = PgList::<pg_sys::String>::from_pg(list).get_ptr(0).expect("private list has one member");
         std::ffi::CStr::from_ptr((*node).sval).to_bytes()

@@ -1,6 +1,7 @@
-//! What the scans of one executor share: the engine's read scope, and the state in which each table is read.
+//! The state that the scans of one executor share: the engine's read scope and the version of each table.
 //!
-//! All scans of one executor see one state of each table; in a transaction with one snapshot, those of all of them do.
+//! All scans of a statement read the same version of a table. At REPEATABLE READ and SERIALIZABLE, so do all scans of a
+//! transaction.
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
@@ -24,7 +25,7 @@ struct Shared {
     versions: Vec<(TableRef, Version)>,
     /// The statement has a scan whose failure makes the others continue in a new scope.
     may_renew: bool,
-    /// The snapshots that [`Version::Head`] stood for, where a new scope would need to know.
+    /// The snapshots to which [`Version::Head`] referred, recorded if a new scope may need them.
     heads: Vec<(TableRef, Version)>,
 }
 
@@ -89,12 +90,12 @@ pub fn is_only_scan(estate: usize) -> bool {
     SHARED.with_borrow(|map| map.get(&estate).is_some_and(|scans| Rc::strong_count(&scans[0]) == 1))
 }
 
-/// Whether a statement changes nothing, and runs for itself: PostgreSQL looks at a changed row again with a second executor.
+/// Whether the statement changes nothing and the executor is not that of an EvalPlanQual recheck.
 ///
 /// # Safety
-/// The executor's state.
+/// `estate` is the state of a running executor.
 pub unsafe fn only_reads(estate: *mut pg_sys::EState) -> bool {
-    // SAFETY: the caller's promise; it has the plan that it runs.
+    // SAFETY: a running executor always has its PlannedStmt.
     unsafe {
         let plan = (*estate).es_plannedstmt;
         (*estate).es_epq_active.is_null()
@@ -125,7 +126,8 @@ fn among(versions: &[(TableRef, Version)], table: &TableRef) -> Option<Version> 
     versions.iter().find(|(known, _)| known == table).map(|(_, version)| *version)
 }
 
-/// The state in which a table has been read already. If there is none, the caller reads the table and calls [`choose`].
+/// Returns the version in which a table was read before. If there is none, the caller reads the table and then calls
+/// [`choose`].
 pub fn chosen(estate: usize, table: &TableRef) -> Result<Option<Version>> {
     if xact::uses_transaction_snapshot() {
         return Ok(session::with(|s| among(s.txn.versions(), table)));
@@ -139,7 +141,7 @@ pub fn chosen(estate: usize, table: &TableRef) -> Result<Option<Version>> {
     Ok(version)
 }
 
-/// Remembers in which state a table is read.
+/// Records the version in which a table is read.
 pub fn choose(estate: usize, table: &TableRef, version: Version) {
     let choice = (table.clone(), version);
     if xact::uses_transaction_snapshot() {

@@ -18,10 +18,10 @@ use crate::{
     },
 };
 
-/// What EXPLAIN calls the node.
+/// The name of the node in EXPLAIN.
 pub const NAME: &CStr = c"ColdFront";
 
-/// The executor's node, with our state behind it.
+/// PostgreSQL's scan state, followed by a pointer to ours.
 #[repr(C)]
 struct Node {
     base: pg_sys::CustomScanState,
@@ -45,11 +45,11 @@ static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
 });
 
 struct Callbacks(pg_sys::CustomExecMethods);
-// SAFETY: a constant table of function pointers and a name.
+// SAFETY: the table is immutable and points only to functions and a static string.
 unsafe impl Sync for Callbacks {}
 
 unsafe extern "C-unwind" {
-    /// `executor/executor.h`, without the guard of the generated binding: errors only pass through here.
+    /// Declared without pgrx's guard, so that errors pass through unchanged.
     fn ExecScan(
         node: *mut pg_sys::ScanState,
         access: pg_sys::ExecScanAccessMtd,
@@ -57,10 +57,10 @@ unsafe extern "C-unwind" {
     ) -> *mut pg_sys::TupleTableSlot;
 }
 
-/// Makes the executor's node.
+/// Creates the executor node.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
-    // SAFETY: a zeroed node, whose first field is PostgreSQL's own.
+    // SAFETY: the node is zeroed, and begins with a CustomScanState.
     unsafe {
         let node: *mut Node = node::make(pg_sys::NodeTag::T_CustomScanState);
         (*node).base.methods = &raw const EXECUTION.0;
@@ -97,7 +97,8 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
         shared::allow_renewal(state.node.executor());
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         (*node.cast::<Node>()).scan = context.leak_and_drop_on_delete(state);
-        // If a stream that was opened ahead failed, another scan could meet the aborted transaction before this one renews it.
+        // Only a statement's sole cold scan starts early. If its stream failed, another scan could otherwise run into
+        // the aborted engine transaction before this one renews it.
         let entries = node::members::<pg_sys::RangeTblEntry>((*estate).es_range_table);
         if let Some(scan) = self::state(node)
             && scan.plan.is_partial
@@ -110,9 +111,9 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
     }
 }
 
-/// No Rust value lives across the call, which may leave by a long jump.
+/// An error leaves this function by a long jump, so it must not hold a value with a destructor.
 unsafe extern "C-unwind" fn execute(node: *mut pg_sys::CustomScanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: PostgreSQL's own loop over rows, with conditions and projection.
+    // SAFETY: the node is initialized, and both callbacks have the signatures that ExecScan expects.
     unsafe { ExecScan(&raw mut (*node).ss, Some(next), Some(recheck)) }
 }
 
@@ -130,19 +131,19 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut pg_sys::T
     }
 }
 
-/// Rows of the engine are never looked at again: where PostgreSQL does that, it keeps a copy of them.
+/// EvalPlanQual never rechecks this scan, because it keeps a copy of the subquery's row.
 unsafe extern "C-unwind" fn recheck(_node: *mut pg_sys::ScanState, _slot: *mut pg_sys::TupleTableSlot) -> bool {
     true
 }
 
 unsafe fn state<'a>(node: *mut pg_sys::CustomScanState) -> Option<&'a mut PushdownScan> {
-    // SAFETY: null, or the state that `begin` leaked into the executor's context.
+    // SAFETY: the pointer is null or refers to the state that `begin` gave to the executor's memory context.
     unsafe { (*node.cast::<Node>()).scan.as_mut() }
 }
 
 #[pg_guard]
 unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::CustomScanState) {
-    // SAFETY: the node is ours.
+    // SAFETY: `create` allocated the node, and `begin` has initialized it.
     unsafe {
         if let Some(scan) = state(node) {
             scan.rewind();
@@ -153,7 +154,7 @@ unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::CustomScanState) {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn end(node: *mut pg_sys::CustomScanState) {
-    // SAFETY: the node is ours; its state is dropped with its memory context.
+    // SAFETY: `create` allocated the node, and `begin` has initialized it.
     if let Some(scan) = unsafe { state(node) } {
         scan.node.stream.close();
         if let Some(fallback) = scan.fallback.take() {
@@ -168,7 +169,7 @@ unsafe extern "C-unwind" fn explain_node(
     _ancestors: *mut pg_sys::List,
     es: *mut pg_sys::ExplainState,
 ) {
-    // SAFETY: the node is ours.
+    // SAFETY: `create` allocated the node, and `begin` has initialized it.
     unsafe {
         let plan = custom_path::plan_of((*node).ss.ps.plan.cast());
         let out = Explain::new(es);
