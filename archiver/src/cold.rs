@@ -6,14 +6,14 @@ use std::sync::Arc;
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::{Catalog, Loaded, TableId};
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::{self, Change, head_manifests};
+use coldfront_lake::commit::{self, Change};
 use coldfront_lake::read::Reader;
 use coldfront_program::claim::Claim;
 use coldfront_program::embedded;
 use coldfront_program::error::ProgramError;
 use coldfront_program::lake;
 use coldfront_program::table::Table;
-use iceberg::spec::{DataContentType, DataFile, ManifestContentType, ManifestFile, Operation, PrimitiveLiteral};
+use iceberg::spec::{DataContentType, DataFile, ManifestContentType, PrimitiveLiteral};
 use sqlx::PgConnection;
 
 use crate::db::During;
@@ -139,20 +139,17 @@ impl Cold {
         loop {
             let head = self.catalog.load(&self.table).await?;
             check_owner_token(claim.connection(), &self.reference, &head).await?;
-            let Found { manifests, touched, paths: removed, rows } = self.files_in(&head, keys, id).await?;
+            let Found { touched, paths: removed, rows } = self.files_in(&head, keys, id).await?;
             if removed.is_empty() {
                 return Ok(0);
             }
             let change = Change {
-                operation: Operation::Delete,
-                added: Vec::new(),
-                sequence: None,
                 removed,
-                totals: None,
+                rewritten: touched,
                 notes: HashMap::from([("coldfront.task".to_owned(), "expire".to_owned())]),
+                ..Change::default()
             };
-            let is_touched = |m: &ManifestFile| touched.contains(&m.manifest_path);
-            let prepared = commit::build(&self.reader, &self.table, &head, &manifests, is_touched, change).await?;
+            let prepared = commit::build(&self.reader, &self.table, &head, change).await?;
             if commits.send::<Error>(prepared, claim.is_held()).await?.is_some() {
                 return Ok(rows);
             }
@@ -160,7 +157,7 @@ impl Cold {
     }
 
     async fn files_in(&self, head: &Loaded, keys: Keys, id: i32) -> Result<Found> {
-        let manifests = head_manifests(&self.reader, &head.metadata).await?;
+        let manifests = self.reader.current_manifests(&head.metadata).await?;
         let (mut paths, mut touched, mut rows) = (HashSet::new(), HashSet::new(), 0);
         for manifest in manifests.iter().filter(|m| m.content == ManifestContentType::Data) {
             for entry in self.reader.manifest(manifest).await?.entries.iter().filter(|entry| entry.is_alive()) {
@@ -171,7 +168,7 @@ impl Cold {
                 }
             }
         }
-        Ok(Found { manifests, touched, paths, rows })
+        Ok(Found { touched, paths, rows })
     }
 }
 
@@ -185,8 +182,6 @@ pub async fn remove_files(work: &mut Work<'_>, rows: Rows) -> Result<i64> {
 
 /// Files of a snapshot whose keys lie in a range.
 struct Found {
-    /// All manifests of the snapshot.
-    manifests: Vec<ManifestFile>,
     /// The paths of the manifests that list the files.
     touched: HashSet<String>,
     paths: HashSet<String>,

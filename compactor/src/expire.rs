@@ -88,7 +88,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             )
         }
         None => {
-            let stores = work.reader.stores();
+            let stores = work.catalog.stores();
             let removed = stores.remove(&files.data).await?.objects + stores.remove(&files.metadata).await?.objects;
             (removed, format!("{expired} snapshots expired, {removed} files removed"))
         }

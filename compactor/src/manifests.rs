@@ -6,7 +6,8 @@ use std::sync::Arc;
 use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::writable;
-use coldfront_lake::commit::{self, Change, head_manifests};
+use coldfront_lake::commit::{self, Change};
+use futures::TryStreamExt;
 use iceberg::spec::{ManifestFile, Operation, TableMetadata};
 
 use crate::error::{Error, Result};
@@ -19,7 +20,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         return Ok(Outcome::nothing("the table is empty"));
     }
     writable::check(&work.relation.to_string(), &head.metadata)?;
-    let mut manifests = head_manifests(&work.reader, &head.metadata).await?;
+    let mut manifests = work.reader.current_manifests(&head.metadata).await?;
     let mut small = choose(&head.metadata, &manifests, policy);
     if small.is_empty() {
         return Ok(Outcome::nothing("nothing to do"));
@@ -28,7 +29,10 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         return Ok(Outcome::nothing(format!("would rewrite {} of {} manifests", small.len(), manifests.len())));
     }
     // Read before the claim; the reader keeps them for the commit.
-    commit::warm(&work.reader, manifests.iter().filter(|m| small.contains(&m.manifest_path))).await?;
+    work.reader
+        .each_manifest(manifests.iter().filter(|m| small.contains(&m.manifest_path)).cloned().collect())
+        .try_for_each(|_| async { Ok(()) })
+        .await?;
     failpoint::reach(failpoint::PLANNED).await;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -39,7 +43,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     loop {
         if !std::mem::take(&mut is_first) || !work.is_fresh(&head) {
             head = work.load().await?;
-            manifests = head_manifests(&work.reader, &head.metadata).await?;
+            manifests = work.reader.current_manifests(&head.metadata).await?;
             small = choose(&head.metadata, &manifests, policy);
         }
         if small.is_empty() {
@@ -47,20 +51,17 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             return Ok(Outcome::nothing("nothing to do"));
         }
         let change = Change {
-            operation: Operation::Replace,
-            added: Vec::new(),
-            sequence: None,
-            removed: HashSet::new(),
-            totals: None,
+            operation: Some(Operation::Replace),
+            rewritten: small.clone(),
             notes: HashMap::from([("coldfront.task".to_owned(), "rewrite-manifests".to_owned())]),
+            ..Change::default()
         };
-        let is_small = |manifest: &ManifestFile| small.contains(&manifest.manifest_path);
-        let prepared = commit::build(&work.reader, &work.relation.id, &head, &manifests, is_small, change).await?;
+        let prepared = commit::build(&work.reader, &work.relation.id, &head, change).await?;
         failpoint::reach(failpoint::PREPARED).await;
         if let Some(after) = commits.send::<Error>(prepared, claim.is_held()).await? {
             failpoint::reach(failpoint::COMMITTED).await;
             claim.release().await?;
-            let now = head_manifests(&work.reader, &after.metadata).await?;
+            let now = work.reader.current_manifests(&after.metadata).await?;
             return Ok(Outcome::nothing(format!("{} manifests became {}", manifests.len(), now.len())));
         }
     }

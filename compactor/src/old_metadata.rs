@@ -64,7 +64,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let still: HashSet<&str> = replaced(&found, &now).into_iter().map(|file| file.url.as_str()).collect();
     let old: Vec<String> =
         old.into_iter().filter(|file| still.contains(file.url.as_str())).map(|file| file.url.clone()).collect();
-    let removed = work.reader.stores().remove(&old).await?;
+    let removed = work.catalog.stores().remove(&old).await?;
     Ok(Outcome::done(
         format!("{} of {} old metadata files removed", removed.objects, old.len()),
         &[(metrics::OBJECTS_REMOVED_TOTAL, removed.objects)],
@@ -73,7 +73,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
 
 /// All metadata files in the directory itself.
 async fn list(work: &Work<'_>, directory: &str) -> Result<Vec<Candidate>> {
-    let mut listed = work.reader.stores().list(directory)?;
+    let mut listed = work.catalog.stores().list(directory)?;
     let (here, mut found) = (ObjectUrl::parse(directory).identity(), Vec::new());
     while let Some((url, object)) = listed.try_next().await? {
         let beside = url.rsplit_once('/').map(|(parent, _)| ObjectUrl::parse(parent).identity());

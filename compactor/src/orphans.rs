@@ -115,7 +115,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let (mut objects, mut failed, total) = (0, 0, bytes(&orphans));
     let urls: Vec<String> = orphans.into_iter().map(|orphan| orphan.url).collect();
     for urls in urls.chunks(REMOVE_BATCH) {
-        let removed = work.reader.stores().remove(urls).await?;
+        let removed = work.catalog.stores().remove(urls).await?;
         objects += removed.objects;
         failed += removed.failed;
         progress.advance(urls.len() as u64);
@@ -131,7 +131,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
 async fn list(work: &Work<'_>, policy: &Policy, metadata: &TableMetadata, others: &[String]) -> Result<Vec<Candidate>> {
     let root = metadata.location().trim_end_matches('/').to_owned();
     let (mut found, mut nested) = (Vec::new(), HashSet::new());
-    let mut listed = work.reader.stores().list(&root)?;
+    let mut listed = work.catalog.stores().list(&root)?;
     while let Some((url, object)) = listed.try_next().await? {
         if let Some(table) = nested_table(&root, &url) {
             nested.insert(table.to_owned());

@@ -107,6 +107,6 @@ impl<'a> Work<'a> {
 
     /// Requests to the catalog and the store so far.
     pub fn requests(&self) -> u64 {
-        self.catalog.requests() + self.reader.stores().requests()
+        self.catalog.requests() + self.catalog.stores().requests()
     }
 }

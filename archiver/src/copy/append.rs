@@ -1,11 +1,10 @@
 //! Commits the files of an export to the Iceberg table while holding its write lock.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use coldfront_lake::LakeError;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::{self, Change, NewFile, head_manifests};
-use iceberg::spec::Operation;
+use coldfront_lake::commit::{self, Change, NewFile};
 use sqlx::{Postgres, Transaction};
 
 use super::{Export, WHAT};
@@ -51,16 +50,12 @@ async fn try_commit(
         {
             return Err(LakeError::Conflict { what: format!("the columns or the partitioning of {table}") }.into());
         }
-        let manifests = head_manifests(reader, &head.metadata).await?;
         let change = Change {
-            operation: Operation::Append,
             added: files.to_vec(),
-            sequence: None,
-            removed: HashSet::new(),
-            totals: None,
             notes: HashMap::from([("coldfront.task".to_owned(), "archive".to_owned())]),
+            ..Change::default()
         };
-        let prepared = commit::build(reader, table, &head, &manifests, |_| false, change).await?;
+        let prepared = commit::build(reader, table, &head, change).await?;
         let prepared = prepared.with_property(cold::OWNER, token.clone());
         // If the connection is alive, the transaction still holds the lock.
         let held = async { Ok(sqlx::query("SELECT 1").execute(&mut **transaction).await.during(WHAT).map(drop)?) };

@@ -6,7 +6,6 @@
 
 mod append;
 mod files;
-mod order;
 mod rows;
 
 use std::collections::VecDeque;
@@ -52,10 +51,7 @@ impl Export {
     }
 
     async fn remove(&self, files: &[NewFile]) {
-        let urls: Vec<String> = files.iter().map(|new| new.file.file_path().to_owned()).collect();
-        if let Err(error) = self.cold.reader.stores().remove(&urls).await {
-            tracing::debug!(%error, "left files of an export that failed to the orphan task");
-        }
+        coldfront_lake::write::discard(self.cold.reader.io(), files).await;
     }
 }
 

@@ -24,10 +24,7 @@ const SORT_MEMORY: &str = "64MB";
 
 /// Rows, or the end of a piece.
 pub enum Read {
-    Batch {
-        rows: RecordBatch,
-        bytes: usize,
-    },
+    Batch(RecordBatch),
     EndOfPiece,
     /// The end of all pieces.
     End,
@@ -103,9 +100,8 @@ async fn read(connection: &mut PgConnection, query: &str, sender: &Sender<Result
             .await
             .during(WHAT)?;
         let Some(message) = next else { break };
-        let bytes = message.len();
         let rows = decode(message)?;
-        if sender.send(Ok(Read::Batch { rows, bytes })).await.is_err() {
+        if sender.send(Ok(Read::Batch(rows))).await.is_err() {
             return Ok(false);
         }
     }

@@ -55,6 +55,8 @@ pub enum LakeError {
     Arrow { what: String, source: arrow_schema::ArrowError },
     #[error("cannot write {what}{}", remedy(of_store(.source)))]
     Upload { what: String, source: std::io::Error },
+    #[error("file {url} is damaged: {cause}")]
+    Damaged { url: String, cause: String },
     #[error("{0}")]
     Refused(String),
     #[error("a background task ended unexpectedly")]
@@ -92,7 +94,16 @@ pub trait InParquet<T> {
 
 impl<T> InParquet<T> for std::result::Result<T, parquet::errors::ParquetError> {
     fn in_parquet(self, what: &str) -> Result<T> {
-        self.map_err(|source| LakeError::Parquet { what: what.to_owned(), source })
+        self.map_err(|mut source| {
+            // An error from fetching the file's bytes keeps its kind.
+            if let parquet::errors::ParquetError::External(cause) = source {
+                match cause.downcast::<LakeError>() {
+                    Ok(error) => return *error,
+                    Err(cause) => source = parquet::errors::ParquetError::External(cause),
+                }
+            }
+            LakeError::Parquet { what: what.to_owned(), source }
+        })
     }
 }
 
@@ -119,6 +130,10 @@ impl<T> InIceberg<T> for std::result::Result<T, iceberg::Error> {
 }
 
 impl LakeError {
+    pub fn damaged(url: &str, cause: impl ToString) -> Self {
+        Self::Damaged { url: url.to_owned(), cause: cause.to_string() }
+    }
+
     pub(crate) fn metadata(what: impl Into<String>) -> impl FnOnce(iceberg::Error) -> Self {
         let what = what.into();
         move |source| Self::Metadata { what, source: Box::new(source) }

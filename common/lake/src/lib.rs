@@ -6,8 +6,11 @@
 
 pub mod catalog;
 pub mod commit;
+pub mod deletes;
 pub mod embedded;
 mod error;
+pub mod io;
+pub mod manifest;
 mod net;
 pub mod order;
 pub mod parquet;
@@ -15,6 +18,8 @@ pub mod partition_schema;
 pub mod read;
 pub mod rest;
 pub mod store;
+pub mod view;
+pub mod write;
 
 pub use error::{InArrow, InIceberg, InParquet, LakeError, Result};
 pub use net::Profile;

@@ -1,13 +1,13 @@
-//! A total order of values as manifests hold them: partition values, and bounds of columns.
+//! A total order of the values in manifests: partition values and column bounds.
 //!
-//! Values of a column that was promoted compare with those from before. Nothing but the order may be read from it.
+//! Values from before and after a type promotion are comparable. A key is meaningful only for its order.
 
-use iceberg::spec::PrimitiveLiteral;
+use iceberg::spec::{PrimitiveLiteral, Struct};
 
-/// A value as it sorts. Where there is none, `None` comes first.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// The sort key of a value. In an `Option`, NULL sorts first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum OrderKey {
-    Whole(i128),
+    Integer(i128),
     /// The bits of a double in IEEE 754 totalOrder.
     Real(i64),
     Bytes(Vec<u8>),
@@ -17,10 +17,10 @@ pub enum OrderKey {
 impl OrderKey {
     pub fn of(value: &PrimitiveLiteral) -> Self {
         match value {
-            PrimitiveLiteral::Boolean(v) => Self::Whole(i128::from(*v)),
-            PrimitiveLiteral::Int(v) => Self::Whole(i128::from(*v)),
-            PrimitiveLiteral::Long(v) => Self::Whole(i128::from(*v)),
-            PrimitiveLiteral::Int128(v) => Self::Whole(*v),
+            PrimitiveLiteral::Boolean(v) => Self::Integer(i128::from(*v)),
+            PrimitiveLiteral::Int(v) => Self::Integer(i128::from(*v)),
+            PrimitiveLiteral::Long(v) => Self::Integer(i128::from(*v)),
+            PrimitiveLiteral::Int128(v) => Self::Integer(*v),
             PrimitiveLiteral::UInt128(v) => Self::Bytes(v.to_be_bytes().to_vec()),
             PrimitiveLiteral::Float(v) => Self::real(f64::from(v.0)),
             PrimitiveLiteral::Double(v) => Self::real(v.0),
@@ -30,7 +30,12 @@ impl OrderKey {
         }
     }
 
-    /// As `f64::total_cmp` does it.
+    /// Returns the key of a partition tuple, whose values are all primitive.
+    pub fn of_tuple(tuple: &Struct) -> Vec<Option<Self>> {
+        tuple.iter().map(|value| Some(Self::of(&value?.as_primitive_literal()?))).collect()
+    }
+
+    /// Uses the same transformation as `f64::total_cmp`.
     fn real(value: f64) -> Self {
         let bits = value.to_bits() as i64;
         Self::Real(bits ^ (((bits >> 63) as u64) >> 1) as i64)

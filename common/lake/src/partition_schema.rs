@@ -1,11 +1,11 @@
-//! Schemas that can type the partitions of a spec whose columns were dropped or promoted since.
+//! Determines the partition type of a spec, even if its source columns have since been dropped or promoted.
 
 use std::sync::Arc;
 
 use iceberg::spec::{NestedField, NestedFieldRef, PartitionSpec, Schema, SchemaRef, StructType, TableMetadata};
 
-/// The current schema with the columns that `spec` partitions by: as `of` has them, or, without one, as they are now or
-/// were when they were dropped. None if no schema of the table tells.
+/// Returns the current schema, amended with the source columns of `spec`. These have their types in `of`, or by default
+/// their latest types. Returns `None` if a source column cannot be found.
 pub fn schema_of(metadata: &TableMetadata, spec: &PartitionSpec, of: Option<&Schema>) -> Option<SchemaRef> {
     let current = metadata.current_schema();
     let mut fields = current.as_struct().fields().to_vec();
@@ -18,13 +18,13 @@ pub fn schema_of(metadata: &TableMetadata, spec: &PartitionSpec, of: Option<&Sch
         }?;
         match present {
             Some(field) if field.field_type == source.field_type => continue,
-            // None where it is inside of another column.
+            // A nested source column is not found here.
             Some(_) => {
                 let field = fields.iter_mut().find(|field| field.id == id)?;
                 *field = Arc::new(NestedField { name: field.name.clone(), ..(**source).clone() });
             }
             None => {
-                // Another column may have the name by now. Manifests know columns by their ids.
+                // Another column may have taken the name. Manifests identify columns by ID.
                 let name = format!("{}_{id}", source.name);
                 fields.push(Arc::new(NestedField { name, ..(**source).clone() }));
             }
@@ -37,7 +37,7 @@ pub fn schema_of(metadata: &TableMetadata, spec: &PartitionSpec, of: Option<&Sch
     Schema::builder().with_schema_id(current.schema_id()).with_fields(fields).build().ok().map(Arc::new)
 }
 
-/// How the partitions of `spec` are typed now; see [`schema_of`].
+/// Returns the current partition type of `spec`; see [`schema_of`].
 pub fn present_type(metadata: &TableMetadata, spec: &PartitionSpec) -> Option<StructType> {
     spec.partition_type(&*schema_of(metadata, spec, None)?).ok()
 }

@@ -8,11 +8,13 @@ use arrow_row::{RowConverter, SortField};
 use arrow_schema::{Schema as ArrowSchema, SchemaRef, SortOptions};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
-use coldfront_lake::parquet::writer::{self, Output, Shape, Written, zstd};
+use coldfront_lake::deletes::equality::Equality;
+use coldfront_lake::deletes::positions::{self, Positions};
+use coldfront_lake::parquet::source::Source;
+use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
 use coldfront_lake::read::Reader;
-use coldfront_lake::store::object_url;
 use coldfront_lake::{
-    InArrow, InParquet, LakeError, commit::writable, parquet::adapt, parquet::data_file, parquet::recode,
+    InArrow, InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode,
 };
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
@@ -21,10 +23,8 @@ use parquet::basic::{Compression, ConvertedType, LogicalType, Type as Physical};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
-use super::equality::Equality;
 use super::plan::{Bin, Input};
-use super::source::Opened;
-use super::{positions, rows};
+use super::rows;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::policy::Policy;
@@ -109,17 +109,17 @@ impl Rewriter<'_> {
         sink: &mut Sink<'_>,
     ) -> Result<(), Failure> {
         let files: Vec<_> = bin.inputs.iter().map(|input| Arc::clone(&input.file)).collect();
-        let stores = self.reader.stores();
+        let io = self.reader.io();
         let mut opened = futures::stream::iter(files)
             .map(move |file| {
-                let stores = Arc::clone(stores);
+                let io = Arc::clone(io);
                 // A task of its own, so that files arrive while others are written.
-                let opens = tokio::spawn(async move { Opened::open(&stores, &file).await });
-                async move { opens.await.map_err(Error::Task)? }
+                let opens = tokio::spawn(async move { file.open(&io).await });
+                async move { opens.await.map_err(LakeError::Task)? }
             })
             .buffered(OPENED_AHEAD)
             .enumerate();
-        let (mut shape, mut to_sort, mut to_sort_bytes): (Option<Shape>, Vec<RecordBatch>, usize) =
+        let (mut format, mut to_sort, mut to_sort_bytes): (Option<Format>, Vec<RecordBatch>, usize) =
             (None, Vec::new(), 0);
         while let Some((at, opened)) = opened.next().await {
             let (input, opened) = (&bin.inputs[at], opened?);
@@ -127,20 +127,20 @@ impl Rewriter<'_> {
             if current.is_some() || !input.deletes.equality.is_empty() {
                 self.check_partition(&opened, bin)?;
             }
-            let shape = match &shape {
-                Some(shape) => shape,
-                None => shape.insert(self.shape(&opened, current.as_ref())?),
+            let format = match &format {
+                Some(format) => format,
+                None => format.insert(self.format(&opened, current.as_ref())?),
             };
-            if current.is_none() && !is_same(shape, &opened) {
+            if current.is_none() && !is_same(format, &opened) {
                 return Err(Failure::Differs);
             }
             failpoint::reach(failpoint::REWRITING).await;
             let copies = current.is_none() && input.deletes.is_empty() && self.policy.sort_by.is_empty();
             if copies {
-                sink.copy_or_merge(shape, &opened, deletes, input).await?;
+                sink.copy_or_merge(format, &opened, deletes, input).await?;
                 continue;
             }
-            let what = opened.source.url.clone();
+            let what = opened.url.clone();
             let positions = deletes.positions.get(&input.file.path).cloned().unwrap_or_default();
             let mut batches = rows::stream(opened, None, positions, deletes.equality_for(input), input.file.sequence)?;
             while let Some(batch) = batches.try_next().await? {
@@ -149,29 +149,29 @@ impl Rewriter<'_> {
                     None => batch,
                 };
                 match self.policy.sort_by.is_empty() {
-                    true => sink.write(shape, &batch).await?,
+                    true => sink.write(format, &batch).await?,
                     false => {
                         to_sort_bytes += batch.get_array_memory_size();
                         to_sort.push(batch);
                         // A file that is larger than what is sorted at once becomes several runs.
                         if to_sort_bytes > SORTED_MEMORY_MAX {
-                            let sorted = self.sorted(shape, std::mem::take(&mut to_sort))?;
-                            sink.write(shape, &sorted).await?;
+                            let sorted = self.sorted(format, std::mem::take(&mut to_sort))?;
+                            sink.write(format, &sorted).await?;
                             to_sort_bytes = 0;
                         }
                     }
                 }
             }
         }
-        if let (Some(shape), false) = (&shape, to_sort.is_empty()) {
-            let sorted = self.sorted(shape, to_sort)?;
-            sink.write(shape, &sorted).await?;
+        if let (Some(format), false) = (&format, to_sort.is_empty()) {
+            let sorted = self.sorted(format, to_sort)?;
+            sink.write(format, &sorted).await?;
         }
         Ok(())
     }
 
     /// What would be misread without its field ids or its partition is refused by name.
-    fn check(&self, opened: &Opened) -> Result<()> {
+    fn check(&self, opened: &Source) -> Result<()> {
         let schema = opened.metadata().file_metadata().schema_descr();
         let fields = schema.root_schema().get_fields();
         if let Some(field) = fields.iter().find(|field| !field.get_basic_info().has_id()) {
@@ -179,43 +179,39 @@ impl Rewriter<'_> {
                 "column \"{}\" of {} has no field id, as in files that were added by a name mapping: \
                  compact with the engine that wrote it",
                 field.name(),
-                opened.source.url
+                opened.url
             )));
         }
         Ok(())
     }
 
     /// Spec, "Column Projection": a column that is missing may have its value in the partition; writing NULLs would lose it.
-    fn check_partition(&self, opened: &Opened, bin: &Bin) -> Result<()> {
+    fn check_partition(&self, opened: &Source, bin: &Bin) -> Result<()> {
         let Some(spec) = self.metadata.partition_spec_by_id(bin.partition.spec_id) else { return Ok(()) };
-        let present = opened.reading.schema();
+        let present = opened.footer.schema();
         let identity = spec.fields().iter().filter(|field| field.transform == Transform::Identity);
         for field in identity {
             if !present.fields().iter().any(|column| adapt::field_id(column) == Some(field.source_id)) {
                 return Err(Error::Refused(format!(
                     "{} has its partition column \"{}\" in the metadata only, which is not supported: \
                      compact with the engine that wrote it",
-                    opened.source.url, field.name
+                    opened.url, field.name
                 )));
             }
         }
         Ok(())
     }
 
-    fn shape(&self, first: &Opened, current: Option<&SchemaRef>) -> Result<Shape, Failure> {
+    fn format(&self, first: &Source, current: Option<&SchemaRef>) -> Result<Format, Failure> {
         let file = first.metadata().file_metadata();
-        let compression = self.compression(first);
-        let delta_numbers = self.delta_numbers(first);
+        // The readers of a table that another engine writes may not support delta encoding.
+        let is_ours =
+            ["coldfront", "DuckDB"].iter().any(|name| file.created_by().is_some_and(|by| by.starts_with(name)));
+        let with_schema = |arrow| Format::new(self.metadata, arrow, codec(first), is_ours);
         if let Some(arrow) = current {
-            return Ok(Shape {
-                arrow: Arc::clone(arrow),
-                parquet: None,
-                compression,
-                delta_numbers,
-                without_dictionary: Vec::new(),
-            });
+            return Ok(with_schema(Arc::clone(arrow)));
         }
-        let arrow: ArrowSchema = first.reading.schema().as_ref().clone();
+        let arrow: ArrowSchema = first.footer.schema().as_ref().clone();
         let arrow = Arc::new(arrow.with_metadata(Default::default()));
         let ours = ArrowSchemaConverter::new().convert(&arrow).in_parquet("a schema has no Parquet form")?;
         let mut columns = file.schema_descr().columns().iter().zip(ours.columns());
@@ -229,38 +225,15 @@ impl Rewriter<'_> {
         };
         let chunks = first.metadata().row_groups().first().map(RowGroupMetaData::columns).unwrap_or_default();
         let is_without = |leaf: &usize| recode::is_plain_numbers(&chunks[*leaf]) && has_values(&chunks[*leaf]);
-        let without_dictionary = (0..chunks.len()).filter(is_without).collect();
-        Ok(Shape { arrow, parquet: Some(file.schema_descr().clone()), compression, delta_numbers, without_dictionary })
+        let mut format = with_schema(arrow);
+        format.parquet = Some(file.schema_descr().clone());
+        format.without_dictionary = (0..chunks.len()).filter(is_without).collect();
+        Ok(format)
     }
 
-    /// What the table's properties say; else not in the files of other writers, whose readers may not know it.
-    fn delta_numbers(&self, first: &Opened) -> bool {
-        let by_us = || {
-            let writer = first.metadata().file_metadata().created_by().unwrap_or_default();
-            ["coldfront", "DuckDB"].iter().any(|ours| writer.starts_with(ours))
-        };
-        writer::delta_numbers(self.metadata).unwrap_or_else(by_us)
-    }
-
-    /// Table property `write.parquet.compression-codec`, or what the table's files have.
-    fn compression(&self, first: &Opened) -> Compression {
-        let of_file = || {
-            let chunk = first.metadata().row_groups().first()?.columns().first()?.compression();
-            Some(match chunk {
-                Compression::ZSTD(_) => zstd(),
-                Compression::SNAPPY => Compression::SNAPPY,
-                Compression::UNCOMPRESSED => Compression::UNCOMPRESSED,
-                Compression::LZ4_RAW | Compression::LZ4 => Compression::LZ4_RAW,
-                Compression::GZIP(level) => Compression::GZIP(level),
-                _ => zstd(),
-            })
-        };
-        writer::compression(self.metadata).or_else(of_file).unwrap_or_else(zstd)
-    }
-
-    fn sorted(&self, shape: &Shape, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
+    fn sorted(&self, format: &Format, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
         let what = "cannot sort rows";
-        let all = concat_batches(&shape.arrow, &batches).in_arrow(what)?;
+        let all = concat_batches(&format.arrow, &batches).in_arrow(what)?;
         drop(batches);
         let mut columns = Vec::new();
         for name in &self.policy.sort_by {
@@ -280,15 +253,26 @@ impl Rewriter<'_> {
         by_key.sort_by(|a, b| keys.row(*a as usize).cmp(&keys.row(*b as usize)));
         Ok(take_record_batch(&all, &arrow_array::UInt32Array::from(by_key)).in_arrow(what)?)
     }
+}
 
-    fn new_file_url(&self) -> String {
-        object_url::join(&writable::data_dir(self.metadata), &format!("{}.parquet", uuid::Uuid::new_v4()))
+/// Returns the codec of a file, if it is one that ColdFront writes.
+fn codec(file: &Source) -> Compression {
+    match file
+        .metadata()
+        .row_groups()
+        .first()
+        .and_then(|group| group.columns().first())
+        .map(ColumnChunkMetaData::compression)
+    {
+        Some(codec @ (Compression::SNAPPY | Compression::UNCOMPRESSED | Compression::GZIP(_))) => codec,
+        Some(Compression::LZ4_RAW | Compression::LZ4) => Compression::LZ4_RAW,
+        _ => zstd(),
     }
 }
 
-fn is_same(shape: &Shape, opened: &Opened) -> bool {
+fn is_same(format: &Format, opened: &Source) -> bool {
     let fields = |descriptor: &SchemaDescriptor| descriptor.root_schema().get_fields().to_vec();
-    (shape.parquet.as_ref())
+    (format.parquet.as_ref())
         .is_some_and(|parquet| fields(parquet) == fields(opened.metadata().file_metadata().schema_descr()))
 }
 
@@ -307,7 +291,7 @@ fn is_writable(column: &ColumnDescriptor, ours: &ColumnDescriptor) -> bool {
 
 /// The deletes of a bin, read.
 struct Deletes {
-    positions: std::collections::HashMap<String, Vec<u64>>,
+    positions: Positions,
     equality: Arc<Equality>,
     none: Arc<Equality>,
 }
@@ -325,8 +309,17 @@ impl Deletes {
             .filter(|input| !input.deletes.positions.is_empty())
             .map(|input| input.file.path.as_str())
             .collect();
+        let paths: Vec<String> = positions.iter().map(|file| file.path.clone()).collect();
+        let reads =
+            futures::stream::iter(paths).map(|path| async move { positions::read_parquet(reader, &path).await });
+        let (mut reads, mut positions) = (reads.buffer_unordered(OPENED_AHEAD), Positions::new());
+        while let Some(deleted) = reads.try_next().await? {
+            for (path, rows) in deleted.into_iter().filter(|(path, _)| wanted.contains(path.as_str())) {
+                *positions.entry(path).or_default() |= rows;
+            }
+        }
         Ok(Self {
-            positions: positions::of_files(reader, positions, &wanted).await?,
+            positions,
             equality: Arc::new(Equality::read(reader, metadata, &equality).await?),
             none: Arc::default(),
         })
@@ -341,29 +334,29 @@ impl Deletes {
 struct Sink<'a> {
     rewriter: &'a Rewriter<'a>,
     bin: &'a Bin,
-    output: Option<Output>,
+    output: Option<FileWriter>,
     done: Vec<Written>,
     copied: u64,
 }
 
 impl Sink<'_> {
-    fn output(&mut self, shape: &Shape) -> Result<&mut Output> {
+    fn output(&mut self, format: &Format) -> Result<&mut FileWriter> {
         match self.output {
             Some(ref mut output) => Ok(output),
             None => {
-                let url = self.rewriter.new_file_url();
-                Ok(self.output.insert(Output::create(self.rewriter.reader.stores(), url, shape.clone())?))
+                let url = writable::new_file_url(self.rewriter.metadata, "");
+                Ok(self.output.insert(FileWriter::create(self.rewriter.reader.io(), url, format.clone())?))
             }
         }
     }
 
-    async fn write(&mut self, shape: &Shape, batch: &RecordBatch) -> Result<()> {
-        self.output(shape)?.write(batch).await?;
+    async fn write(&mut self, format: &Format, batch: &RecordBatch) -> Result<()> {
+        self.output(format)?.write(batch).await?;
         self.roll().await
     }
 
     /// Copies the row groups that are worth it and merges the others.
-    async fn copy_or_merge(&mut self, shape: &Shape, from: &Opened, deletes: &Deletes, input: &Input) -> Result<()> {
+    async fn copy_or_merge(&mut self, format: &Format, from: &Source, deletes: &Deletes, input: &Input) -> Result<()> {
         let mut small = Vec::new();
         for (at, group) in from.metadata().row_groups().iter().enumerate() {
             if group.num_rows() < COPY_MIN_ROWS && group.compressed_size() < COPY_MIN_BYTES {
@@ -371,7 +364,7 @@ impl Sink<'_> {
                 continue;
             }
             let (chunks, blooms) = from.row_group(at).await?;
-            self.output(shape)?.copy(group, &Arc::new(chunks), blooms).await?;
+            self.output(format)?.copy(group, &Arc::new(chunks), blooms).await?;
             self.copied += 1;
             self.roll().await?;
         }
@@ -379,9 +372,9 @@ impl Sink<'_> {
             return Ok(());
         }
         let none = Arc::clone(&deletes.none);
-        let mut batches = rows::stream(from.clone(), Some(small), Vec::new(), none, input.file.sequence)?;
+        let mut batches = rows::stream(from.clone(), Some(small), Default::default(), none, input.file.sequence)?;
         while let Some(batch) = batches.try_next().await? {
-            self.write(shape, &batch).await?;
+            self.write(format, &batch).await?;
         }
         Ok(())
     }
@@ -412,7 +405,7 @@ impl Sink<'_> {
     async fn finish(mut self) -> Result<Rewritten> {
         self.close().await?;
         let metadata = self.rewriter.metadata;
-        let files = self.done.iter().map(|written| data_file::describe(written, &self.bin.partition, metadata, None));
+        let files = self.done.iter().map(|written| data_file::describe(written, &self.bin.partition, metadata));
         let files = files.collect::<Result<Vec<_>, _>>()?;
         let rows = files.iter().map(DataFile::record_count).sum();
         Ok(Rewritten { files, rows, copied_row_groups: self.copied })
@@ -423,8 +416,6 @@ impl Sink<'_> {
             output.abort().await;
         }
         let urls: Vec<String> = self.done.into_iter().map(|written| written.url).collect();
-        if let Err(error) = self.rewriter.reader.stores().remove(&urls).await {
-            tracing::debug!(%error, "left unfinished files to the orphan pass");
-        }
+        io::discard(self.rewriter.reader.io().as_ref(), &urls).await;
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, NewFile};
+use coldfront_lake::view::File;
 use iceberg::spec::Operation;
 
-use super::view::File;
 use super::{Done, Ready, State};
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -39,20 +39,8 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
             return Ok(claim.release().await?);
         }
         let removed: HashSet<String> = gone.iter().map(|p| (*p).to_owned()).chain(dangling.iter().cloned()).collect();
-        let prepared = {
-            let touched = touched(state, &removed);
-            let change = change(state, &ready, removed);
-            let manifests = &state.view.manifests;
-            commit::build(
-                &work.reader,
-                &work.relation.id,
-                &state.head,
-                manifests,
-                |m| touched.contains(&m.manifest_path),
-                change,
-            )
-            .await?
-        };
+        let prepared =
+            commit::build(&work.reader, &work.relation.id, &state.head, change(state, &ready, removed)).await?;
         failpoint::reach(failpoint::PREPARED).await;
         match commits.send(prepared, claim.is_held()).await {
             Ok(None) => {}
@@ -105,7 +93,9 @@ fn change(state: &State, ready: &[Ready], removed: HashSet<String>) -> Change {
         ready.files.iter().map(move |file| NewFile { file: file.clone(), spec_id })
     });
     Change {
-        operation: Operation::Replace,
+        operation: Some(Operation::Replace),
+        truncate: false,
+        rewritten: touched(state, &removed),
         added: added.collect(),
         sequence: ready.iter().map(|ready| ready.sequence).min(),
         removed,
@@ -118,7 +108,7 @@ async fn give_up(work: &Work<'_>, ready: Vec<Ready>, done: &mut Done) {
     done.given_up += ready.len() as u64;
     let urls: Vec<String> =
         ready.iter().flat_map(|ready| &ready.files).map(|file| file.file_path().to_owned()).collect();
-    if let Err(error) = work.reader.stores().remove(&urls).await {
+    if let Err(error) = work.catalog.stores().remove(&urls).await {
         tracing::debug!(%error, "left given up files to the orphan pass");
     }
 }

@@ -5,20 +5,16 @@
 
 mod bin;
 mod commit;
-mod deletes;
-mod equality;
 pub mod plan;
-mod positions;
 mod rows;
-mod source;
-pub mod view;
 
 use coldfront_program::progress::Progress;
 use std::sync::Arc;
 
 use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::writable;
-pub use deletes::Deletes;
+use coldfront_lake::deletes::Deletes;
+use coldfront_lake::view::{View, Viewer};
 use futures::StreamExt;
 use iceberg::spec::DataFile;
 
@@ -28,7 +24,6 @@ use crate::policy::Policy;
 use crate::work::{Outcome, Work};
 use bin::Rewriter;
 use plan::Bin;
-use view::{View, Viewer};
 
 /// The maximum number of plans in a run. Each further plan retries the groups that conflicted.
 const PLANS_MAX: usize = 5;

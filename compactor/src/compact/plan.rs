@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use coldfront_lake::order::OrderKey;
 
-use super::deletes::{Applied, Deletes};
-use super::view::{File, Partition, View};
 use crate::policy::Policy;
+use coldfront_lake::deletes::{Applied, Deletes};
+use coldfront_lake::view::{File, Partition, View};
 
 /// The maximum number of files in a bin, which keeps commits small and limits the work lost in a failure.
 const BIN_FILES_MAX: usize = 2000;
@@ -133,7 +133,7 @@ mod tests {
             records: 10,
             bytes,
             equality_ids: Vec::new(),
-            only_for: None,
+            referenced_data_file: None,
             lower_bounds: Vec::new(),
         };
         Input { file: Arc::new(file), deletes: Applied { rows: deleted, ..Applied::default() } }

@@ -1,5 +1,5 @@
-//! Commits of a program that holds a table's claim. Writers that know nothing of claims may still come in between: then the
-//! commit is built anew on the head that they made, some times.
+//! Commits for a program that holds a table's write lock. Other engines do not take that lock and may commit first, in
+//! which case the caller rebuilds its commit on the new head, a limited number of times.
 
 use std::future::Future;
 
@@ -8,7 +8,7 @@ use crate::catalog::{Catalog, Loaded, TableId};
 use crate::commit::Prepared;
 use crate::read::Reader;
 
-/// Commits that others may win.
+/// The number of conflicts after which a task gives up.
 const TRIES: usize = 20;
 
 /// The commits of one task on a table.
@@ -24,8 +24,8 @@ impl<'a> Commits<'a> {
         Self { catalog, table, reader, lost: 0 }
     }
 
-    /// Sends a commit if `held` says that the claim is still ours. None if the head had moved: it is to be built anew. What
-    /// was written for one that is not applied is removed.
+    /// Sends a commit once `held` confirms that the write lock is still held. Returns `None` after a conflict, for the
+    /// caller to rebuild the commit. The metadata files of a commit that is not sent or that conflicts are deleted.
     pub async fn send<E: From<LakeError>>(
         &mut self,
         prepared: Prepared,
@@ -39,7 +39,7 @@ impl<'a> Commits<'a> {
             Ok(head) => Ok(Some(head)),
             Err(LakeError::Conflict { .. }) if self.lost + 1 < TRIES => {
                 self.lost += 1;
-                tracing::info!(table = %self.table, "the head moved; committing again");
+                tracing::info!(table = %self.table, "the table was changed concurrently; retrying the commit");
                 Ok(None)
             }
             Err(error) => Err(error.into()),

@@ -1,11 +1,11 @@
-//! Totals in a snapshot's summary, and what a commit adds to and takes from them.
+//! Computes the totals and the changes that a snapshot's summary records.
 //! Spec, appendix "Optional Snapshot Summary Fields".
 
 use std::collections::HashMap;
 
 use iceberg::spec::{DataContentType, DataFile, Summary};
 
-/// What a snapshot holds.
+/// The totals of a set of files.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Totals {
     pub records: u64,
@@ -17,7 +17,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// As the writer of the snapshot counted; none if it did not.
+    /// Returns the totals that the snapshot's writer recorded, if it recorded all of them.
     pub fn from_summary(summary: &Summary) -> Option<Self> {
         let get = |name: &str| summary.additional_properties.get(name)?.parse().ok();
         Some(Self {
@@ -65,7 +65,7 @@ impl Totals {
     }
 }
 
-/// Summary fields of a snapshot made from one with the totals `before`.
+/// Returns the summary fields of a snapshot whose parent has the totals `before`.
 pub fn fields(before: Totals, added: Totals, removed: Totals) -> HashMap<String, String> {
     let after = before.changed(added, removed);
     let mut out: HashMap<String, String> = [

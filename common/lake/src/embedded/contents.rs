@@ -6,22 +6,7 @@ use serde_json::Value;
 
 use crate::embedded::avro::Container;
 use crate::embedded::{Error, Files, Result};
-
-/// Field IDs from the Iceberg specification, "Manifests", "Manifest Lists" and "Reserved Field IDs".
-pub mod field {
-    pub const STATUS: i64 = 0;
-    pub const FILE_PATH: i64 = 100;
-    pub const FILE_SIZE: i64 = 104;
-    pub const LOWER_BOUND_KEY: i64 = 126;
-    pub const UPPER_BOUND_KEY: i64 = 129;
-    pub const CONTENT: i64 = 134;
-    pub const REFERENCED_DATA_FILE: i64 = 143;
-    pub const CONTENT_OFFSET: i64 = 144;
-    pub const MANIFEST_PATH: i64 = 500;
-    pub const MANIFEST_LENGTH: i64 = 501;
-    pub const ADDED_SNAPSHOT_ID: i64 = 503;
-    pub const DELETE_FILE_PATH: i64 = 2_147_483_546;
-}
+use crate::manifest::field;
 
 /// The status of a manifest entry whose file is no longer part of the table.
 pub const DELETED: i64 = 2;

@@ -8,7 +8,6 @@ mod directory;
 mod files;
 mod flatten;
 mod layout;
-pub mod manifest;
 mod next;
 mod objects;
 mod owner;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use iceberg::spec::{FormatVersion, ManifestList, ManifestStatus, TableMetadata, TableMetadataBuilder};
+use iceberg::spec::{ManifestStatus, TableMetadata, TableMetadataBuilder};
 use iceberg::{ErrorKind, TableRequirement, TableUpdate};
 use uuid::Uuid;
 
 use crate::embedded::layout::METADATA_PATH;
-use crate::embedded::{Error, Files, Result, manifest};
+use crate::embedded::{Error, Files, Result};
+use crate::{LakeError, manifest};
 
 /// A metadata file that was written. It does not count yet.
 pub struct Next {
@@ -20,7 +21,6 @@ pub struct Next {
 pub struct Written {
     manifest_list: String,
     snapshot: i64,
-    format: FormatVersion,
 }
 
 impl Files {
@@ -45,7 +45,7 @@ impl Files {
             requirement.check(now.as_ref()).map_err(refused)?;
         }
         let base = now.or(staged).ok_or_else(|| Error::Conflict(format!("table {table} does not exist any more")))?;
-        let written = updates.iter().filter_map(|update| Written::by(update, base.format_version())).collect();
+        let written = updates.iter().filter_map(Written::by).collect();
         let is_expiry = updates.iter().any(|update| matches!(update, TableUpdate::RemoveSnapshots { .. }));
         let mut builder = TableMetadataBuilder::new_from_metadata(base, from.map(str::to_owned));
         for update in updates {
@@ -69,13 +69,13 @@ impl Files {
     pub fn sync_commit(&self, written: &[Written], metadata: impl Iterator<Item = String>) -> Result<BTreeSet<String>> {
         let mut files: BTreeSet<String> = metadata.collect();
         for snapshot in written {
-            let broken = |e: iceberg::Error| Error::Broken(format!("{} cannot be read: {e}", snapshot.manifest_list));
+            let broken = |error: LakeError| Error::Broken(error.to_string());
             let list = self.read(&snapshot.manifest_list)?;
             files.insert(snapshot.manifest_list.clone());
-            let list = ManifestList::parse_with_version(&list, snapshot.format).map_err(broken)?;
-            for added in list.entries().iter().filter(|m| m.added_snapshot_id == snapshot.snapshot) {
-                let (entries, _) = manifest::parse(&self.read(&added.manifest_path)?).map_err(broken)?;
-                let data = entries.entries().iter().filter(|entry| entry.status() == ManifestStatus::Added);
+            let list = manifest::decode_list(&snapshot.manifest_list, &list).map_err(broken)?;
+            for added in list.iter().filter(|m| m.added_snapshot_id == snapshot.snapshot) {
+                let content = manifest::decode(added, &self.read(&added.manifest_path)?).map_err(broken)?;
+                let data = content.entries.iter().filter(|entry| entry.status() == ManifestStatus::Added);
                 files.extend(data.map(|entry| entry.file_path().to_owned()));
                 files.insert(added.manifest_path.clone());
             }
@@ -86,9 +86,9 @@ impl Files {
 }
 
 impl Written {
-    fn by(update: &TableUpdate, format: FormatVersion) -> Option<Self> {
+    fn by(update: &TableUpdate) -> Option<Self> {
         let TableUpdate::AddSnapshot { snapshot } = update else { return None };
-        Some(Self { manifest_list: snapshot.manifest_list().to_owned(), snapshot: snapshot.snapshot_id(), format })
+        Some(Self { manifest_list: snapshot.manifest_list().to_owned(), snapshot: snapshot.snapshot_id() })
     }
 }
 

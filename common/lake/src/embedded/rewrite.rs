@@ -1,25 +1,19 @@
 //! Writes copies of manifest lists, manifests and position delete files in which data files have other paths. Snapshot IDs,
 //! sequence numbers, row positions and column statistics stay the same.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
-use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
+use roaring::RoaringTreemap;
 
+use crate::deletes::positions;
 use crate::embedded::avro::{Container, Record};
-use crate::embedded::contents::{DELETED, damaged, field};
+use crate::embedded::contents::{DELETED, damaged};
 use crate::embedded::layout::hash;
 use crate::embedded::{Files, Result};
+use crate::manifest::field;
 
 /// The content type of a position delete file.
 const POSITION_DELETES: i64 = 1;
-const BATCH_ROWS: usize = 8192;
 
 pub struct Rewriter<'a> {
     files: &'a Files,
@@ -115,8 +109,8 @@ impl<'a> Rewriter<'a> {
             let copy = self.position_deletes(&file, new_path)?;
             entry.set_long(field::FILE_SIZE, copy.bytes);
             if let Some((lower, upper)) = &copy.bounds {
-                entry.set_map_value(field::LOWER_BOUND_KEY, field::DELETE_FILE_PATH, lower);
-                entry.set_map_value(field::UPPER_BOUND_KEY, field::DELETE_FILE_PATH, upper);
+                entry.set_map_value(field::LOWER_BOUNDS, field::DELETE_FILE_PATH.into(), lower);
+                entry.set_map_value(field::UPPER_BOUNDS, field::DELETE_FILE_PATH.into(), upper);
             }
         }
         Ok(())
@@ -127,8 +121,13 @@ impl<'a> Rewriter<'a> {
             return Ok(copy.clone());
         }
         let content = self.files.read(&(self.source)(path))?;
-        let (content, paths) = rewrite_deletes(content, self.new_path).ok_or_else(|| damaged(path))?;
-        self.write(path, new_path, &content, paths.first().cloned().zip(paths.last().cloned()))
+        let mut deleted: BTreeMap<String, RoaringTreemap> = BTreeMap::new();
+        for (file, rows) in positions::decode(path, content.into()).map_err(|_| damaged(path))? {
+            *deleted.entry((self.new_path)(&file)).or_default() |= rows;
+        }
+        let sorted: Vec<_> = deleted.iter().map(|(file, rows)| (file.as_str(), rows)).collect();
+        let content = positions::encode(&new_path, &sorted).map_err(|_| damaged(path))?;
+        self.write(path, new_path, &content, deleted.keys().next().cloned().zip(deleted.keys().next_back().cloned()))
     }
 
     /// The name of a copy depends only on its source and its table, so a repeated rewrite leaves no extra files.
@@ -153,36 +152,4 @@ impl<'a> Rewriter<'a> {
         self.copies.insert(old.to_owned(), copy.clone());
         Ok(copy)
     }
-}
-
-/// Returns the new content of a position delete file, sorted by path as the specification requires, and the paths in it.
-fn rewrite_deletes(content: Vec<u8>, new_path: &dyn Fn(&str) -> String) -> Option<(Vec<u8>, Vec<String>)> {
-    let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-    let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes::Bytes::from(content), options).ok()?;
-    let columns = [reader.schema().index_of("file_path").ok()?, reader.schema().index_of("pos").ok()?];
-    let schema = Arc::new(reader.schema().project(&columns).ok()?);
-    let mut runs: Vec<(String, Vec<i64>)> = Vec::new();
-    for batch in reader.build().ok()? {
-        let batch = batch.ok()?;
-        let paths = batch.column(columns[0]).as_string_opt::<i32>()?;
-        for (path, position) in paths.iter().zip(batch.column(columns[1]).as_primitive_opt::<Int64Type>()?) {
-            match runs.last_mut() {
-                Some((last, positions)) if Some(last.as_str()) == path => positions.push(position?),
-                _ => runs.push((path?.to_owned(), vec![position?])),
-            }
-        }
-    }
-    runs.iter_mut().for_each(|(path, _)| *path = new_path(path));
-    runs.sort();
-    let properties =
-        WriterProperties::builder().set_compression(Compression::SNAPPY).set_statistics_truncate_length(None);
-    let mut writer = ArrowWriter::try_new(Vec::new(), schema.clone(), Some(properties.build())).ok()?;
-    for (path, positions) in &runs {
-        for positions in positions.chunks(BATCH_ROWS) {
-            let paths: ArrayRef = Arc::new(StringArray::from(vec![path.as_str(); positions.len()]));
-            let positions: ArrayRef = Arc::new(Int64Array::from(positions.to_vec()));
-            writer.write(&RecordBatch::try_new(schema.clone(), vec![paths, positions]).ok()?).ok()?;
-        }
-    }
-    Some((writer.into_inner().ok()?, runs.into_iter().map(|(path, _)| path).collect()))
 }

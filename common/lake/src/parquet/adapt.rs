@@ -1,29 +1,35 @@
-//! Brings columns of an older or foreign schema into the table's current one, by field id.
+//! Converts columns to a table's current schema: those of a file by field ID, and those of new rows by name.
 //! Spec, "Column Projection" and "Schema Evolution".
 
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, ListArray, MapArray, RecordBatch, RecordBatchOptions, StructArray, new_null_array};
+use arrow_array::{
+    Array, ArrayRef, FixedSizeBinaryArray, ListArray, MapArray, RecordBatch, RecordBatchOptions, StructArray,
+    new_null_array,
+};
+use arrow_cast::CastOptions;
 use arrow_schema::extension::{EXTENSION_TYPE_NAME_KEY, ExtensionType, Uuid};
 use arrow_schema::{DataType, Field, FieldRef, Fields, SchemaRef, TimeUnit};
 use iceberg::arrow::schema_to_arrow_schema;
 use iceberg::spec::{PrimitiveType, Schema, Type};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
+use parquet::schema::types::ColumnDescriptor;
 
 use crate::error::{InArrow, InIceberg, LakeError, Result};
 
-/// The Arrow schema of a table's files, with field ids. Iceberg's uuid is marked, as it would otherwise be written as bytes.
+/// Returns the Arrow schema of a table's files, with field IDs. UUIDs are annotated, or they would be written as bytes.
 pub fn arrow_schema(schema: &Schema) -> Result<SchemaRef> {
     let arrow = schema_to_arrow_schema(schema).in_iceberg("the table's schema")?;
-    let fields: Fields = arrow.fields().iter().map(|field| marked(field, schema)).collect();
+    let fields: Fields = arrow.fields().iter().map(|field| annotate(field, schema)).collect();
     Ok(Arc::new(arrow_schema::Schema::new(fields)))
 }
 
-fn marked(field: &FieldRef, schema: &Schema) -> FieldRef {
+fn annotate(field: &FieldRef, schema: &Schema) -> FieldRef {
     let kind = match field.data_type() {
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|child| marked(child, schema)).collect()),
-        DataType::List(item) => DataType::List(marked(item, schema)),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|child| annotate(child, schema)).collect()),
+        DataType::List(item) => DataType::List(annotate(item, schema)),
+        DataType::Map(entries, sorted) => DataType::Map(annotate(entries, schema), *sorted),
         other => other.clone(),
     };
     let mut out = field.as_ref().clone().with_data_type(kind);
@@ -36,19 +42,30 @@ fn marked(field: &FieldRef, schema: &Schema) -> FieldRef {
     Arc::new(out)
 }
 
-/// Field id of an Arrow field, if it has one.
+/// Returns the Iceberg field ID of an Arrow field.
 pub fn field_id(field: &Field) -> Option<i32> {
     field.metadata().get(PARQUET_FIELD_ID_META_KEY)?.parse().ok()
 }
 
-/// Column of a batch with a field id.
+/// Returns the Iceberg field ID of a Parquet column.
+pub fn column_id(column: &ColumnDescriptor) -> Option<i32> {
+    let info = column.self_type().get_basic_info();
+    info.has_id().then(|| info.id())
+}
+
+/// Returns the memory that the rows of a batch use, without the rest of the buffers that they may be a slice of.
+pub fn slice_bytes(batch: &RecordBatch) -> usize {
+    batch.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum()
+}
+
+/// Finds a top-level column by its field ID.
 pub fn column(batch: &RecordBatch, id: i32) -> Option<(&ArrayRef, FieldRef)> {
     let schema = batch.schema_ref();
     let at = schema.fields().iter().position(|field| field_id(field) == Some(id))?;
     Some((batch.column(at), Arc::clone(&schema.fields()[at])))
 }
 
-/// The columns of `target`, from a batch of file `what`.
+/// Converts a batch to the schema `target`. `what` names the source of the rows in errors.
 pub fn batch(batch: &RecordBatch, target: &SchemaRef, what: &str) -> Result<RecordBatch> {
     let columns: Vec<ArrayRef> = target
         .fields()
@@ -59,10 +76,13 @@ pub fn batch(batch: &RecordBatch, target: &SchemaRef, what: &str) -> Result<Reco
     RecordBatch::try_new_with_options(Arc::clone(target), columns, &options).in_arrow(what)
 }
 
-/// The column for `to` among those of a struct; NULLs where it was added later.
+/// Converts the member of a struct that corresponds to `to`. A column that the source lacks is NULL.
 fn child(to: &Field, from: &Fields, columns: &[ArrayRef], rows: usize, what: &str) -> Result<ArrayRef> {
-    let id = field_id(to);
-    match from.iter().position(|field| id.is_some() && field_id(field) == id) {
+    let matches = |field: &FieldRef| match field_id(field) {
+        None => field.name() == to.name(),
+        id => id == field_id(to),
+    };
+    match from.iter().position(matches) {
         Some(at) => array(&columns[at], &from[at], to, what),
         None if to.is_nullable() => Ok(new_null_array(to.data_type(), rows)),
         None => Err(LakeError::Refused(format!("{what} lacks the required column \"{}\"", to.name()))),
@@ -90,15 +110,43 @@ pub fn array(from: &ArrayRef, from_field: &Field, to: &Field, what: &str) -> Res
             Ok(Arc::new(made.in_arrow(what)?))
         }
         (DataType::Map(_, _), DataType::Map(to_entries, sorted)) => map(from, to_entries, *sorted, what),
-        (a, b) if is_promotion(a, b) => arrow_cast::cast(from, b).in_arrow(what),
+        (DataType::LargeList(item) | DataType::FixedSizeList(item, _), DataType::List(_)) => {
+            array(&cast(from, &DataType::List(Arc::clone(item)), what)?, from_field, to, what)
+        }
+        (DataType::Dictionary(_, values), _) => array(&cast(from, values, what)?, from_field, to, what),
+        (DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View, DataType::FixedSizeBinary(16)) => {
+            parse_uuids(&cast(from, &DataType::Utf8, what)?, what)
+        }
+        (DataType::Null, to) => Ok(new_null_array(to, from.len())),
+        // Only the label differs. A cast would go through a calendar, which has no infinite timestamps.
+        (DataType::Timestamp(unit, _), DataType::Timestamp(to_unit, _)) if unit == to_unit => {
+            let relabelled = from.to_data().into_builder().data_type(to.data_type().clone()).build();
+            Ok(arrow_array::make_array(relabelled.in_arrow(what)?))
+        }
+        (a, b) if is_promotion(a, b) => cast(from, b, what),
         (a, b) => Err(LakeError::Refused(format!(
-            "{what} has column \"{}\" as {a}, which is not brought to {b}: compact with the engine that wrote it",
+            "cannot convert column \"{}\" of {what} from {a} to {b}",
             from_field.name()
         ))),
     }
 }
 
-/// Keys and values in their order, as they have no names to go by.
+/// Fails on a value that does not fit, which Arrow would by default turn into NULL.
+fn cast(from: &ArrayRef, to: &DataType, what: &str) -> Result<ArrayRef> {
+    arrow_cast::cast_with_options(from, to, &CastOptions { safe: false, ..CastOptions::default() }).in_arrow(what)
+}
+
+fn parse_uuids(column: &ArrayRef, what: &str) -> Result<ArrayRef> {
+    let mut bytes = Vec::with_capacity(column.len() * 16);
+    for text in column.as_string::<i32>() {
+        let uuid = text.map(uuid::Uuid::parse_str).transpose();
+        let uuid = uuid.map_err(|error| LakeError::Refused(format!("invalid UUID in {what}: {error}")))?;
+        bytes.extend_from_slice(uuid.unwrap_or_default().as_bytes());
+    }
+    Ok(Arc::new(FixedSizeBinaryArray::try_new(16, bytes.into(), column.nulls().cloned()).in_arrow(what)?))
+}
+
+/// Keys and values are matched by position, because writers name them differently.
 fn map(from: &ArrayRef, to_entries: &FieldRef, sorted: bool, what: &str) -> Result<ArrayRef> {
     let from = from.as_map();
     let (DataType::Struct(to_fields), DataType::Struct(from_fields)) =
@@ -115,18 +163,16 @@ fn map(from: &ArrayRef, to_entries: &FieldRef, sorted: bool, what: &str) -> Resu
     Ok(Arc::new(made.in_arrow(what)?))
 }
 
-/// Spec, "Schema Evolution": type promotion; and the same type in another Arrow or Parquet spelling.
+/// Whether a cast is a type promotion (Spec, "Schema Evolution") or only changes the representation in Arrow.
 fn is_promotion(from: &DataType, to: &DataType) -> bool {
     use DataType::*;
     match (from, to) {
-        (Int32, Int64) | (Float32, Float64) | (Utf8, LargeUtf8) | (Binary, LargeBinary) => true,
-        (Decimal128(p, s), Decimal128(q, t)) => p <= q && s == t,
-        (Timestamp(unit, _), Timestamp(to_unit, _)) => {
-            unit == to_unit || *to_unit == TimeUnit::Microsecond && *unit != TimeUnit::Second
-        }
+        (Int8 | Int16 | UInt8 | UInt16, Int32 | Int64) | (Int32 | UInt32, Int64) | (Float32, Float64) => true,
+        (Utf8 | LargeUtf8 | Utf8View, Utf8 | LargeUtf8) => true,
+        (Binary | LargeBinary | BinaryView, LargeBinary | FixedSizeBinary(_)) => true,
+        (Decimal32(p, s) | Decimal64(p, s) | Decimal128(p, s), Decimal128(q, t)) => p <= q && s == t,
+        (Timestamp(unit, _), Timestamp(TimeUnit::Microsecond, _)) => *unit != TimeUnit::Second,
         (Time32(TimeUnit::Millisecond), Time64(TimeUnit::Microsecond)) => true,
-        (Int8 | Int16, Int32) => true,
-        (FixedSizeBinary(_), Binary | LargeBinary) => false,
         _ => false,
     }
 }

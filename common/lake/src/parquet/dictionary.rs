@@ -1,5 +1,5 @@
-//! Which columns a dictionary is lost on: keys, times, measurements, notes. A writer that finds out by itself has hashed a
-//! dictionary's worth of values in vain, in each row group.
+//! Finds the columns with too many distinct values for a dictionary, such as keys, timestamps and measurements. The
+//! Parquet writer would find out by itself, but only after filling a useless dictionary in every row group.
 
 use std::collections::HashSet;
 
@@ -9,11 +9,10 @@ use arrow_schema::DataType;
 use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
 
-/// Rows that are looked at: twice as many as the largest dictionary of numbers has entries.
+/// The sample is twice as large as the largest dictionary of numbers.
 const SAMPLE_ROWS: usize = 131_072;
 
-/// Whether the values of a column in the first of these rows fill a dictionary of `limit` bytes, at which it is given up.
-/// Never for nested columns, and for those of booleans.
+/// Whether the first rows of column `at` fill a dictionary of `limit` bytes. Always false for nested and boolean columns.
 pub fn overflows(rows: &[RecordBatch], at: usize, column: &ColumnDescriptor, limit: usize) -> bool {
     let width = match column.physical_type() {
         Type::BOOLEAN => return false,
@@ -21,9 +20,17 @@ pub fn overflows(rows: &[RecordBatch], at: usize, column: &ColumnDescriptor, lim
         Type::INT64 | Type::DOUBLE => 8,
         Type::INT96 => 12,
         Type::FIXED_LEN_BYTE_ARRAY => usize::try_from(column.type_length()).unwrap_or(0),
-        // A length stands before each value.
+        // Each value is preceded by its length.
         Type::BYTE_ARRAY => 4,
     };
+    // Hashing is pointless if all values together would fit.
+    let bytes = |batch: &RecordBatch| match column.physical_type() {
+        Type::BYTE_ARRAY => batch.column(at).to_data().get_slice_memory_size().unwrap_or(limit),
+        _ => batch.num_rows() * width,
+    };
+    if rows.iter().map(bytes).sum::<usize>() < limit {
+        return false;
+    }
     let (mut left, mut entries) = (SAMPLE_ROWS, Entries { seen: HashSet::new(), bytes: 0, width, limit });
     for batch in rows {
         let column = batch.column(at);
@@ -42,17 +49,19 @@ pub fn overflows(rows: &[RecordBatch], at: usize, column: &ColumnDescriptor, lim
 struct Entries {
     seen: HashSet<Vec<u8>>,
     bytes: usize,
-    /// Bytes that each entry takes besides those of a value of variable length.
+    /// The size of an entry, not counting a variable-length value.
     width: usize,
     limit: usize,
 }
 
 impl Entries {
-    /// True once there are too many.
+    /// Returns true as soon as the dictionary is full.
     fn add(&mut self, column: &ArrayRef) -> bool {
         match column.data_type() {
             DataType::Utf8 => column.as_string::<i32>().iter().flatten().any(|v| self.insert(v.as_bytes(), v.len())),
             DataType::Binary => column.as_binary::<i32>().iter().flatten().any(|v| self.insert(v, v.len())),
+            DataType::LargeBinary => column.as_binary::<i64>().iter().flatten().any(|v| self.insert(v, v.len())),
+            DataType::FixedSizeBinary(_) => column.as_fixed_size_binary().iter().flatten().any(|v| self.insert(v, 0)),
             ty => match ty.primitive_width() {
                 Some(width) => {
                     let data = column.to_data();
@@ -90,7 +99,7 @@ mod tests {
         let schema = Schema::new(vec![Field::new("c", column.data_type().clone(), true)]);
         let parquet = ArrowSchemaConverter::new().convert(&schema).unwrap();
         let batch = RecordBatch::try_new(Arc::new(schema), vec![column]).unwrap();
-        // In two batches, the second of which does not begin at its buffer's beginning.
+        // The second batch has an offset into its buffer.
         let half = batch.num_rows() / 2;
         let rows = [batch.slice(0, half), batch.slice(half, batch.num_rows() - half)];
         overflows(&rows, 0, &parquet.column(0), LIMIT)
@@ -110,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_are_no_entries() {
+    fn nulls_are_not_counted() {
         assert!(!overflow(Arc::new(Int64Array::from_iter((0..10_000).map(|i| (i < 1023).then_some(i))))));
         assert!(!overflow(Arc::new(StringArray::from(vec![None::<&str>; 10_000]))));
     }

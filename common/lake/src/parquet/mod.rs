@@ -1,8 +1,11 @@
-//! Writes Parquet data files, and adapts their rows to the current schema of a table.
+//! Reads, verifies and writes single Parquet files, and converts their rows to the current schema of a table.
 
 pub mod adapt;
+mod bloom;
+pub mod checksum;
 pub mod data_file;
 mod dictionary;
 pub mod recode;
 mod row_group;
+pub mod source;
 pub mod writer;

@@ -1,5 +1,5 @@
-//! Writes a column chunk of numbers anew, in the encoding that its output has for them. A copy would keep keys and times as
-//! PLAIN as other writers leave them, which takes most of many a file.
+//! Re-encodes a column chunk of integers. Other writers store keys and timestamps as PLAIN, and a verbatim copy of these
+//! columns would often make up most of the file.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use parquet::file::reader::ChunkReader;
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::writer::SerializedRowGroupWriter;
 
-/// Values decoded at a time.
+/// The number of values that are decoded at a time.
 const BATCH: usize = 8192;
 
-/// Whether a chunk holds nothing but PLAIN numbers, one for each row, and nothing that would be lost.
+/// Whether a chunk holds one PLAIN integer for each row, and has no Bloom filter that re-encoding would lose.
 pub fn is_plain_numbers(column: &ColumnChunkMetaData) -> bool {
     matches!(column.column_type(), Type::INT32 | Type::INT64)
         && column.column_descr().max_rep_level() == 0
@@ -26,7 +26,7 @@ pub fn is_plain_numbers(column: &ColumnChunkMetaData) -> bool {
         && column.encodings().any(|encoding| encoding == Encoding::PLAIN)
 }
 
-/// Writes a chunk of [`is_plain_numbers`] as the next column of `out`; `chunks` is addressed as in the chunk's file.
+/// Writes a chunk that satisfies [`is_plain_numbers`] as the next column of `out`. `chunks` is addressed by file offsets.
 pub fn recode<R: ChunkReader + 'static>(
     column: &ColumnChunkMetaData,
     rows: usize,
@@ -37,15 +37,19 @@ pub fn recode<R: ChunkReader + 'static>(
     let Some(mut writer) = out.next_column()? else { return Ok(()) };
     let is_required = column.column_descr().max_def_level() == 0;
     match get_column_reader(column.column_descr_ptr(), Box::new(pages)) {
-        ColumnReader::Int32ColumnReader(reader) => pass(reader, writer.typed(), is_required)?,
-        ColumnReader::Int64ColumnReader(reader) => pass(reader, writer.typed(), is_required)?,
+        ColumnReader::Int32ColumnReader(reader) => transfer(reader, writer.typed(), is_required)?,
+        ColumnReader::Int64ColumnReader(reader) => transfer(reader, writer.typed(), is_required)?,
         _ => {}
     }
     writer.close()
 }
 
-/// A required column has no levels; an empty list of them would stand for no rows.
-fn pass<T: DataType>(mut from: ColumnReaderImpl<T>, to: &mut ColumnWriterImpl<'_, T>, is_required: bool) -> Result<()> {
+/// A required column has no definition levels. Passing an empty list instead would write no rows.
+fn transfer<T: DataType>(
+    mut from: ColumnReaderImpl<T>,
+    to: &mut ColumnWriterImpl<'_, T>,
+    is_required: bool,
+) -> Result<()> {
     let (mut values, mut levels) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
     loop {
         values.clear();
@@ -74,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn values_and_nulls_stay() {
+    fn values_and_nulls_are_preserved() {
         let schema = Arc::new(parse_message_type("message t { required int64 a; optional int64 b; }").unwrap());
         let numbers: Vec<i64> = (0..ROWS as i64).collect();
         let levels: Vec<i16> = numbers.iter().map(|n| i16::from(n % 3 != 0)).collect();
@@ -92,22 +96,22 @@ mod tests {
         let plain = Arc::new(Bytes::from(plain.into_inner().unwrap()));
 
         let properties = properties(Encoding::DELTA_BINARY_PACKED);
-        let mut anew = SerializedFileWriter::new(Vec::new(), schema, properties).unwrap();
-        let mut out = anew.next_row_group().unwrap();
+        let mut recoded = SerializedFileWriter::new(Vec::new(), schema, properties).unwrap();
+        let mut out = recoded.next_row_group().unwrap();
         let from = SerializedFileReader::new(plain.as_ref().clone()).unwrap();
         for column in from.metadata().row_group(0).columns() {
             assert!(is_plain_numbers(column));
             recode(column, ROWS, &plain, &mut out).unwrap();
         }
         out.close().unwrap();
-        let anew = Bytes::from(anew.into_inner().unwrap());
-        assert!(anew.len() * 10 < plain.len(), "{} bytes became {}", plain.len(), anew.len());
+        let recoded = Bytes::from(recoded.into_inner().unwrap());
+        assert!(recoded.len() * 10 < plain.len(), "{} bytes became {}", plain.len(), recoded.len());
 
         let rows = |file: Bytes| -> Vec<String> {
             let file = SerializedFileReader::new(file).unwrap();
             file.get_row_iter(None).unwrap().map(|row| row.unwrap().to_string()).collect()
         };
-        let (was, is) = (rows(plain.as_ref().clone()), rows(anew));
+        let (was, is) = (rows(plain.as_ref().clone()), rows(recoded));
         assert_eq!(was.len(), ROWS);
         assert_eq!(was, is);
     }

@@ -1,25 +1,34 @@
-//! Encodes a row group, each column in a task of its own: cores share the work, and the next rows are read meanwhile.
+//! Encodes a row group with one task for each column, so that several cores share the work while the next rows are read.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use arrow_array::{Array, RecordBatch};
-use arrow_schema::Schema;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Float32Type, Float64Type};
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_buffer::NullBuffer;
+use arrow_schema::{DataType, Fields, Schema};
 use coldfront_core::cpu_yield::CpuYield;
 use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, ArrowLeafColumn, compute_leaves};
 use parquet::errors::{ParquetError, Result};
+use parquet::file::statistics::Statistics;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// Batches that wait for a column's task.
-const WAITING_MAX: usize = 1;
-/// Rows of a column that are encoded in one turn, and bytes of all columns.
+use super::adapt;
+
+/// The number of batches that can be queued for a column's task.
+const QUEUED_MAX: usize = 1;
+/// A task offers to yield after this many rows, or after as many as take this many bytes in all columns.
 const ROWS_AT_ONCE: usize = 4096;
 const BYTES_AT_ONCE: usize = 1024 * 1024;
 
 pub struct RowGroup {
     columns: Vec<Column>,
     pub rows: usize,
+    /// The number of NaN values by field ID, for the floating-point columns outside lists and maps.
+    pub nan_counts: HashMap<i32, u64>,
 }
 
 struct Column {
@@ -28,7 +37,7 @@ struct Column {
     sizes: Arc<Sizes>,
 }
 
-/// Of a column as far as it is encoded.
+/// The sizes of the part of a column that is already encoded.
 #[derive(Default)]
 struct Sizes {
     memory: AtomicUsize,
@@ -37,7 +46,7 @@ struct Sizes {
 
 impl RowGroup {
     pub fn begin(columns: Vec<ArrowColumnWriter>) -> Self {
-        Self { columns: columns.into_iter().map(Column::begin).collect(), rows: 0 }
+        Self { columns: columns.into_iter().map(Column::begin).collect(), rows: 0, nan_counts: HashMap::new() }
     }
 
     pub async fn write(&mut self, schema: &Schema, batch: &RecordBatch) -> Result<()> {
@@ -59,50 +68,91 @@ impl RowGroup {
             }
         }
         self.rows += batch.num_rows();
+        self.count_nans(schema.fields(), batch.columns(), None);
         Ok(())
     }
 
-    /// Bytes of memory that the encoded rows take.
+    fn count_nans(&mut self, fields: &Fields, columns: &[ArrayRef], parent_nulls: Option<&NullBuffer>) {
+        for (field, column) in fields.iter().zip(columns) {
+            let nulls = NullBuffer::union(parent_nulls, column.nulls());
+            let count = match field.data_type() {
+                DataType::Float32 => count_valid(column.as_primitive::<Float32Type>().values(), nulls, f32::is_nan),
+                DataType::Float64 => count_valid(column.as_primitive::<Float64Type>().values(), nulls, f64::is_nan),
+                DataType::Struct(members) => {
+                    self.count_nans(members, column.as_struct().columns(), nulls.as_ref());
+                    continue;
+                }
+                _ => continue,
+            };
+            if let Some(id) = adapt::field_id(field) {
+                *self.nan_counts.entry(id).or_default() += count as u64;
+            }
+        }
+    }
+
+    /// Returns the memory that the encoded rows use.
     pub fn memory(&self) -> usize {
         self.columns.iter().map(|column| column.sizes.memory.load(Relaxed)).sum()
     }
 
-    /// Bytes that the encoded rows will take in the file, about.
+    /// Estimates the size of the encoded rows in the file.
     pub fn encoded(&self) -> usize {
         self.columns.iter().map(|column| column.sizes.encoded.load(Relaxed)).sum()
     }
 
     pub async fn end(self) -> Result<Vec<ArrowColumnChunk>> {
         let mut chunks = Vec::with_capacity(self.columns.len());
-        // All tasks are told before any is waited for.
+        // Close all channels before waiting for any task.
         let tasks: Vec<_> = self.columns.into_iter().map(|column| column.task).collect();
         for task in tasks {
-            chunks.push(ended(task).await?);
+            let mut chunk = join(task).await?;
+            let id = adapt::column_id(chunk.close().metadata.column_descr());
+            if id.and_then(|id| self.nan_counts.get(&id)).is_some_and(|count| *count > 0) {
+                remove_bounds(&mut chunk)?;
+            }
+            chunks.push(chunk);
         }
         Ok(chunks)
     }
 }
 
+fn count_valid<T: Copy>(values: &[T], nulls: Option<NullBuffer>, matches: impl Fn(T) -> bool) -> usize {
+    (0..values.len())
+        .filter(|row| matches(values[*row]) && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row)))
+        .count()
+}
+
+/// Parquet's bounds exclude NaN, so readers that order NaN above all numbers would wrongly skip a chunk that has any.
+fn remove_bounds(chunk: &mut ArrowColumnChunk) -> Result<()> {
+    let metadata = &mut chunk.close_mut().metadata;
+    let statistics = match metadata.statistics() {
+        Some(Statistics::Float(old)) => Statistics::float(None, None, None, old.null_count_opt(), false),
+        Some(Statistics::Double(old)) => Statistics::double(None, None, None, old.null_count_opt(), false),
+        _ => return Ok(()),
+    };
+    *metadata = metadata.clone().into_builder().set_statistics(statistics).build()?;
+    Ok(())
+}
+
 fn rows_at_once(batch: &RecordBatch) -> usize {
-    let bytes: usize = batch.columns().iter().map(|c| c.to_data().get_slice_memory_size().unwrap_or(0)).sum();
-    let bytes_per_row = bytes / batch.num_rows().max(1);
+    let bytes_per_row = adapt::slice_bytes(batch) / batch.num_rows().max(1);
     (BYTES_AT_ONCE / bytes_per_row.max(1)).clamp(1, ROWS_AT_ONCE)
 }
 
 impl Column {
     fn begin(mut writer: ArrowColumnWriter) -> Self {
-        let (batches, mut waiting) = mpsc::channel(WAITING_MAX);
+        let (batches, mut waiting) = mpsc::channel(QUEUED_MAX);
         let sizes = Arc::new(Sizes::default());
-        let told = Arc::clone(&sizes);
+        let shared = Arc::clone(&sizes);
         let task = tokio::spawn(async move {
-            let mut turns = CpuYield::begin();
+            let mut cpu = CpuYield::begin();
             while let Some(leaves) = waiting.recv().await {
                 for leaf in &leaves {
                     writer.write(leaf)?;
-                    turns.offer();
+                    cpu.offer();
                 }
-                told.memory.store(writer.memory_size(), Relaxed);
-                told.encoded.store(writer.get_estimated_total_bytes(), Relaxed);
+                shared.memory.store(writer.memory_size(), Relaxed);
+                shared.encoded.store(writer.get_estimated_total_bytes(), Relaxed);
             }
             writer.close()
         });
@@ -111,10 +161,10 @@ impl Column {
 
     async fn end(self) -> Result<ArrowColumnChunk> {
         drop(self.batches);
-        ended(self.task).await
+        join(self.task).await
     }
 }
 
-async fn ended(task: JoinHandle<Result<ArrowColumnChunk>>) -> Result<ArrowColumnChunk> {
+async fn join(task: JoinHandle<Result<ArrowColumnChunk>>) -> Result<ArrowColumnChunk> {
     task.await.map_err(|error| ParquetError::External(Box::new(error)))?
 }

@@ -1,55 +1,56 @@
-//! Writes one data file: row groups of decoded rows and row groups copied as they are, in any order.
-//! Nothing but the row group in the making and a part of an upload is in memory.
+//! Writes one data file with checksums. Its row groups are either encoded from rows or copied from other files.
+//! Only the current row group and the parts that are being uploaded are held in memory.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use bytes::Bytes;
 use iceberg::spec::TableMetadata;
-use object_store::buffered::BufWriter;
-use parquet::arrow::arrow_writer::{ArrowRowGroupWriterFactory, ArrowWriterOptions};
-use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet::arrow::ArrowSchemaConverter;
+use parquet::arrow::arrow_writer::ArrowRowGroupWriterFactory;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
 use parquet::bloom_filter::Sbbf;
 use parquet::column::writer::ColumnCloseResult;
-use parquet::errors::ParquetError;
+use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
-use tokio::io::AsyncWriteExt;
 
-use crate::error::{InParquet, LakeError, Result};
-use crate::parquet::dictionary;
-use crate::parquet::recode;
-use crate::parquet::row_group::RowGroup;
-use crate::store::Stores;
+use super::checksum::{CREATED_BY, Sink};
+use super::row_group::RowGroup;
+use super::{adapt, bloom, dictionary, recode};
+use crate::error::{InParquet, Result};
+use crate::io::{self, ObjectIo, Upload};
 
-/// A row group of decoded rows ends at either.
+/// An encoded row group ends when it reaches either limit.
 pub const ROW_GROUP_ROWS: usize = 245_760;
-const ROW_GROUP_BYTES: usize = 64 * 1024 * 1024;
-/// Largest dictionary of a column of numbers: most that have more values than this are keys or times, which it does not
-/// make smaller, and the less so if they are delta encoded.
+pub const ROW_GROUP_BYTES: usize = 64 * 1024 * 1024;
+/// The size limits of dictionaries. Numeric columns with more values are mostly keys or timestamps, which a dictionary
+/// does not make smaller, especially if the alternative is delta encoding.
 const NUMBERS_DICTIONARY_BYTES: usize = 256 * 1024;
 const DELTA_DICTIONARY_BYTES: usize = 64 * 1024;
 const BYTES_DICTIONARY_BYTES: usize = 1024 * 1024;
-/// Size of a page, which is compressed in one go: about a millisecond's work.
+/// Compressing a page of this size takes about a millisecond, during which the thread does not yield.
 const PAGE_BYTES: usize = 256 * 1024;
-/// Table property: `false` has integers and times written PLAIN, for readers that know no other encoding (Iceberg for
-/// Spark before 1.10).
+/// A file below this size is written with a single request.
+const STREAM_MIN_BYTES: u64 = 4 * 1024 * 1024;
+/// The limit on the rows that are held back to choose Bloom filters.
+const SAMPLE_BYTES: usize = 4 * 1024 * 1024;
+/// If this table property is `false`, integers and timestamps are not delta-encoded, which Iceberg for Spark cannot read
+/// before version 1.10.
 const DELTA_PROPERTY: &str = "coldfront.parquet.delta-encoding";
+const BLOOM_PROPERTY_PREFIX: &str = "write.parquet.bloom-filter-enabled.column.";
 
-/// What files are compressed with unless something says otherwise.
 pub fn zstd() -> Compression {
     Compression::ZSTD(ZstdLevel::default())
 }
 
-/// Table property `write.parquet.compression-codec`, if it names a codec.
-pub fn compression(metadata: &TableMetadata) -> Option<Compression> {
+fn compression(metadata: &TableMetadata) -> Option<Compression> {
     let name = metadata.properties().get("write.parquet.compression-codec")?;
     match name.to_ascii_lowercase().as_str() {
         "zstd" => Some(zstd()),
@@ -61,29 +62,64 @@ pub fn compression(metadata: &TableMetadata) -> Option<Compression> {
     }
 }
 
-/// Table property [`DELTA_PROPERTY`], if it says something.
-pub fn delta_numbers(metadata: &TableMetadata) -> Option<bool> {
-    metadata.properties().get(DELTA_PROPERTY)?.to_ascii_lowercase().parse().ok()
+/// Returns the settings that data files and delete files share.
+pub(crate) fn base_properties(compression: Compression) -> WriterPropertiesBuilder {
+    WriterProperties::builder()
+        .set_compression(compression)
+        .set_data_page_size_limit(PAGE_BYTES)
+        .set_created_by(CREATED_BY.to_owned())
+        // All readers prune by chunk statistics. Few use page indexes, and each index costs them a request.
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        .set_offset_index_disabled(true)
 }
 
-/// How an output is written.
+/// Ends a file with a footer that holds its checksums.
+pub(crate) fn write_footer(file: &mut SerializedFileWriter<Sink>, url: &str) -> ParquetResult<ParquetMetaData> {
+    file.flush()?;
+    file.append_key_value_metadata(file.inner().entry(url));
+    let metadata = file.finish()?;
+    file.inner_mut()
+        .seal(url)
+        .ok_or_else(|| ParquetError::General("could not add checksums to the footer".to_owned()))?;
+    Ok(metadata)
+}
+
+/// The schema and the encodings of a file.
 #[derive(Clone)]
-pub struct Shape {
+pub struct Format {
     pub arrow: SchemaRef,
-    /// Schema of the file; none to derive it from the Arrow schema.
+    /// By default, the Parquet schema is derived from the Arrow schema.
     pub parquet: Option<SchemaDescriptor>,
-    pub compression: Compression,
-    /// Integers, times and short decimals without a dictionary are DELTA_BINARY_PACKED: keys and times in their order
-    /// take next to nothing, and any are read faster than what is compressed byte by byte.
-    pub delta_numbers: bool,
-    /// Leaf columns that are written without a dictionary.
+    compression: Compression,
+    /// Whether integers, timestamps and short decimals without a dictionary use DELTA_BINARY_PACKED. Ordered values then
+    /// take almost no space, and all values are decoded faster than they could be decompressed.
+    delta_encoding: bool,
+    /// The leaf columns that are written without a dictionary.
     pub without_dictionary: Vec<usize>,
+    /// The Bloom filters that table properties turn on or off, by field ID.
+    bloom_filters: HashMap<i32, bool>,
 }
 
-impl Shape {
-    /// The shape for a file that begins with these rows: without the dictionaries that these rows would fill.
+impl Format {
+    /// The table's properties override the given codec and encoding.
+    pub fn new(metadata: &TableMetadata, arrow: SchemaRef, codec: Compression, delta_encoding: bool) -> Self {
+        let flag = |value: &String| value.to_ascii_lowercase().parse::<bool>().ok();
+        let bloom_filters = metadata.properties().iter().filter_map(|(key, value)| {
+            Some((metadata.current_schema().field_id_by_name(key.strip_prefix(BLOOM_PROPERTY_PREFIX)?)?, flag(value)?))
+        });
+        Self {
+            arrow,
+            parquet: None,
+            compression: compression(metadata).unwrap_or(codec),
+            delta_encoding: metadata.properties().get(DELTA_PROPERTY).and_then(flag).unwrap_or(delta_encoding),
+            without_dictionary: Vec::new(),
+            bloom_filters: bloom_filters.collect(),
+        }
+    }
+
+    /// Turns off the dictionaries that these rows, with which the file begins, would overflow.
     pub fn for_rows(mut self, rows: &[RecordBatch]) -> Result<Self> {
-        let schema = self.parquet_schema().in_parquet("a schema has no Parquet form")?;
+        let schema = self.parquet_schema().in_parquet("could not convert the schema to Parquet")?;
         let overflows = |leaf: &usize| {
             let column = schema.column(*leaf);
             dictionary::overflows(rows, schema.get_column_root_idx(*leaf), &column, self.dictionary_bytes(&column))
@@ -92,171 +128,169 @@ impl Shape {
         Ok(self)
     }
 
-    fn parquet_schema(&self) -> std::result::Result<Cow<'_, SchemaDescriptor>, ParquetError> {
+    fn parquet_schema(&self) -> ParquetResult<Cow<'_, SchemaDescriptor>> {
         Ok(match &self.parquet {
             Some(schema) => Cow::Borrowed(schema),
             None => Cow::Owned(ArrowSchemaConverter::new().convert(&self.arrow)?),
         })
     }
 
-    /// Size above which a column's dictionary is given up.
     fn dictionary_bytes(&self, column: &ColumnDescriptor) -> usize {
         match column.physical_type() {
             Type::BYTE_ARRAY => BYTES_DICTIONARY_BYTES,
-            _ if self.delta_numbers => DELTA_DICTIONARY_BYTES,
+            _ if self.delta_encoding => DELTA_DICTIONARY_BYTES,
             _ => NUMBERS_DICTIONARY_BYTES,
         }
     }
 
-    fn properties(&self) -> std::result::Result<WriterProperties, ParquetError> {
+    /// Creates a writer whose Bloom filters suit row groups of `rows` rows that begin with `sample`.
+    fn writer<W: Write + Send>(
+        &self,
+        out: W,
+        sample: &[RecordBatch],
+        rows: usize,
+    ) -> ParquetResult<SerializedFileWriter<W>> {
         let schema = self.parquet_schema()?;
-        let mut properties = WriterProperties::builder()
-            .set_compression(self.compression)
-            .set_data_page_size_limit(PAGE_BYTES)
-            .set_created_by(concat!("coldfront ", env!("CARGO_PKG_VERSION")).to_owned())
-            // Page indexes are read by few and cost a request each; chunk statistics are what everybody prunes by.
-            .set_statistics_enabled(EnabledStatistics::Chunk)
-            .set_offset_index_disabled(true);
+        let mut properties = base_properties(self.compression);
         for (leaf, column) in schema.columns().iter().enumerate() {
             let path = column.path();
             properties = properties
                 .set_column_dictionary_page_size_limit(path.clone(), self.dictionary_bytes(column))
                 .set_column_dictionary_enabled(path.clone(), !self.without_dictionary.contains(&leaf));
-            if self.delta_numbers && matches!(column.physical_type(), Type::INT32 | Type::INT64) {
+            if self.delta_encoding && matches!(column.physical_type(), Type::INT32 | Type::INT64) {
                 properties = properties.set_column_encoding(path.clone(), Encoding::DELTA_BINARY_PACKED);
             }
+            // A filter on floats would make readers miss -0 when they look for 0.
+            let is_float = matches!(column.physical_type(), Type::FLOAT | Type::DOUBLE);
+            let configured = adapt::column_id(column).and_then(|id| self.bloom_filters.get(&id).copied());
+            if !is_float
+                && configured.unwrap_or_else(|| bloom::is_useful(sample, schema.get_column_root_idx(leaf), rows))
+            {
+                properties = properties
+                    .set_column_bloom_filter_ndv(path.clone(), rows as u64)
+                    .set_column_bloom_filter_fpp(path.clone(), bloom::FALSE_POSITIVE_PROBABILITY);
+            }
         }
-        Ok(properties.build())
+        SerializedFileWriter::new(out, schema.root_schema_ptr(), Arc::new(properties.build()))
     }
 }
 
-pub struct Output {
-    pub url: String,
-    stores: Arc<Stores>,
-    shape: Shape,
-    buffer: Buffer,
-    writer: SerializedFileWriter<Buffer>,
-    factory: ArrowRowGroupWriterFactory,
-    upload: BufWriter,
-    /// Nothing can be sent or aborted any more.
-    is_shut: bool,
+pub struct FileWriter {
+    io: Arc<dyn ObjectIo>,
+    url: String,
+    /// The context of errors.
+    what: String,
+    format: Format,
+    file: SerializedFileWriter<Sink>,
+    upload: Option<Box<dyn Upload>>,
+    /// The first rows of the next row group, which is started when there are enough to choose its Bloom filters.
+    sample: Sample,
     row_group: Option<RowGroup>,
-    row_groups: usize,
-    /// Bytes of finished row groups.
-    written: u64,
-    pub rows: u64,
+    /// Unknown once a row group has been copied.
+    nan_counts: Option<HashMap<i32, u64>>,
+}
+
+#[derive(Default)]
+struct Sample {
+    batches: Vec<RecordBatch>,
+    rows: usize,
+    bytes: usize,
 }
 
 /// A finished file.
 pub struct Written {
     pub url: String,
-    pub metadata: ParquetMetaData,
+    pub metadata: Arc<ParquetMetaData>,
     pub bytes: u64,
+    /// The number of NaN values by field ID, where it is known.
+    pub nan_counts: HashMap<i32, u64>,
 }
 
-/// What the Parquet writer wrote and nobody has taken yet.
-#[derive(Clone, Default)]
-struct Buffer(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Buffer {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).extend_from_slice(bytes);
-        Ok(bytes.len())
+impl FileWriter {
+    pub fn create(io: &Arc<dyn ObjectIo>, url: String, format: Format) -> Result<Self> {
+        let what = format!("could not write {url}");
+        let file = format.writer(Sink::default(), &[], ROW_GROUP_ROWS).in_parquet(&what)?;
+        let (sample, nan_counts) = (Sample::default(), Some(HashMap::new()));
+        Ok(Self { io: Arc::clone(io), url, what, format, file, upload: None, sample, row_group: None, nan_counts })
     }
 
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Buffer {
-    fn take(&self) -> Bytes {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)).into()
-    }
-}
-
-impl Output {
-    pub fn create(stores: &Arc<Stores>, url: String, shape: Shape) -> Result<Self> {
-        let properties = shape.properties().in_parquet(&format!("cannot write {url}"))?;
-        let mut options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
-        if let Some(parquet) = &shape.parquet {
-            options = options.with_parquet_schema(parquet.clone());
-        }
-        let buffer = Buffer::default();
-        let (writer, factory) = ArrowWriter::try_new_with_options(buffer.clone(), Arc::clone(&shape.arrow), options)
-            .and_then(ArrowWriter::into_serialized_writer)
-            .in_parquet(&format!("cannot write {url}"))?;
-        let upload = stores.writer(&url)?;
-        Ok(Self {
-            url,
-            stores: Arc::clone(stores),
-            shape,
-            buffer,
-            writer,
-            factory,
-            upload,
-            is_shut: false,
-            row_group: None,
-            row_groups: 0,
-            written: 0,
-            rows: 0,
-        })
-    }
-
-    /// Bytes of the file so far, about.
+    /// Estimates the size of the file so far.
     pub fn bytes(&self) -> u64 {
-        self.written + self.row_group.as_ref().map_or(0, RowGroup::encoded) as u64
+        (self.file.bytes_written() + self.row_group.as_ref().map_or(0, RowGroup::encoded)) as u64
     }
 
     pub async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        let mut from = 0;
-        while from < batch.num_rows() {
-            let what = format!("cannot write {}", self.url);
-            let group = match &mut self.row_group {
-                Some(group) => group,
-                None => {
-                    let columns = self.factory.create_column_writers(self.row_groups).in_parquet(&what)?;
-                    self.row_group.insert(RowGroup::begin(columns))
+        let mut offset = 0;
+        while offset < batch.num_rows() {
+            let room = ROW_GROUP_ROWS - self.row_group.as_ref().map_or(self.sample.rows, |group| group.rows);
+            let rows = batch.slice(offset, room.min(batch.num_rows() - offset));
+            offset += rows.num_rows();
+            if let Some(group) = &mut self.row_group {
+                group.write(&self.format.arrow, &rows).await.in_parquet(&self.what)?;
+            } else {
+                self.sample.rows += rows.num_rows();
+                self.sample.bytes += adapt::slice_bytes(&rows);
+                self.sample.batches.push(rows);
+                if self.sample.rows >= bloom::SAMPLE_ROWS || self.sample.bytes >= SAMPLE_BYTES {
+                    self.begin_row_group(ROW_GROUP_ROWS).await.in_parquet(&self.what)?;
                 }
-            };
-            let length = (ROW_GROUP_ROWS - group.rows).min(batch.num_rows() - from);
-            group.write(&self.shape.arrow, &batch.slice(from, length)).await.in_parquet(&what)?;
-            from += length;
-            self.rows += length as u64;
-            if group.rows >= ROW_GROUP_ROWS || group.memory() >= ROW_GROUP_BYTES {
+            }
+            if self
+                .row_group
+                .as_ref()
+                .is_some_and(|group| group.rows >= ROW_GROUP_ROWS || group.memory() >= ROW_GROUP_BYTES)
+            {
                 self.end_row_group().await?;
             }
         }
         Ok(())
     }
 
-    async fn end_row_group(&mut self) -> Result<()> {
-        let Some(group) = self.row_group.take() else { return Ok(()) };
-        let what = format!("cannot write {}", self.url);
-        let columns = group.end().await.in_parquet(&what)?;
-        let mut out = self.writer.next_row_group().in_parquet(&what)?;
-        for column in columns {
-            column.append_to_row_group(&mut out).in_parquet(&what)?;
+    async fn begin_row_group(&mut self, expected_rows: usize) -> ParquetResult<()> {
+        let sample = std::mem::take(&mut self.sample).batches;
+        // Column writers take their settings from a file writer, so settings for one row group need a temporary one.
+        let settings = self.format.writer(std::io::sink(), &sample, expected_rows)?;
+        let factory = ArrowRowGroupWriterFactory::new(&settings, Arc::clone(&self.format.arrow));
+        let columns = factory.create_column_writers(self.file.flushed_row_groups().len())?;
+        let group = self.row_group.insert(RowGroup::begin(columns));
+        for batch in &sample {
+            group.write(&self.format.arrow, batch).await?;
         }
-        out.close().in_parquet(&what)?;
-        self.row_groups += 1;
-        self.send().await
+        Ok(())
     }
 
-    /// Copies a row group of a file with the same schema. Nothing is decoded but numbers that get a better encoding.
-    /// `chunks` holds its column chunks, addressed as in that file; `blooms` has an entry for each.
+    /// Ends the current row group, if there is one, and so releases its memory.
+    pub async fn end_row_group(&mut self) -> Result<()> {
+        if self.sample.rows > 0 {
+            self.begin_row_group(self.sample.rows).await.in_parquet(&self.what)?;
+        }
+        let Some(group) = self.row_group.take() else { return Ok(()) };
+        if let Some(totals) = &mut self.nan_counts {
+            group.nan_counts.iter().for_each(|(id, count)| *totals.entry(*id).or_default() += count);
+        }
+        let columns = group.end().await.in_parquet(&self.what)?;
+        let mut out = self.file.next_row_group().in_parquet(&self.what)?;
+        for column in columns {
+            column.append_to_row_group(&mut out).in_parquet(&self.what)?;
+        }
+        out.close().in_parquet(&self.what)?;
+        self.stream().await
+    }
+
+    /// Copies a row group from a file with the same schema. Only integers that get a better encoding are decoded.
+    /// `chunks` is addressed by offsets in that file, and `bloom_filters` has an entry for each column.
     pub async fn copy(
         &mut self,
         group: &RowGroupMetaData,
         chunks: &Arc<impl ChunkReader + 'static>,
-        blooms: Vec<Option<Sbbf>>,
+        bloom_filters: Vec<Option<Sbbf>>,
     ) -> Result<()> {
         self.end_row_group().await?;
-        let what = format!("cannot copy a row group to {}", self.url);
-        let mut out = self.writer.next_row_group().in_parquet(&what)?;
-        for (column, bloom_filter) in group.columns().iter().zip(blooms) {
-            if self.shape.delta_numbers && recode::is_plain_numbers(column) {
-                recode::recode(column, group.num_rows() as usize, chunks, &mut out).in_parquet(&what)?;
+        self.nan_counts = None;
+        let mut out = self.file.next_row_group().in_parquet(&self.what)?;
+        for (column, bloom_filter) in group.columns().iter().zip(bloom_filters) {
+            if self.format.delta_encoding && recode::is_plain_numbers(column) {
+                recode::recode(column, group.num_rows() as usize, chunks, &mut out).in_parquet(&self.what)?;
                 continue;
             }
             let close = ColumnCloseResult {
@@ -267,51 +301,57 @@ impl Output {
                 column_index: None,
                 offset_index: None,
             };
-            out.append_column(chunks.as_ref(), close).in_parquet(&what)?;
+            out.append_column(chunks.as_ref(), close).in_parquet(&self.what)?;
         }
-        out.close().in_parquet(&what)?;
-        self.rows += group.num_rows() as u64;
-        self.row_groups += 1;
-        self.send().await
+        out.close().in_parquet(&self.what)?;
+        self.stream().await
     }
 
-    async fn send(&mut self) -> Result<()> {
-        let bytes = self.buffer.take();
-        self.written += bytes.len() as u64;
-        let failed = |source| LakeError::Upload { what: self.url.clone(), source };
-        self.upload.put(bytes).await.map_err(|error| failed(error.into()))
+    /// Uploads the buffered bytes, unless the file is still small.
+    async fn stream(&mut self) -> Result<()> {
+        if self.upload.is_none() && self.bytes() >= STREAM_MIN_BYTES {
+            self.upload = Some(self.io.upload(&self.url).await?);
+        }
+        match &mut self.upload {
+            Some(upload) => upload.write(self.file.inner_mut().take().into()).await,
+            None => Ok(()),
+        }
     }
 
-    /// Ends the file. Where that fails, nothing of it stays.
+    /// Completes the file, or deletes it if that fails.
     pub async fn finish(mut self) -> Result<Written> {
-        match self.complete().await {
-            Ok(metadata) => Ok(Written { url: self.url, metadata, bytes: self.written }),
+        let metadata = match self.write_end().await {
+            Ok(metadata) => Arc::new(metadata),
             Err(error) => {
                 self.abort().await;
-                Err(error)
+                return Err(error);
             }
+        };
+        let stored = match &mut self.upload {
+            Some(upload) => upload.finish().await,
+            None => self.io.put(&self.url, self.file.inner_mut().take().into()).await,
+        };
+        if stored.is_err() {
+            // The store may have created the object even though it reported an error.
+            io::discard(self.io.as_ref(), std::slice::from_ref(&self.url)).await;
         }
+        stored?;
+        Ok(Written { bytes: self.bytes(), url: self.url, metadata, nan_counts: self.nan_counts.unwrap_or_default() })
     }
 
-    async fn complete(&mut self) -> Result<ParquetMetaData> {
+    async fn write_end(&mut self) -> Result<ParquetMetaData> {
         self.end_row_group().await?;
-        let metadata = self.writer.finish().in_parquet(&format!("cannot write {}", self.url))?;
-        self.send().await?;
-        self.is_shut = true;
-        self.upload.shutdown().await.map_err(|source| LakeError::Upload { what: self.url.clone(), source })?;
+        let metadata = write_footer(&mut self.file, &self.url).in_parquet(&self.what)?;
+        self.stream().await?;
         Ok(metadata)
     }
 
-    /// Gives up; what was uploaded of it is removed.
-    pub async fn abort(mut self) {
-        let outcome = match self.is_shut {
-            // The store may have the object although it did not say so.
-            true => self.stores.remove(std::slice::from_ref(&self.url)).await.map(drop).map_err(|e| e.to_string()),
-            // A short file was not sent yet, and has nothing to abort.
-            false => self.upload.abort().await.map_err(|e| e.to_string()),
-        };
-        if let Err(error) = outcome {
-            tracing::debug!(%error, url = %self.url, "cannot remove what was uploaded");
+    /// Abandons the file, and deletes the parts that were uploaded.
+    pub async fn abort(self) {
+        if let Some(mut upload) = self.upload
+            && let Err(error) = upload.abort().await
+        {
+            tracing::debug!(%error, url = %self.url, "could not abort an upload");
         }
     }
 }

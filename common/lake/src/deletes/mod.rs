@@ -1,37 +1,38 @@
-//! Which delete files apply to which data files. Spec, "Scan Planning".
+//! Determines which delete files apply to which data files. Spec, "Scan Planning".
+
+pub mod equality;
+pub mod positions;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_lake::read::Reader;
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{DataContentType, DataFileFormat, TableMetadata};
+use iceberg::spec::{DataContentType, TableMetadata};
 
-use super::positions;
-use super::view::{File, Partition, View};
-use crate::error::{Error, Result};
+use crate::error::{LakeError, Result};
+use crate::read::Reader;
+use crate::view::{File, Partition, View};
 
-/// Delete files read at a time.
-const AT_ONCE: usize = 16;
+const CONCURRENT_READS: usize = 16;
 
 /// The delete files of a view.
 #[derive(Default)]
 pub struct Deletes {
-    /// Position deletes by the data file they are for, with the number of rows they name in it.
+    /// The position delete files of each data file, with the number of rows that they delete from it.
     by_path: HashMap<String, Vec<(Arc<File>, u64)>>,
     equality: Vec<Arc<File>>,
-    /// Data files that each position delete file names, by the delete file's path; kept for later views.
+    /// The data files that each position delete file refers to. Later views reuse this.
     named: HashMap<String, Arc<Vec<(String, u64)>>>,
-    /// Specs without fields: their equality deletes apply to all partitions.
+    /// The unpartitioned specs, whose equality deletes apply to all partitions.
     global_specs: HashSet<i32>,
 }
 
-/// What applies to one data file.
+/// The delete files that apply to one data file.
 #[derive(Debug, Clone, Default)]
 pub struct Applied {
     pub positions: Vec<Arc<File>>,
     pub equality: Vec<Arc<File>>,
-    /// Rows that position deletes name; one that is named twice counts twice.
+    /// The number of position deletes. A row that two files delete counts twice.
     pub rows: u64,
 }
 
@@ -46,7 +47,7 @@ impl Applied {
 }
 
 impl Deletes {
-    /// Reads what the manifests do not tell. What `before` knows of the same files is not read again.
+    /// Reads the position delete files whose data files are known neither from the manifests nor from `before`.
     pub async fn of(reader: &Reader, metadata: &TableMetadata, view: &View, before: Self) -> Result<Self> {
         let global_specs = (metadata.partition_specs_iter())
             .filter(|spec| spec.is_unpartitioned())
@@ -54,30 +55,26 @@ impl Deletes {
             .collect();
         let mut out = Self { global_specs, ..Self::default() };
         let mut named = before.named;
-        let positions = view.deletes.iter().filter(|f| f.content == DataContentType::PositionDeletes);
-        if let Some(file) = view.deletes.iter().find(|file| file.format != DataFileFormat::Parquet) {
-            return Err(Error::Refused(format!(
-                "{} is a delete file in format {}, which is not supported: compact with the engine that wrote it",
-                file.path, file.format
-            )));
-        }
-        // Bounds that were cut short may look like a path, but not like one that is there.
+        let positions: Vec<_> = view.deletes.iter().filter(|f| f.content == DataContentType::PositionDeletes).collect();
+        view.deletes.iter().try_for_each(|file| file.require_parquet())?;
+        // Truncated bounds can look like a path, but not like that of a live file.
         let live: HashSet<&str> = view.data.iter().map(|file| file.path.as_str()).collect();
-        let told = |file: &File| file.only_for.clone().filter(|path| live.contains(path.as_str()));
-        let missing = positions.clone().filter(|f| told(f).is_none() && !named.contains_key(&f.path));
+        let referenced = |file: &File| file.referenced_data_file.clone().filter(|path| live.contains(path.as_str()));
+        let missing = positions.iter().copied().filter(|f| referenced(f).is_none() && !named.contains_key(&f.path));
         let missing: Vec<_> = missing.cloned().collect();
         let mut reads = futures::stream::iter(missing)
             .map(|file| async move {
-                let counts = positions::count_by_path(reader, &file).await?;
-                Ok::<_, Error>((file.path.clone(), Arc::new(counts)))
+                let deleted = positions::read_parquet(reader, &file.path).await?;
+                let counts: Vec<_> = deleted.into_iter().map(|(path, rows)| (path, rows.len())).collect();
+                Ok::<_, LakeError>((file.path.clone(), Arc::new(counts)))
             })
-            .buffer_unordered(AT_ONCE);
+            .buffer_unordered(CONCURRENT_READS);
         while let Some((path, counts)) = reads.try_next().await? {
             named.insert(path, counts);
         }
         drop(reads);
         for file in positions {
-            if let Some(target) = told(file) {
+            if let Some(target) = referenced(file) {
                 out.by_path.entry(target).or_default().push((Arc::clone(file), file.records));
             } else if let Some((path, counts)) = named.remove_entry(&file.path) {
                 for (target, rows) in counts.iter() {
@@ -90,7 +87,7 @@ impl Deletes {
         Ok(out)
     }
 
-    /// Deletes that have to be applied when `data` is read.
+    /// Returns the deletes that have to be applied when `data` is read.
     pub fn applied_to(&self, data: &File) -> Applied {
         let named = self.by_path.get(&data.path).map(Vec::as_slice).unwrap_or_default();
         let positions = named.iter().filter(|(delete, _)| delete.sequence >= data.sequence);
@@ -109,8 +106,8 @@ impl Deletes {
         self.global_specs.contains(&delete.spec_id) || delete == data
     }
 
-    /// Delete files that apply to nothing once the files in `gone` are gone and those in `added` are there, by their
-    /// partitions and data sequence numbers. (No position delete can be for an added file.)
+    /// Returns the delete files that apply to nothing after `gone` is removed and `added` is added. The added files are
+    /// given by partition and data sequence number; no position delete can refer to them.
     pub fn dangling(&self, view: &View, gone: &HashSet<&str>, added: &[(Arc<Partition>, i64)]) -> Vec<String> {
         let alive = || view.data.iter().filter(|file| !gone.contains(file.path.as_str()));
         let needed_positions: HashSet<&str> = alive()
@@ -130,7 +127,7 @@ impl Deletes {
             .collect()
     }
 
-    /// Whether an equality delete applies to one of the files: to the oldest of its scope, if to any.
+    /// Returns a test of whether an equality delete applies to any of the files. Only the oldest in its scope matters.
     fn needs_equality<'a>(&self, files: impl Iterator<Item = (&'a Arc<Partition>, i64)>) -> Box<dyn Fn(&File) -> bool> {
         let (mut oldest, mut oldest_of) = (i64::MAX, HashMap::<Arc<Partition>, i64>::new());
         if !self.equality.is_empty() {

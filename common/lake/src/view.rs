@@ -1,26 +1,20 @@
-//! What a snapshot holds, as far as planning needs it: about 300 bytes for each live file.
+//! The live files of a snapshot, without their column statistics: about 300 bytes for each file.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coldfront_lake::LakeError;
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::head_manifests;
-use coldfront_lake::commit::summary::Totals;
-pub use coldfront_lake::parquet::data_file::Partition;
-use coldfront_lake::partition_schema::present_type;
-use coldfront_lake::read::Reader;
-use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{
-    DataContentType, DataFile, DataFileFormat, ManifestEntry, ManifestFile, PrimitiveLiteral, StructType,
-};
+use futures::TryStreamExt;
+use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, ManifestFile, StructType};
 
-use crate::error::Result;
-
-/// Manifests read at a time.
-const AT_ONCE: usize = 24;
-/// Field id of `file_path` in position delete files. Spec, "Position Delete Files".
-const DELETE_PATH_ID: i32 = 2_147_483_546;
+use crate::catalog::Loaded;
+use crate::commit::summary::Totals;
+use crate::deletes::positions::referenced_data_file;
+use crate::error::{LakeError, Result};
+use crate::io::ObjectIo;
+pub use crate::parquet::data_file::Partition;
+use crate::parquet::source::Source;
+use crate::partition_schema::present_type;
+use crate::read::Reader;
 
 /// A live file.
 #[derive(Debug)]
@@ -34,25 +28,58 @@ pub struct File {
     pub records: u64,
     pub bytes: u64,
     pub equality_ids: Vec<i32>,
-    /// For position deletes: the only data file they are for, where the manifest tells.
-    pub only_for: Option<String>,
-    /// Of the sort columns, in their order.
+    /// The only data file that a position delete file refers to, if its manifest entry shows that.
+    pub referenced_data_file: Option<String>,
+    /// The lower bounds of the columns that the [`Viewer`] was created with.
     pub lower_bounds: Vec<Option<iceberg::spec::Datum>>,
+}
+
+impl File {
+    pub fn new(entry: &ManifestEntry, partition: Arc<Partition>) -> Self {
+        let file = &entry.data_file;
+        Self {
+            path: file.file_path().to_owned(),
+            partition,
+            content: file.content_type(),
+            format: file.file_format(),
+            sequence: entry.sequence_number.unwrap_or_default(),
+            records: file.record_count(),
+            bytes: file.file_size_in_bytes(),
+            equality_ids: file.equality_ids().unwrap_or_default(),
+            referenced_data_file: referenced_data_file(file),
+            lower_bounds: Vec::new(),
+        }
+    }
+
+    pub async fn open(&self, io: &Arc<dyn ObjectIo>) -> Result<Source> {
+        self.require_parquet()?;
+        Source::open(io, &self.path, self.bytes).await
+    }
+
+    pub fn require_parquet(&self) -> Result<()> {
+        match self.format {
+            DataFileFormat::Parquet => Ok(()),
+            format => Err(LakeError::Refused(format!(
+                "{} has format {format}, but only Parquet files are supported: use the engine that wrote it",
+                self.path
+            ))),
+        }
+    }
 }
 
 #[derive(Default)]
 pub struct View {
-    /// Sequence number of the snapshot: every delete with it or an older one is in here.
+    /// The snapshot's sequence number. The view includes all deletes up to it.
     pub sequence: i64,
     pub data: Vec<Arc<File>>,
     pub deletes: Vec<Arc<File>>,
     pub totals: Totals,
     pub manifests: Vec<ManifestFile>,
-    /// Live files of each manifest, by its path.
+    /// The live files of each manifest, by its path.
     pub by_manifest: HashMap<String, Arc<Vec<Arc<File>>>>,
 }
 
-/// Makes views of one table's snapshots; what they share is read once.
+/// Creates views of successive snapshots of one table, and reads the manifests that they share only once.
 #[derive(Default)]
 pub struct Viewer {
     manifests: HashMap<String, Arc<Vec<Arc<File>>>>,
@@ -67,26 +94,22 @@ impl Viewer {
     }
 
     pub async fn view(&mut self, reader: &Reader, head: &Loaded) -> Result<View> {
-        let manifests = head_manifests(reader, &head.metadata).await?;
+        let manifests = reader.current_manifests(&head.metadata).await?;
         let known = std::mem::take(&mut self.manifests);
         let present = head.metadata.partition_specs_iter();
         let present: HashMap<i32, StructType> =
             present.filter_map(|spec| Some((spec.spec_id(), present_type(&head.metadata, spec)?))).collect();
-        let missing = manifests.iter().filter(|m| !known.contains_key(&m.manifest_path));
-        let mut reads = futures::stream::iter(missing)
-            .map(|manifest| async move { Ok::<_, LakeError>((manifest, reader.manifest(manifest).await?)) })
-            .buffer_unordered(AT_ONCE);
+        let missing = manifests.iter().filter(|m| !known.contains_key(&m.manifest_path)).cloned().collect();
+        let mut reads = reader.each_manifest(missing);
         let mut found = HashMap::new();
         while let Some((manifest, content)) = reads.try_next().await? {
             let live = content.entries.iter().filter(|entry| entry.is_alive());
             let spec_id = content.spec.spec_id();
             let files: Vec<_> = live.map(|entry| Arc::new(self.file(entry, spec_id, present.get(&spec_id)))).collect();
             found.insert(manifest.manifest_path.clone(), Arc::new(files));
-            reader.put_back(manifest, content);
         }
-        drop(reads);
         found.extend(known);
-        // What this snapshot no longer has is not kept.
+        // Forget the manifests that this snapshot no longer has.
         for manifest in &manifests {
             if let Some(files) = found.remove(&manifest.manifest_path) {
                 self.manifests.insert(manifest.manifest_path.clone(), files);
@@ -120,32 +143,6 @@ impl Viewer {
             }
         };
         let bounds = self.bounds_of.iter().map(|id| file.lower_bounds().get(id).cloned());
-        File {
-            path: file.file_path().to_owned(),
-            partition,
-            content: file.content_type(),
-            format: file.file_format(),
-            sequence: entry.sequence_number.unwrap_or_default(),
-            records: file.record_count(),
-            bytes: file.file_size_in_bytes(),
-            equality_ids: file.equality_ids().unwrap_or_default(),
-            only_for: only_for(file),
-            lower_bounds: bounds.collect(),
-        }
+        File { lower_bounds: bounds.collect(), ..File::new(entry, partition) }
     }
-}
-
-/// Spec, "Manifests", `referenced_data_file`; or equal bounds of the path, which are then the path itself.
-fn only_for(file: &DataFile) -> Option<String> {
-    if file.content_type() != DataContentType::PositionDeletes {
-        return None;
-    }
-    let path = |bounds: &HashMap<i32, iceberg::spec::Datum>| match bounds.get(&DELETE_PATH_ID)?.literal() {
-        PrimitiveLiteral::String(path) => Some(path.clone()),
-        _ => None,
-    };
-    file.referenced_data_file().or_else(|| {
-        let (lower, upper) = (path(file.lower_bounds())?, path(file.upper_bounds())?);
-        (lower == upper).then_some(lower)
-    })
 }

@@ -1,0 +1,123 @@
+//! Distributes the entries of a new snapshot over manifests. Spec, "Manifests": a manifest has one partition spec, and
+//! holds either data files or delete files.
+
+use iceberg::spec::{DataContentType, ManifestContentType, ManifestEntry, ManifestFile, ManifestStatus, TableMetadata};
+
+use super::NewFile;
+use crate::error::{LakeError, Result};
+use crate::manifest::{Layout, ManifestContent};
+use crate::order::OrderKey;
+use crate::partition_schema::schema_of;
+
+const TARGET_SIZE_PROPERTY: &str = "commit.manifest.target-size-bytes";
+const DEFAULT_TARGET_BYTES: u64 = 8 * 1024 * 1024;
+/// The estimated size of a new entry.
+const ENTRY_BYTES: u64 = 1024;
+
+/// Returns the target size of a table's manifests, which is never zero.
+pub fn manifest_target_bytes(metadata: &TableMetadata) -> u64 {
+    let configured = metadata.properties().get(TARGET_SIZE_PROPERTY).and_then(|value| value.parse().ok());
+    configured.unwrap_or(DEFAULT_TARGET_BYTES).max(1)
+}
+
+pub struct NewManifests<'a> {
+    metadata: &'a TableMetadata,
+    snapshot_id: i64,
+    groups: Vec<Group>,
+}
+
+/// Entries that can share a manifest.
+struct Group {
+    layout: Layout,
+    entries: Vec<ManifestEntry>,
+    bytes: u64,
+}
+
+impl<'a> NewManifests<'a> {
+    pub fn new(metadata: &'a TableMetadata, snapshot_id: i64) -> Self {
+        Self { metadata, snapshot_id, groups: Vec::new() }
+    }
+
+    /// Carries over the live entries of an existing manifest, and marks those of removed files as deleted.
+    pub fn rewrite(
+        &mut self,
+        file: &ManifestFile,
+        content: ManifestContent,
+        mut is_removed: impl FnMut(&ManifestEntry) -> bool,
+    ) {
+        let ManifestContent { schema, spec, partition_type, entries, .. } = content;
+        let (snapshot_id, entry_bytes) =
+            (self.snapshot_id, file.manifest_length.unsigned_abs() / entries.len().max(1) as u64);
+        // Bounds are decoded by the manifest's schema, so that must be the current one, except for the partition types.
+        let schema = schema_of(self.metadata, &spec, Some(&schema)).unwrap_or(schema);
+        let group = self.group(Layout { content: file.content, schema, spec, partition_type });
+        for mut entry in entries.into_iter().filter(ManifestEntry::is_alive) {
+            (entry.status, entry.snapshot_id) = match is_removed(&entry) {
+                true => (ManifestStatus::Deleted, Some(snapshot_id)),
+                false => (ManifestStatus::Existing, entry.snapshot_id),
+            };
+            entry.sequence_number.get_or_insert_default();
+            group.bytes += entry_bytes;
+            group.entries.push(entry);
+        }
+    }
+
+    pub fn add(&mut self, new: NewFile, sequence_number: Option<i64>) -> Result<()> {
+        let layout = self.layout(&new).ok_or_else(|| {
+            LakeError::Refused(format!(
+                "cannot add {}: partition spec {} or one of its source columns is not in the table's metadata",
+                new.file.file_path(),
+                new.spec_id
+            ))
+        })?;
+        let (status, snapshot_id) = (ManifestStatus::Added, Some(self.snapshot_id));
+        let group = self.group(layout);
+        group.bytes += ENTRY_BYTES;
+        group.entries.push(ManifestEntry {
+            status,
+            snapshot_id,
+            sequence_number,
+            file_sequence_number: None,
+            data_file: new.file,
+        });
+        Ok(())
+    }
+
+    fn layout(&self, new: &NewFile) -> Option<Layout> {
+        let spec = self.metadata.partition_spec_by_id(new.spec_id)?.as_ref().clone();
+        let schema = schema_of(self.metadata, &spec, None)?;
+        let content = match new.file.content_type() {
+            DataContentType::Data => ManifestContentType::Data,
+            _ => ManifestContentType::Deletes,
+        };
+        Some(Layout { content, partition_type: spec.partition_type(&schema).ok()?, schema, spec })
+    }
+
+    fn group(&mut self, layout: Layout) -> &mut Group {
+        // One spec has several partition types if a source column was promoted.
+        let existing = self.groups.iter().position(|Group { layout: other, .. }| {
+            (other.content, other.spec.spec_id(), &other.partition_type)
+                == (layout.content, layout.spec.spec_id(), &layout.partition_type)
+        });
+        let index = existing.unwrap_or_else(|| {
+            self.groups.push(Group { layout, entries: Vec::new(), bytes: 0 });
+            self.groups.len() - 1
+        });
+        &mut self.groups[index]
+    }
+
+    /// Returns manifests of about the target size. They are sorted by partition, so that readers can prune them.
+    pub fn finish(self) -> Vec<(Layout, Vec<ManifestEntry>)> {
+        let mut manifests = Vec::new();
+        for mut group in self.groups {
+            group.entries.sort_by_cached_key(|entry| OrderKey::of_tuple(entry.data_file.partition()));
+            let count = group.bytes.div_ceil(manifest_target_bytes(self.metadata)).max(1) as usize;
+            let length = group.entries.len().div_ceil(count);
+            let mut rest = group.entries.into_iter().peekable();
+            while rest.peek().is_some() {
+                manifests.push((group.layout.clone(), rest.by_ref().take(length).collect()));
+            }
+        }
+        manifests
+    }
+}

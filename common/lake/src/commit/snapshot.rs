@@ -1,0 +1,206 @@
+//! Builds one snapshot, and writes its manifests and its manifest list.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use iceberg::spec::{
+    MAIN_BRANCH, ManifestContentType, ManifestEntry, ManifestFile, Operation, Snapshot, SnapshotReference,
+    SnapshotRetention, Summary, TableMetadata,
+};
+use iceberg::{TableRequirement, TableUpdate};
+use uuid::Uuid;
+
+use super::manifests::NewManifests;
+use super::summary::{self, Totals};
+use super::{Change, Prepared, now_ms, writable};
+use crate::catalog::{Loaded, TableId};
+use crate::deletes::positions::referenced_data_file;
+use crate::error::{LakeError, Result};
+use crate::read::Reader;
+use crate::store::object_url;
+use crate::{io, manifest};
+
+const CONCURRENT_UPLOADS: usize = 16;
+
+/// Builds a snapshot on top of `head`. Fails with [`LakeError::Conflict`] if a file to remove is not in the table.
+pub async fn build(reader: &Reader, table: &TableId, head: &Loaded, change: Change) -> Result<Prepared> {
+    let metadata = &*head.metadata;
+    writable::check(&table.to_string(), metadata)?;
+    let snapshot_id = new_snapshot_id(metadata);
+    let mut draft =
+        Draft { new: NewManifests::new(metadata, snapshot_id), kept: Vec::new(), removed: Totals::default() };
+    let known = change.totals.or_else(|| Totals::from_summary(metadata.current_snapshot()?.summary()));
+    let before = if change.truncate {
+        draft.removed = known.unwrap_or_default();
+        draft.removed
+    } else {
+        let mut manifests = reader.current_manifests(metadata).await?;
+        manifests.retain(|manifest| manifest.has_added_files() || manifest.has_existing_files());
+        let totals = match known {
+            Some(totals) => totals,
+            None => count(reader, manifests.clone()).await?,
+        };
+        if let Some(path) = draft.carry_over(reader, manifests, &change).await?.iter().next() {
+            return Err(LakeError::Conflict { what: format!("file {path} of {table}") });
+        }
+        totals
+    };
+    let mut added = Totals::default();
+    for new in change.added {
+        added.count(&new.file);
+        draft.new.add(new, change.sequence)?;
+    }
+    let deletes_rows = change.truncate || !change.removed.is_empty() || added.delete_files > 0;
+    let operation = change.operation.unwrap_or(match (deletes_rows, added.data_files) {
+        (false, _) => Operation::Append,
+        (true, 0) => Operation::Delete,
+        (true, _) => Operation::Overwrite,
+    });
+    let mut fields = summary::fields(before, added, draft.removed);
+    fields.extend(change.notes);
+    let list = format!("snap-{snapshot_id}-0-{}.avro", Uuid::new_v4());
+    let snapshot = Snapshot::builder()
+        .with_snapshot_id(snapshot_id)
+        .with_parent_snapshot_id(metadata.current_snapshot_id())
+        // Spec, "Sequence Numbers": all branches of a table share one sequence.
+        .with_sequence_number(metadata.last_sequence_number() + 1)
+        .with_timestamp_ms(now_ms().max(metadata.last_updated_ms()))
+        .with_manifest_list(object_url::join(&writable::metadata_dir(metadata), &list))
+        .with_summary(Summary { operation, additional_properties: fields })
+        .with_schema_id(metadata.current_schema_id())
+        .build();
+    let written = upload(reader, draft.encode(metadata, &snapshot)?).await?;
+    Ok(prepare(head, snapshot, written))
+}
+
+/// The manifests of the snapshot that is being built.
+struct Draft<'a> {
+    new: NewManifests<'a>,
+    /// The parent's manifests that are reused unchanged.
+    kept: Vec<ManifestFile>,
+    removed: Totals,
+}
+
+impl Draft<'_> {
+    /// Keeps or rewrites each manifest of the parent. Returns the files to remove that none of them holds.
+    async fn carry_over(
+        &mut self,
+        reader: &Reader,
+        manifests: Vec<ManifestFile>,
+        change: &Change,
+    ) -> Result<HashSet<String>> {
+        let must_rewrite =
+            |manifest: &ManifestFile| change.rewritten.contains(&manifest.manifest_path) || !has_counts(manifest);
+        // A delete file that refers to a single data file is removed with that file.
+        let is_removed = |entry: &ManifestEntry| {
+            change.removed.contains(entry.file_path())
+                || referenced_data_file(&entry.data_file).is_some_and(|path| change.removed.contains(&path))
+        };
+        let mut missing = change.removed.clone();
+        let (rewritten, others): (Vec<_>, Vec<_>) = manifests.into_iter().partition(must_rewrite);
+        for (manifests, is_search) in [(rewritten, false), (others, true)] {
+            if is_search && missing.is_empty() {
+                self.kept = manifests;
+                break;
+            }
+            let mut contents = reader.each_manifest(manifests);
+            while let Some((file, content)) = contents.try_next().await? {
+                if is_search && !content.entries.iter().any(|entry| entry.is_alive() && is_removed(entry)) {
+                    self.kept.push(file);
+                    continue;
+                }
+                self.new.rewrite(&file, content, |entry| {
+                    let is_removed = is_removed(entry);
+                    if is_removed {
+                        missing.remove(entry.file_path());
+                        self.removed.count(&entry.data_file);
+                    }
+                    is_removed
+                });
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the URL and the content of each new manifest and of the manifest list.
+    fn encode(self, metadata: &TableMetadata, snapshot: &Snapshot) -> Result<Vec<(String, Bytes)>> {
+        let (directory, prefix) = (writable::metadata_dir(metadata), Uuid::new_v4());
+        let (mut files, mut manifests) = (Vec::new(), Vec::new());
+        for (number, (layout, entries)) in self.new.finish().into_iter().enumerate() {
+            let url = object_url::join(&directory, &format!("{prefix}-m{number}.avro"));
+            let (bytes, manifest) = manifest::encode(&url, snapshot, &layout, &entries)?;
+            files.push((url, bytes));
+            manifests.push(manifest);
+        }
+        for mut manifest in self.kept {
+            // DuckDB writes NULL for an unpartitioned table, which Trino cannot read.
+            if metadata.partition_spec_by_id(manifest.partition_spec_id).is_some_and(|spec| spec.fields().is_empty()) {
+                manifest.partitions = Some(Vec::new());
+            }
+            manifests.push(manifest);
+        }
+        // Like Iceberg for Java, list data before deletes, and new manifests before old ones.
+        manifests.sort_by_key(|manifest| manifest.content == ManifestContentType::Deletes);
+        files.push((snapshot.manifest_list().to_owned(), manifest::encode_list(snapshot, &manifests)?));
+        Ok(files)
+    }
+}
+
+/// The counts are optional in format version 1, but required in version 2.
+fn has_counts(manifest: &ManifestFile) -> bool {
+    ![manifest.added_files_count, manifest.existing_files_count, manifest.deleted_files_count].contains(&None)
+        && ![manifest.added_rows_count, manifest.existing_rows_count, manifest.deleted_rows_count].contains(&None)
+}
+
+async fn count(reader: &Reader, manifests: Vec<ManifestFile>) -> Result<Totals> {
+    let (mut contents, mut totals) = (reader.each_manifest(manifests), Totals::default());
+    while let Some((_, content)) = contents.try_next().await? {
+        content.entries.iter().filter(|entry| entry.is_alive()).for_each(|entry| totals.count(&entry.data_file));
+    }
+    Ok(totals)
+}
+
+/// Writes all files or none, and returns their URLs.
+async fn upload(reader: &Reader, files: Vec<(String, Bytes)>) -> Result<Vec<String>> {
+    let uploads = futures::stream::iter(files).map(|(url, bytes)| async move {
+        reader.cache(&url, &bytes);
+        reader.io().put(&url, bytes).await.map(|()| url)
+    });
+    let results: Vec<Result<String>> = uploads.buffered(CONCURRENT_UPLOADS).collect().await;
+    if results.iter().any(Result::is_err) {
+        let written: Vec<String> = results.iter().flatten().cloned().collect();
+        io::discard(reader.io().as_ref(), &written).await;
+    }
+    results.into_iter().collect()
+}
+
+fn prepare(head: &Loaded, snapshot: Snapshot, written: Vec<String>) -> Prepared {
+    let (id, parent) = (snapshot.snapshot_id(), snapshot.parent_snapshot_id());
+    // Setting a reference replaces its retention policy, so the existing one is repeated.
+    let retention = head.refs.get(MAIN_BRANCH).map(|reference| reference.retention.clone());
+    let reference = SnapshotReference::new(id, retention.unwrap_or(SnapshotRetention::branch(None, None, None)));
+    Prepared {
+        snapshot_id: id,
+        requirements: vec![
+            TableRequirement::UuidMatch { uuid: head.metadata.uuid() },
+            TableRequirement::RefSnapshotIdMatch { r#ref: MAIN_BRANCH.to_owned(), snapshot_id: parent },
+        ],
+        updates: vec![
+            TableUpdate::AddSnapshot { snapshot },
+            TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.to_owned(), reference },
+        ],
+        written,
+    }
+}
+
+/// Returns an ID that is unique in the table. It is positive, because some readers use -1 to mean no snapshot.
+fn new_snapshot_id(metadata: &TableMetadata) -> i64 {
+    loop {
+        let (high, low) = Uuid::new_v4().as_u64_pair();
+        let id = ((high ^ low) >> 1) as i64;
+        if id > 0 && metadata.snapshot_by_id(id).is_none() {
+            return id;
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads and encodes position deletes. Spec, "Position Delete Files" and "Deletion Vectors".
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{Array, Int64Array, RecordBatch, StringArray};
+use arrow_schema::{DataType, Field, Schema};
+use bytes::Bytes;
+use iceberg::spec::{DataContentType, DataFile, DataFileFormat, PrimitiveLiteral};
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::{ArrowWriter, PARQUET_FIELD_ID_META_KEY, ProjectionMask};
+use parquet::basic::Compression;
+use parquet::errors::ParquetError;
+use roaring::RoaringTreemap;
+
+use crate::error::{InParquet, LakeError, Result};
+use crate::manifest::field::{DELETE_FILE_PATH, DELETE_POSITION};
+use crate::parquet::checksum::{self, Sink};
+use crate::parquet::writer;
+use crate::read::Reader;
+
+const BATCH_ROWS: usize = 8192;
+/// Delete files up to this size are cached, because compaction reads them once to plan and once to rewrite.
+const CACHED_MAX_BYTES: usize = 256 * 1024;
+const VECTOR_MAGIC: &[u8] = &[0xD1, 0xD3, 0x39, 0x64];
+
+/// Deleted row positions, by the path of their data file.
+pub type Positions = HashMap<String, RoaringTreemap>;
+
+/// Returns the only data file that a position delete file refers to, if its manifest entry shows that. A writer that
+/// truncates both bounds of the path in the same way causes a prefix to be returned, which names no file of the table.
+pub fn referenced_data_file(file: &DataFile) -> Option<String> {
+    if file.content_type() != DataContentType::PositionDeletes {
+        return None;
+    }
+    file.referenced_data_file().or_else(|| {
+        let (lower, upper) = (file.lower_bounds().get(&DELETE_FILE_PATH)?, file.upper_bounds().get(&DELETE_FILE_PATH)?);
+        match lower.literal() {
+            PrimitiveLiteral::String(path) if lower == upper => Some(path.clone()),
+            _ => None,
+        }
+    })
+}
+
+/// Reads a position delete file or a deletion vector, and verifies its checksums.
+pub async fn read(reader: &Reader, file: &DataFile) -> Result<Positions> {
+    match file.file_format() {
+        DataFileFormat::Parquet => read_parquet(reader, file.file_path()).await,
+        DataFileFormat::Puffin => read_vector(reader, file).await,
+        format => Err(LakeError::Refused(format!(
+            "delete file {} has format {format}, which is not supported",
+            file.file_path()
+        ))),
+    }
+}
+
+pub async fn read_parquet(reader: &Reader, url: &str) -> Result<Positions> {
+    let bytes = reader.get(url).await?;
+    let (name, file) = (url.to_owned(), bytes.clone());
+    let positions = tokio::task::spawn_blocking(move || decode(&name, file)).await;
+    let positions = positions.map_err(|error| LakeError::damaged(url, error))??;
+    if bytes.len() <= CACHED_MAX_BYTES {
+        reader.cache(url, &bytes);
+    }
+    Ok(positions)
+}
+
+pub(crate) fn decode(url: &str, file: Bytes) -> Result<Positions> {
+    checksum::verify_file(url, &file)?;
+    let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+    let batches = ParquetRecordBatchReaderBuilder::try_new_with_options(file, options).and_then(|builder| {
+        let projection = ProjectionMask::columns(builder.parquet_schema(), ["file_path", "pos"]);
+        builder.with_projection(projection).with_batch_size(BATCH_ROWS).build()
+    });
+    let mut deleted = Positions::new();
+    for batch in batches.map_err(|error| LakeError::damaged(url, error))? {
+        let batch = batch.map_err(|error| LakeError::damaged(url, error))?;
+        add_batch(&batch, &mut deleted).ok_or_else(|| LakeError::damaged(url, "it is not a position delete file"))?;
+    }
+    Ok(deleted)
+}
+
+fn add_batch(batch: &RecordBatch, deleted: &mut Positions) -> Option<()> {
+    let paths = batch.column_by_name("file_path")?.as_string_opt::<i32>()?;
+    let positions = batch.column_by_name("pos")?.as_primitive_opt::<Int64Type>()?;
+    (paths.null_count() == 0 && positions.null_count() == 0).then_some(())?;
+    let mut row = 0;
+    while row < paths.len() {
+        let path = paths.value(row);
+        let bitmap = deleted.entry(path.to_owned()).or_default();
+        while row < paths.len() && paths.value(row) == path {
+            bitmap.insert(positions.value(row).try_into().ok()?);
+            row += 1;
+        }
+    }
+    Some(())
+}
+
+async fn read_vector(reader: &Reader, file: &DataFile) -> Result<Positions> {
+    let url = file.file_path();
+    let (Some(data_file), Some(offset @ 0..), Some(length @ 1..)) =
+        (file.referenced_data_file(), file.content_offset(), file.content_size_in_bytes())
+    else {
+        return Err(LakeError::damaged(url, "its manifest entry does not locate a deletion vector"));
+    };
+    let blob = reader.io().get_range(url, offset as u64..offset as u64 + length as u64).await?;
+    let bitmap = decode_vector(&blob)
+        .ok_or_else(|| LakeError::damaged(url, format!("the deletion vector at offset {offset} is invalid")))?;
+    Ok(HashMap::from([(data_file, bitmap)]))
+}
+
+/// Puffin specification, "deletion-vector-v1": a length, a magic number, a portable Roaring bitmap and a CRC.
+fn decode_vector(blob: &[u8]) -> Option<RoaringTreemap> {
+    let (length, rest) = blob.split_first_chunk()?;
+    let (content, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    (crc32fast::hash(content) == u32::from_be_bytes(*rest.first_chunk()?)).then_some(())?;
+    RoaringTreemap::deserialize_from(content.strip_prefix(VECTOR_MAGIC)?).ok()
+}
+
+/// Encodes a position delete file. `deleted` must be sorted by path.
+pub(crate) fn encode(url: &str, deleted: &[(&str, &RoaringTreemap)]) -> Result<Vec<u8>> {
+    let field = |name, kind, id: i32| {
+        Field::new(name, kind, false).with_metadata([(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())].into())
+    };
+    let fields =
+        vec![field("file_path", DataType::Utf8, DELETE_FILE_PATH), field("pos", DataType::Int64, DELETE_POSITION)];
+    let schema = Arc::new(Schema::new(fields));
+    // Readers match delete files to data files by the bounds of the path, so these are not truncated.
+    let properties = writer::base_properties(Compression::SNAPPY)
+        .set_statistics_truncate_length(None)
+        .set_column_dictionary_enabled("pos".into(), false);
+    let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
+    let write = || {
+        let mut file = ArrowWriter::try_new_with_options(Sink::default(), Arc::clone(&schema), options)?;
+        for (path, positions) in deleted {
+            let paths = StringArray::from(vec![*path; BATCH_ROWS.min(positions.len() as usize)]);
+            let mut positions = positions.iter().map(|position| position as i64).peekable();
+            while positions.peek().is_some() {
+                let chunk = Int64Array::from_iter_values(positions.by_ref().take(BATCH_ROWS));
+                let paths = paths.slice(0, chunk.len());
+                file.write(&RecordBatch::try_new(Arc::clone(&schema), vec![Arc::new(paths), Arc::new(chunk)])?)?;
+            }
+        }
+        let (mut file, _) = file.into_serialized_writer()?;
+        writer::write_footer(&mut file, url)?;
+        Ok::<_, ParquetError>(file.inner_mut().take())
+    };
+    write().in_parquet(&format!("could not write {url}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_vector_is_decoded_and_verified() {
+        let bitmap = RoaringTreemap::from([0, 7, 1 << 33]);
+        let mut content = VECTOR_MAGIC.to_vec();
+        bitmap.serialize_into(&mut content).unwrap();
+        let mut blob =
+            [&(content.len() as u32).to_be_bytes()[..], &content, &crc32fast::hash(&content).to_be_bytes()].concat();
+        assert_eq!(decode_vector(&blob), Some(bitmap));
+        blob[content.len() + 3] ^= 1;
+        assert_eq!(decode_vector(&blob), None);
+    }
+}

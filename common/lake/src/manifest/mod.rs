@@ -1,0 +1,15 @@
+//! Decodes and encodes manifests and manifest lists.
+//!
+//! The `iceberg` crate (0.10.1) supplies the types, but its codec is not used. It resolves Avro fields by name instead of
+//! by field ID, cannot write a partition field whose name is not an Avro name or two fields of one decimal type, and
+//! rejects a whole manifest because of one invalid bound.
+
+pub(crate) mod avro;
+pub mod bounds;
+mod decode;
+mod encode;
+pub(crate) mod field;
+mod schema;
+
+pub use decode::{ManifestContent, decode, decode_list};
+pub use encode::{Layout, encode, encode_list, partition_summaries};

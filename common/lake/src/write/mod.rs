@@ -1,0 +1,97 @@
+//! Writes the data files and delete files of a table. They become part of it through [`crate::commit::build`].
+
+mod keys;
+mod spill;
+mod table;
+mod transform;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use iceberg::spec::{DataContentType, DataFile, TableMetadata};
+use parquet::file::metadata::ParquetMetaDataReader;
+use roaring::RoaringTreemap;
+pub use table::{Options, TableWriter};
+
+use crate::commit::{NewFile, writable};
+use crate::deletes::positions;
+use crate::error::{InParquet, LakeError, Result};
+use crate::io::{self, ObjectIo};
+use crate::parquet::data_file;
+pub use crate::parquet::data_file::Partition;
+use crate::parquet::source::Source;
+use crate::parquet::writer::Written;
+
+const CONCURRENT_UPLOADS: usize = 16;
+
+/// Rows to delete from one data file.
+pub struct DeletedRows {
+    /// The path exactly as the manifest has it.
+    pub path: String,
+    /// The partition of the data file, which may belong to an earlier spec. Readers apply a delete file only within it.
+    pub partition: Partition,
+    pub positions: RoaringTreemap,
+}
+
+/// Writes one position delete file for each data file. If one fails, the others are deleted.
+pub async fn position_deletes(
+    io: &Arc<dyn ObjectIo>,
+    metadata: &TableMetadata,
+    mut deleted: Vec<DeletedRows>,
+) -> Result<Vec<NewFile>> {
+    deleted.retain(|rows| !rows.positions.is_empty());
+    let failure = std::sync::OnceLock::new();
+    let writes = futures::stream::iter(deleted).map(|rows| async {
+        if failure.get().is_some() {
+            return None;
+        }
+        delete_file(io, metadata, rows).await.map_err(|error| failure.set(error).is_ok()).ok()
+    });
+    let files: Vec<Option<NewFile>> = writes.buffered(CONCURRENT_UPLOADS).collect().await;
+    let files: Vec<NewFile> = files.into_iter().flatten().collect();
+    let Some(error) = failure.into_inner() else { return Ok(files) };
+    discard(io, &files).await;
+    Err(error)
+}
+
+async fn delete_file(io: &Arc<dyn ObjectIo>, metadata: &TableMetadata, rows: DeletedRows) -> Result<NewFile> {
+    let DeletedRows { path, partition, positions } = rows;
+    let url = writable::new_file_url(metadata, "-deletes");
+    let (name, target) = (url.clone(), path.clone());
+    let encoded = tokio::task::spawn_blocking(move || positions::encode(&name, &[(&target, &positions)]));
+    let content = Bytes::from(encoded.await.map_err(LakeError::Task)??);
+    let footer =
+        ParquetMetaDataReader::new().parse_and_finish(&content).in_parquet(&format!("could not write {url}"))?;
+    let written = Written { url, metadata: Arc::new(footer), bytes: content.len() as u64, nan_counts: HashMap::new() };
+    let mut entry = data_file::builder(&written, &partition, metadata);
+    let file = data_file::build(entry.content(DataContentType::PositionDeletes).referenced_data_file(Some(path)))?;
+    io.put(&written.url, content).await?;
+    Ok(NewFile { file, spec_id: partition.spec_id })
+}
+
+/// Returns a valid entry for a Parquet file that DuckDB wrote, by replacing the statistics in `file` with those of the
+/// file's footer.
+pub async fn describe_foreign(
+    io: &Arc<dyn ObjectIo>,
+    metadata: &TableMetadata,
+    file: &DataFile,
+    spec_id: i32,
+) -> Result<NewFile> {
+    let (url, bytes) = (file.file_path().to_owned(), file.file_size_in_bytes());
+    let footer = Arc::clone(Source::open_footer(io, &url, bytes).await?.metadata());
+    let written = Written { url, metadata: footer, bytes, nan_counts: file.nan_value_counts().clone() };
+    let mut entry = data_file::builder(&written, &Partition { spec_id, values: file.partition().clone() }, metadata);
+    entry
+        .content(file.content_type())
+        .equality_ids(file.equality_ids())
+        .referenced_data_file(file.referenced_data_file());
+    Ok(NewFile { file: data_file::build(&entry)?, spec_id })
+}
+
+/// Deletes files that will not be committed, if possible.
+pub async fn discard(io: &Arc<dyn ObjectIo>, files: &[NewFile]) {
+    let urls: Vec<String> = files.iter().map(|new| new.file.file_path().to_owned()).collect();
+    io::discard(io.as_ref(), &urls).await;
+}
