@@ -6,7 +6,7 @@ use crate::db::{During, Relation};
 use crate::error::{Error, Result};
 
 /// Locks a table against other compactors in any database of the cluster. The lock ends with the connection.
-pub async fn work_on(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
+pub async fn lock_table(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
     let taken: bool =
         sqlx::query_scalar("SELECT coldfront._try_session_lock(hashtextextended('coldfront_compactor:' || $1, 0))")
             .bind(&relation.reference)
@@ -16,7 +16,7 @@ pub async fn work_on(connection: &mut PgConnection, relation: &Relation) -> Resu
     if taken { Ok(()) } else { Err(Error::Busy(relation.to_string())) }
 }
 
-pub async fn done_with(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
+pub async fn unlock_table(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
     sqlx::query("SELECT coldfront._session_unlock(hashtextextended('coldfront_compactor:' || $1, 0))")
         .bind(&relation.reference)
         .execute(connection)

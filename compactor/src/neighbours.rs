@@ -23,7 +23,7 @@ pub fn is_below(url: &str, location: &str) -> bool {
 }
 
 /// A directory that a table uses.
-pub struct Used {
+pub struct TableDirectory {
     table: TableId,
     directory: String,
     /// Whether the table owns all subdirectories too. That is not so for its location, which may contain other tables.
@@ -41,14 +41,14 @@ pub async fn below(work: &Work<'_>, location: &str) -> Result<Vec<String>> {
 pub async fn refuse_shared(work: &Work<'_>, directory: &str) -> Result<()> {
     let all = work.locations.get_or_try_init(|| locations(work)).await?;
     match all.iter().find(|used| used.table != work.relation.id && used.has(directory)) {
-        Some(Used { table, .. }) => {
+        Some(TableDirectory { table, .. }) => {
             Err(Error::Refused(format!("{table} keeps files in {directory} too, so none of them is removed")))
         }
         None => Ok(()),
     }
 }
 
-impl Used {
+impl TableDirectory {
     fn has(&self, directory: &str) -> bool {
         ObjectUrl::parse(&self.directory).identity() == ObjectUrl::parse(directory).identity()
             || (self.is_recursive && is_below(directory, &self.directory))
@@ -56,7 +56,7 @@ impl Used {
 }
 
 /// Returns the directories of all tables in the catalog.
-async fn locations(work: &Work<'_>) -> Result<Vec<Used>> {
+async fn locations(work: &Work<'_>) -> Result<Vec<TableDirectory>> {
     let catalog = &work.catalog;
     let mut loads = futures::stream::iter(catalog.list_tables().await?)
         .map(|table: TableId| async move {
@@ -71,7 +71,7 @@ async fn locations(work: &Work<'_>) -> Result<Vec<Used>> {
     while let Some(found) = loads.try_next().await? {
         let Some((table, TablePlace { location, properties })) = found else { continue };
         let mut add = |directory: &str, is_recursive| {
-            out.push(Used { table: table.clone(), directory: directory.to_owned(), is_recursive })
+            out.push(TableDirectory { table: table.clone(), directory: directory.to_owned(), is_recursive })
         };
         add(&location, false);
         PATH_PROPERTIES.iter().filter_map(|name| properties.get(*name)).for_each(|directory| add(directory, true));
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_place_among_the_files_of_another_table_is_shared() {
-        let used = |directory: &str, is_recursive| Used {
+        let used = |directory: &str, is_recursive| TableDirectory {
             table: TableId { namespace: vec!["n".into()], name: "t".into() },
             directory: directory.into(),
             is_recursive,

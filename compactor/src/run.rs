@@ -1,4 +1,4 @@
-//! `run`: tasks over tables, once. A table that fails does not keep the others from being worked on.
+//! `run` performs the tasks once on each table. The failure of one table does not affect the others.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct Session<'a> {
     pub lake: Lake,
     pub catalog: Arc<Catalog>,
     pub locations: Locations,
-    /// What one task or round has read, the next need not.
+    /// The manifest cache, which tasks and rounds share.
     pub cache: Arc<Cache>,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Session<'a> {
         Ok(Self { settings, connection, lake, catalog, locations: Locations::default(), cache: Arc::default() })
     }
 
-    /// Settings and credentials may have changed since.
+    /// Reloads the lake's settings and credentials.
     pub async fn renew(&mut self) -> Result<()> {
         let lake = lake::read(&mut self.connection).await.map_err(ProgramError::from)?;
         self.locations = Locations::default();
@@ -80,7 +80,7 @@ pub async fn run(args: &Run, settings: &Settings) -> Result<ExitCode> {
             relations.retain(|relation| relation.schema == wanted.schema && relation.table == wanted.name);
             if relations.is_empty() {
                 return Err(Error::usage(format!(
-                    "{name} has no cold part in this database; SELECT * FROM coldfront.tiered_views lists what has"
+                    "{name} has no cold part in this database; SELECT * FROM coldfront.tiered_views lists the tables that do"
                 )));
             }
         }
@@ -95,7 +95,7 @@ pub async fn run(args: &Run, settings: &Settings) -> Result<ExitCode> {
 }
 
 impl Session<'_> {
-    /// Performs tasks on a table; false if one failed.
+    /// Performs tasks on a table. Returns false if any of them failed.
     pub async fn table(
         &mut self,
         relation: &Relation,
@@ -103,9 +103,9 @@ impl Session<'_> {
         args: &PolicyArgs,
         dry_run: bool,
     ) -> Result<bool> {
-        match claim::work_on(&mut self.connection, relation).await {
+        match claim::lock_table(&mut self.connection, relation).await {
             Err(Error::Busy(table)) => {
-                tracing::info!(%table, "another compactor works on it");
+                tracing::info!(%table, "skipping the table while another compactor works on it");
                 return Ok(true);
             }
             other => other?,
@@ -114,7 +114,7 @@ impl Session<'_> {
         for task in tasks {
             ok &= self.task(relation, *task, args, dry_run).await?;
         }
-        claim::done_with(&mut self.connection, relation).await?;
+        claim::unlock_table(&mut self.connection, relation).await?;
         Ok(ok)
     }
 
@@ -122,7 +122,7 @@ impl Session<'_> {
         let began = Instant::now();
         let labels = [("table", relation.to_string()), ("task", task.name().to_owned())];
         ::metrics::counter!(metrics::RUNS_TOTAL, &labels).increment(1);
-        // A rate misses the failure that a series begins with.
+        // Initialise the counter, because `rate()` misses the event that creates a series.
         ::metrics::counter!(metrics::FAILURES_TOTAL, &labels).increment(0);
         let catalog = Arc::clone(&self.catalog);
         let (locations, cache) = (Arc::clone(&self.locations), Arc::clone(&self.cache));

@@ -1,4 +1,4 @@
-//! A table that is worked on: its relation, the way to its catalog and store, and what a task reports.
+//! The context of a task: the relation, access to its catalog and object store, and the outcome to report.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use tokio::sync::OnceCell;
 use crate::compact;
 use crate::db::Relation;
 use crate::error::Result;
-use crate::neighbours::Used;
+use crate::neighbours::TableDirectory;
 use crate::settings::Settings;
 
-/// A head that is not older is tried first: whether it is still the head, the catalog knows.
+/// A commit first tries a head up to this age without reloading it. The catalog rejects it if it is outdated.
 const FRESH: Duration = Duration::from_secs(1);
 
 /// Where the tables of the catalog keep files; read at most once in a run.
-pub type Locations = Arc<OnceCell<Vec<Used>>>;
+pub type Locations = Arc<OnceCell<Vec<TableDirectory>>>;
 
 pub struct Work<'a> {
     pub relation: &'a Relation,
@@ -30,13 +30,13 @@ pub struct Work<'a> {
     pub reader: Arc<Reader>,
     pub jobs: usize,
     pub dry_run: bool,
-    /// What compaction saw last, for the table's statistics.
+    /// The last state that compaction saw, for the table's statistics.
     pub measured: Option<compact::State>,
     /// Snapshot that was loaded last, and when.
     seen: Mutex<Option<(Option<i64>, Instant)>>,
 }
 
-/// What a task did, in words and in numbers.
+/// The summary and the metric increments of a task.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub text: String,
@@ -86,7 +86,7 @@ impl<'a> Work<'a> {
         *self.seen() = Some((head.metadata.current_snapshot_id(), Instant::now()));
     }
 
-    /// Whether a head was loaded a moment ago.
+    /// Whether this head was loaded within [`FRESH`].
     pub fn is_fresh(&self, head: &Loaded) -> bool {
         self.seen().is_some_and(|(id, at)| id == head.metadata.current_snapshot_id() && at.elapsed() < FRESH)
     }
@@ -95,12 +95,13 @@ impl<'a> Work<'a> {
         self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// A connection for a claim. It is not the one that holds the compactor's lock: either may be lost alone.
+    /// Opens a connection for the write lock. It is separate from the one with the compactor's lock, and can fail
+    /// independently.
     pub async fn claims(&self) -> Result<PgConnection> {
         Ok(database::connect(&self.settings.connection, self.settings.lock_wait).await?)
     }
 
-    /// Waits for the table's write claim, but not for ever: other tables have their turn too.
+    /// Takes the table's write lock. The wait is limited, so that other tables are not starved.
     pub async fn claim<'c>(&self, connection: &'c mut PgConnection) -> Result<Claim<'c>> {
         Ok(Claim::take(connection, &self.relation.to_string(), &self.relation.reference).await?)
     }

@@ -1,8 +1,7 @@
-//! A range's rows on their way to Iceberg: read under one snapshot as Arrow, written as Parquet, added in one commit.
+//! Exports a range to Iceberg: reads its rows as Arrow under one snapshot, writes Parquet, and commits once.
 //!
-//! Writers of the table are never held up: those of the heap by nothing here, those of the cold tier only by the claim,
-//! which is held for the commit. Until the commit, files belong to nothing, and whatever fails removes them; after a crash
-//! they are left to the compactor's orphan task.
+//! The export never blocks heap writers, and blocks cold writers only while it holds the write lock for the commit.
+//! Until then the files are unreferenced. A failure removes them, and after a crash the compactor's orphan task does.
 
 mod append;
 mod files;
@@ -26,18 +25,18 @@ use crate::settings::Settings;
 use crate::work::Work;
 
 const WHAT: &str = "exporting to Iceberg";
-/// How often a connection that only waits is used, so that nothing on its way takes it for dead.
+/// How often the idle connection is used, so that firewalls and proxies do not drop it.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// What the workers of an export share.
+/// The state that the workers of an export share.
 struct Export {
     settings: Settings,
     attempt: i64,
-    /// Of the transaction whose snapshot they read.
+    /// The ID of the exported snapshot that all workers read.
     snapshot: String,
     cold: Cold,
     pieces: Mutex<VecDeque<String>>,
-    /// Something failed: the others need not go on.
+    /// Set after a failure to stop the other workers.
     stop: AtomicBool,
 }
 
@@ -55,7 +54,7 @@ impl Export {
     }
 }
 
-/// Exports an attempt's range. Returns the rows.
+/// Exports an attempt's range and returns its row count.
 pub async fn run(work: &mut Work<'_>, attempt: i64) -> Result<u64> {
     let cold = Cold::open(work).await?;
     writable::check(&cold.table.to_string(), &cold.head.metadata)?;
@@ -80,7 +79,7 @@ pub async fn run(work: &mut Work<'_>, attempt: i64) -> Result<u64> {
         pieces: Mutex::new(pieces.into()),
         stop: AtomicBool::new(false),
     });
-    let files = write_watching(&export, workers, &mut transaction).await?;
+    let files = write_with_keepalive(&export, workers, &mut transaction).await?;
     let rows: u64 = files.iter().map(|new| new.file.record_count()).sum();
     failpoint::reach(failpoint::EXPORTING).await;
     if !files.is_empty() {
@@ -97,8 +96,12 @@ pub async fn run(work: &mut Work<'_>, attempt: i64) -> Result<u64> {
     Ok(rows)
 }
 
-/// [`write`], while the transaction with the snapshot is kept alive. Without it, the work is in vain.
-async fn write_watching(export: &Arc<Export>, workers: usize, transaction: &mut PgConnection) -> Result<Vec<NewFile>> {
+/// Runs [`write`] while keeping the snapshot's transaction alive. The export fails if that transaction is lost.
+async fn write_with_keepalive(
+    export: &Arc<Export>,
+    workers: usize,
+    transaction: &mut PgConnection,
+) -> Result<Vec<NewFile>> {
     let mut writing = std::pin::pin!(write(export, workers));
     loop {
         let lost = tokio::select! {
@@ -115,7 +118,7 @@ async fn write_watching(export: &Arc<Export>, workers: usize, transaction: &mut 
     }
 }
 
-/// Reads and writes all pieces. Where one fails, nothing stays.
+/// Exports all pieces. If one fails, all files are removed.
 async fn write(export: &Arc<Export>, workers: usize) -> Result<Vec<NewFile>> {
     let mut running = JoinSet::new();
     for _ in 0..workers {

@@ -1,4 +1,4 @@
-//! Brings rewritten files into the table: validated against the head, under the claim.
+//! Validates rewritten files against the current snapshot and commits them, while holding the write lock.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::work::Work;
 
-/// Commits what is still valid of `ready`, and gives the rest up. Also removes delete files that apply to nothing.
+/// Commits the rewrites in `ready` that are still valid, and discards the rest. Also removes dangling delete files.
 pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>, done: &mut Done) -> Result<()> {
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -22,15 +22,15 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     let mut commits = Commits::new(&catalog, &work.relation.id, &reader);
     let mut is_first = true;
     loop {
-        // The catalog compares: if the head is still the one that was planned from, it need not be read again.
+        // Try a recently loaded head without reloading it. The catalog rejects the commit if it is outdated.
         if !std::mem::take(&mut is_first) || !work.is_fresh(&state.head) {
             let head = work.load().await?;
             state.follow(work, head).await?;
         }
-        // Commits of the same plan may have come in between, and others before those.
+        // Always validate, because both our own and other commits may have happened since planning.
         let (valid, invalid) = split(state, ready);
         ready = valid;
-        give_up(work, invalid, done).await;
+        discard(work, invalid, done).await;
         let gone: HashSet<&str> =
             ready.iter().flat_map(|r| &r.bin.inputs).map(|input| input.file.path.as_str()).collect();
         let added: Vec<_> = ready.iter().map(|r| (Arc::clone(&r.bin.partition), r.sequence)).collect();
@@ -52,9 +52,9 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
                 return state.follow(work, head).await;
             }
             Err(error) => {
-                // Where the catalog did not say no, the files may be part of the table.
+                // Unless the catalog rejected the commit, the files may be part of the table.
                 if !matches!(&error, Error::Lake(answer) if !answer.is_refusal()) {
-                    give_up(work, ready, done).await;
+                    discard(work, ready, done).await;
                 }
                 return Err(error);
             }
@@ -62,9 +62,9 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     }
 }
 
-/// A bin is valid while all its files are live and the deletes that were applied when it was rewritten are still there, as
-/// they are not after a rollback; of position deletes, no others may have come. Equality deletes that came later have a
-/// higher sequence number than the rewritten file gets, and still apply to it.
+/// Splits rewrites into valid and invalid ones. A rewrite is valid if all its input files are live, the deletes that it
+/// applied still exist (a rollback removes them), and no position deletes have been added. Later equality deletes have
+/// a higher sequence number than the new file, so they still apply to it.
 fn split(state: &State, ready: Vec<Ready>) -> (Vec<Ready>, Vec<Ready>) {
     let live: HashSet<&str> = state.view.data.iter().map(|file| file.path.as_str()).collect();
     ready.into_iter().partition(|ready| {
@@ -104,12 +104,12 @@ fn change(state: &State, ready: &[Ready], removed: HashSet<String>) -> Change {
     }
 }
 
-async fn give_up(work: &Work<'_>, ready: Vec<Ready>, done: &mut Done) {
+async fn discard(work: &Work<'_>, ready: Vec<Ready>, done: &mut Done) {
     done.given_up += ready.len() as u64;
     let urls: Vec<String> =
         ready.iter().flat_map(|ready| &ready.files).map(|file| file.file_path().to_owned()).collect();
     if let Err(error) = work.catalog.stores().remove(&urls).await {
-        tracing::debug!(%error, "left given up files to the orphan pass");
+        tracing::debug!(%error, "could not remove discarded files; leaving them to the orphan task");
     }
 }
 

@@ -17,7 +17,7 @@ use super::observe::Commits;
 use super::problem::Problems;
 use super::purge::Purges;
 use super::store::upstream::Upstream;
-use super::table_uuid::BoundTables;
+use super::table_uuid::ExpectedUuids;
 use crate::metrics;
 
 /// Bytes of randomness in a token.
@@ -32,7 +32,7 @@ pub struct Entry {
     pub problems: Problems,
     pub purges: Purges,
     pub heads: Heads,
-    pub bound: BoundTables,
+    pub bound: ExpectedUuids,
     pub missing: MissingNamespaces,
 }
 
@@ -86,7 +86,7 @@ impl Registry {
             commits: Commits::default(),
             purges: Purges::default(),
             heads: Heads::new(head_age),
-            bound: BoundTables::default(),
+            bound: ExpectedUuids::default(),
             missing: MissingNamespaces::default(),
         });
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);

@@ -10,9 +10,9 @@ use super::table::{TableKey, key};
 
 /// The uuid that PostgreSQL expects, by table.
 #[derive(Default)]
-pub struct BoundTables(Mutex<HashMap<TableKey, String>>);
+pub struct ExpectedUuids(Mutex<HashMap<TableKey, String>>);
 
-impl BoundTables {
+impl ExpectedUuids {
     /// Records the UUIDs that a backend sends before a request.
     pub fn tell(&self, tables: Vec<Bound>) {
         let mut known = self.lock();
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn only_another_uuid_is_another_table() {
-        let bound = BoundTables::default();
+        let bound = ExpectedUuids::default();
         let tell = |uuid: Option<&str>| {
             bound.tell(vec![Bound { table: TableRef::new("a.b", "t"), uuid: uuid.map(str::to_owned) }]);
         };

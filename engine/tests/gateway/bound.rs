@@ -1,4 +1,4 @@
-//! A catalog that has another table of a relation's name.
+//! Tests that a table with the expected name but a different UUID is rejected.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A catalog that refuses, loses or delays: what is repeated, what is reported.
+//! Tests retries and error reports when the catalog rejects, drops or delays requests.
 
 use std::net::TcpListener;
 use std::sync::mpsc;

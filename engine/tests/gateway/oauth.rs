@@ -1,4 +1,4 @@
-//! Tokens from an OAuth2 endpoint: fetched once, renewed when refused, never shown.
+//! Tests that OAuth2 tokens are fetched once, renewed when rejected, and never exposed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;

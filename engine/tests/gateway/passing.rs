@@ -1,4 +1,4 @@
-//! What passes the gateway, and in what shape.
+//! Tests how the gateway forwards and rewrites requests and responses.
 
 use std::time::Duration;
 

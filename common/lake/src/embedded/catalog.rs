@@ -1,4 +1,5 @@
-//! The embedded lake in the place of a REST catalog: files of a directory, and a table of PostgreSQL that says which count.
+//! Presents the embedded lake as a catalog to the programs. Metadata files are in the warehouse, and a PostgreSQL table
+//! points to the current ones.
 
 use std::sync::Arc;
 
@@ -10,10 +11,10 @@ use iceberg::{TableRequirement, TableUpdate};
 use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 
-/// Which metadata file each table has, as PostgreSQL says.
+/// The current metadata location of each table, as stored in PostgreSQL.
 pub trait Pointers: Send + Sync {
     fn get<'a>(&'a self, table: &'a TableId) -> BoxFuture<'a, Result<Option<String>>>;
-    /// Puts `to` where `from` still stands, and waits until that is on disk; false if something else stands there.
+    /// Durably swaps the location `from` for `to`. Returns false if the current location is not `from`.
     fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool>>;
     fn tables(&self) -> BoxFuture<'_, Result<Vec<TableId>>>;
 }
@@ -28,18 +29,18 @@ impl Embedded {
         Self { files: Arc::new(Files::of(stores)), pointers }
     }
 
-    /// What a REST catalog answers to loading a table.
+    /// Loads a table, and returns the response that a REST catalog would send.
     pub async fn load(&self, table: &TableId) -> Result<Vec<u8>> {
-        let at = self.place(table).await?;
+        let at = self.metadata_location(table).await?;
         let (files, location) = (self.files.clone(), at.clone());
         let metadata = run(table, move || files.read(&location)).await?;
-        Ok(answer(&at, &metadata))
+        Ok(response(&at, &metadata))
     }
 
     /// As [`Self::load`], for a caller that needs only the table's location and properties. If the metadata file is lost or outside
     /// the warehouse, the location is derived from its path, so that one broken table does not stop the maintenance of the others.
     pub async fn load_location(&self, table: &TableId) -> Result<Vec<u8>> {
-        let at = self.place(table).await?;
+        let at = self.metadata_location(table).await?;
         let (files, location) = (self.files.clone(), at.clone());
         let metadata = run(table, move || match files.read(&location) {
             Ok(content) if serde_json::from_slice::<serde::de::IgnoredAny>(&content).is_ok() => Ok(content),
@@ -51,17 +52,17 @@ impl Embedded {
                 Ok(serde_json::json!({"location": location, "properties": {}}).to_string().into_bytes())
             }
         });
-        Ok(answer(&at, &metadata.await?))
+        Ok(response(&at, &metadata.await?))
     }
 
-    /// What a REST catalog answers to a commit. Nothing is ever half committed: PostgreSQL's table has the new name or not.
+    /// Commits a change, and returns the response that a REST catalog would send. The pointer swap makes it atomic.
     pub async fn commit(
         &self,
         table: &TableId,
         requirements: &[TableRequirement],
         updates: &[TableUpdate],
     ) -> Result<Vec<u8>> {
-        let from = self.place(table).await?;
+        let from = self.metadata_location(table).await?;
         let (files, name, at) = (self.files.clone(), table.to_string(), from.clone());
         let (requirements, updates) = (requirements.to_vec(), updates.to_vec());
         let Next { location: to, content, .. } = run(table, move || {
@@ -73,7 +74,7 @@ impl Embedded {
         .await?;
         let what = table.to_string();
         match self.pointers.set(table, &from, &to).await {
-            Ok(true) => Ok(answer(&to, &content)),
+            Ok(true) => Ok(response(&to, &content)),
             Ok(false) => {
                 let files = self.files.clone();
                 let forget = move || {
@@ -84,20 +85,20 @@ impl Embedded {
                 Err(LakeError::Conflict { what })
             }
             Err(error) => match self.pointers.get(table).await {
-                Ok(Some(now)) if now == to => Ok(answer(&to, &content)),
-                // The server may still be at it.
+                Ok(Some(now)) if now == to => Ok(response(&to, &content)),
+                // The server may still be executing the update.
                 _ => Err(LakeError::InDoubt { what, cause: error.to_string() }),
             },
         }
     }
 
-    async fn place(&self, table: &TableId) -> Result<String> {
+    async fn metadata_location(&self, table: &TableId) -> Result<String> {
         let (what, said) = (table.to_string(), "it was dropped".to_owned());
         self.pointers.get(table).await?.ok_or(LakeError::NotFound { at: "PostgreSQL".to_owned(), what, said })
     }
 }
 
-/// Reads and syncs files away from the threads that wait for the network.
+/// Runs blocking file I/O outside the runtime's worker threads.
 async fn run<T: Send + 'static>(
     table: &TableId,
     work: impl FnOnce() -> crate::embedded::Result<T> + Send + 'static,
@@ -109,7 +110,7 @@ async fn run<T: Send + 'static>(
     })
 }
 
-fn answer(location: &str, metadata: &[u8]) -> Vec<u8> {
+fn response(location: &str, metadata: &[u8]) -> Vec<u8> {
     let head = format!("{{\"metadata-location\":{},\"metadata\":", serde_json::json!(location));
     [head.as_bytes(), metadata, b"}"].concat()
 }

@@ -1,4 +1,4 @@
-//! Makes the next metadata file of a table out of what a commit says, and sees to it that everything is on disk.
+//! Applies a commit to a table's metadata, writes the next metadata file, and makes the commit's files durable.
 
 use std::collections::BTreeSet;
 
@@ -10,27 +10,27 @@ use crate::embedded::layout::METADATA_PATH;
 use crate::embedded::{Error, Files, Result};
 use crate::{LakeError, manifest};
 
-/// A metadata file that was written. It does not count yet.
+/// A metadata file that has been written but not yet committed.
 pub struct Next {
     pub location: String,
     pub content: Vec<u8>,
     pub written: Vec<Written>,
 }
 
-/// A new snapshot: where its list of manifests is.
+/// A new snapshot and the location of its manifest list.
 pub struct Written {
     manifest_list: String,
     snapshot: i64,
 }
 
 impl Files {
-    /// A metadata file, whole.
+    /// Reads and parses a metadata file.
     pub fn metadata(&self, location: &str) -> Result<TableMetadata> {
         let text = self.read(location)?;
         serde_json::from_slice(&text).map_err(|e| Error::Broken(format!("{location} cannot be read: {e}")))
     }
 
-    /// Writes the metadata file that follows `from`. A table that is being made has none, and is `staged` instead.
+    /// Writes the metadata file that follows `from`. A new table starts from `staged` instead.
     pub fn write_next(
         &self,
         table: &str,
@@ -64,8 +64,8 @@ impl Files {
         Ok(Next { location, content, written })
     }
 
-    /// Waits until metadata files and everything that new snapshots refer to are on disk: what is told to be committed survives
-    /// a power cut. Returns the names of the files.
+    /// Syncs the metadata files and all files that the new snapshots add, so that an acknowledged commit survives a
+    /// power failure. Returns their locations.
     pub fn sync_commit(&self, written: &[Written], metadata: impl Iterator<Item = String>) -> Result<BTreeSet<String>> {
         let mut files: BTreeSet<String> = metadata.collect();
         for snapshot in written {

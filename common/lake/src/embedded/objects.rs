@@ -46,7 +46,7 @@ impl Objects {
         self.runtime.block_on(work).map_err(|error| {
             let LakeError::Store { action, what, error } = error else { return Error::Refused(error.to_string()) };
             let (store, reason) = (self.stores.describe(&what), reason(&error));
-            let what = format!("cannot {action} {what} in the warehouse");
+            let what = format!("could not {action} {what} in the warehouse");
             match classify(&error) {
                 ErrorKind::Credentials | ErrorKind::Forbidden => {
                     Error::Denied(format!("{what}: the object store rejected the credentials: {reason}"))
