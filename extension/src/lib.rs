@@ -65,6 +65,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
         .raise();
     }
     // Otherwise RUST_BACKTRACE in the server's environment would add stack frames to the errors that users see.
+    // SAFETY: the postmaster has a single thread.
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     gucs::init();
     server_identity::init();

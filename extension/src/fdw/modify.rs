@@ -1,5 +1,5 @@
-//! Execution of INSERT, UPDATE, DELETE and COPY FROM: each row goes to the lake ([`RowSender`]) or, on the write path `wal`,
-//! to the relation's delta ([`crate::delta`]).
+//! Execution of INSERT, UPDATE, DELETE and COPY FROM: each row goes to the lake ([`RowSender`]) or, on the write path
+//! `wal`, to the relation's delta ([`crate::delta`]).
 
 use std::{cell::RefCell, rc::Rc};
 

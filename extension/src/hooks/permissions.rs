@@ -1,8 +1,9 @@
-//! Keeps `pg_read_all_data` away from the lake's credentials, and `pg_write_all_data` away from the extension's own tables.
+//! Keeps `pg_read_all_data` away from the lake's credentials, and `pg_write_all_data` away from the extension's own
+//! tables.
 //!
-//! PostgreSQL gives these roles privileges on every relation, and REVOKE cannot take them away. The keys of the store allow
-//! writes, however, and a changed row of the catalog or of a delta corrupts a table. On these relations a member therefore needs
-//! the same explicit privileges as any other role.
+//! PostgreSQL gives these roles privileges on every relation, and REVOKE cannot take them away. The keys of the store
+//! allow writes, however, and a changed row of the catalog or of a delta corrupts a table. On these relations a member
+//! therefore needs the same explicit privileges as any other role.
 
 use coldfront_core::sqlstate;
 use pgrx::{PgList, pg_guard, pg_sys};

@@ -31,7 +31,8 @@ pub unsafe extern "C-unwind" fn would_scroll_on_heap(query: *mut pg_sys::Query) 
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn allow_scrolling(planned: *mut pg_sys::PlannedStmt) {
-    // SAFETY: the plan is complete. A Material node does not project, so its target list only describes the columns of its input.
+    // SAFETY: the plan is complete. A Material node does not project, so its target list only describes the columns of
+    // its input.
     unsafe {
         let plan = (*planned).planTree;
         if pg_sys::ExecSupportsBackwardScan(plan)

@@ -118,8 +118,9 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         if !pushed.keeps_order {
             (*query).sortClause = std::ptr::null_mut();
         }
-        // The original could not be pulled up into its parent, where a constant column might be folded into an expression that
-        // fails. Without row marks, this flag has no other effect, and the parent's conditions are still pushed into the query.
+        // The original could not be pulled up into its parent, where a constant column might be folded into an
+        // expression that fails. Without row marks, this flag has no other effect, and the parent's conditions are
+        // still pushed into the query.
         let targets = node::members::<pg_sys::TargetEntry>(pushed.targets);
         (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known((*entry).expr.cast()));
         if is_fence && (*query).limitOffset.is_null() {

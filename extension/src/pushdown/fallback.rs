@@ -73,7 +73,8 @@ pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut 
     }
 }
 
-/// A set operation cannot have a target list of its own, so it becomes a subquery. `columns` is changed to refer to that.
+/// A set operation cannot have a target list of its own, so it becomes a subquery. `columns` is changed to refer to
+/// that.
 unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> *mut pg_sys::Query {
     // SAFETY: the columns of a set operation refer to its leftmost branch, by the positions of its result.
     unsafe {
@@ -108,8 +109,9 @@ pub struct Fallback {
 }
 
 impl Fallback {
-    /// Plans the query and starts its executor. `user` is the role that started the statement, which need not be the one that
-    /// fetches from its cursor. `is_custom` says whether the statement was planned with the values of its parameters.
+    /// Plans the query and starts its executor. `user` is the role that started the statement, which need not be the
+    /// one that fetches from its cursor. `is_custom` says whether the statement was planned with the values of its
+    /// parameters.
     ///
     /// # Safety
     /// `query` was made by [`query`], for a scan of the running executor `estate`.
@@ -120,8 +122,8 @@ impl Fallback {
         user: pg_sys::Oid,
         is_custom: bool,
     ) -> Self {
-        // SAFETY: the outer plan holds the locks on the query's relations. Everything is allocated in its executor's context, and
-        // the resources belong to its owner, which releases them after an error.
+        // SAFETY: the outer plan holds the locks on the query's relations. Everything is allocated in its executor's
+        // context, and the resources belong to its owner, which releases them after an error.
         let executor = unsafe {
             PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                 let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
@@ -151,7 +153,8 @@ impl Fallback {
     /// # Safety
     /// `slot` is the scan's empty virtual slot.
     pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
-        // SAFETY: a row of the plan begins with the scan's columns, and its values stay valid until the next row is read.
+        // SAFETY: a row of the plan begins with the scan's columns, and its values stay valid until the next row is
+        // read.
         unsafe {
             let mut context = PgMemoryContexts::For((*(*self.executor).estate).es_query_cxt);
             let row = context.switch_to(|_| pg_sys::ExecProcNode((*self.executor).planstate));
