@@ -1,4 +1,4 @@
-//! Maintains `coldfront.delta_base`: the Iceberg snapshots in which writers found the rows that a delta names by position.
+//! Maintains `coldfront.delta_base`, which lists the Iceberg snapshots that the row positions in a delta refer to.
 //!
 //! A base is committed no later than the changes that rely on it, and the drain of those changes deletes it. `None` stands for an
 //! unknown snapshot. The table is missing until the extension is updated from release 0.2.0; no base is known then.
@@ -9,7 +9,8 @@ use pgrx::{IntoDatum, pg_sys};
 use super::read;
 use crate::pg::catalog;
 
-/// Bases of one table beyond which an unknown one stands for all others. Statements that change no row add bases too.
+/// Maximum number of bases per table; further ones are recorded as unknown. Even a statement that changes no row adds a
+/// base.
 const BASES_MAX: usize = 100;
 
 /// The bases of the changes that a snapshot sees.

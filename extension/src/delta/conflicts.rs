@@ -1,5 +1,5 @@
-//! Finds the changes in a delta that conflict with another program's commit: the row that they name by file and position is no
-//! longer there. `coldfront.set_aside_conflicts()` removes them.
+//! Finds the changes in a delta that conflict with another program's commit, because the row that they identify by file
+//! and position no longer exists. `coldfront.set_aside_conflicts()` removes them.
 
 use arrow_array::{cast::AsArray, types::Int64Type};
 use coldfront_core::{frame::Scope, quote, sqlstate};
@@ -14,7 +14,7 @@ use crate::{
     pg::{index, interrupts},
 };
 
-/// Whether a snapshot sees any change of a row of the files. The partial index answers that without reading the added rows.
+/// Whether a snapshot sees any change to a row in a data file. Uses the partial index to avoid reading inserted rows.
 ///
 /// # Safety
 /// `snapshot` is registered.
@@ -33,8 +33,9 @@ pub unsafe fn are_possible(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bo
     }
 }
 
-/// Returns the numbers of the changes whose rows `source`, a table in engine SQL, lacks. Changes in `verified` are skipped, and
-/// those whose rows are found are added to it. The engine is not asked if there is nothing to verify.
+/// Returns the numbers of the changes whose rows are missing from `source`, a table expression in engine SQL. Changes
+/// in `verified` are skipped, and those whose rows are found are added to it. No query runs if there is nothing to
+/// verify.
 ///
 /// # Safety
 /// `snapshot` is registered.

@@ -1,5 +1,5 @@
-//! A lake that has rows which still wait in a delta, since it was drained by a server whose transactions this one has not seen: a
-//! standby has yet to replay them, and a copy of the database, or one that was restored to an older state, never will.
+//! Detects that rows in a delta have already been drained by another server. A standby has yet to replay that drain; a
+//! copy of the database, or one restored to an earlier state, never will.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{pg_extern, pg_sys};
@@ -14,10 +14,10 @@ use crate::{
     txn::joint::{self, Change},
 };
 
-/// After the newest state of a table with a delta was opened.
+/// Fails if the lake is ahead of the delta. Call this after opening the table's latest state.
 ///
 /// # Errors
-/// 40001 on a standby; 55000.
+/// 40001 on a standby, otherwise 55000.
 ///
 /// # Safety
 /// `snapshot` is an MVCC snapshot.
@@ -38,53 +38,53 @@ pub unsafe fn refuse_ahead(
     // SAFETY: the snapshot is an MVCC snapshot.
     match unsafe { joint::sees_drain(table, by, snapshot) }? {
         true => Ok(()),
-        false => Err(joint::serialization_failure("This standby has yet to replay that.")),
+        false => Err(joint::serialization_failure("This standby has not replayed that transaction yet.")),
     }
 }
 
-/// For readers: looks once as long as the server runs, and then goes by what drains find.
+/// The check for readers. Once it has passed, it is not repeated until a restart, or until a drain detects divergence.
 fn refuse_copy(table: &TableRef, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<()> {
-    if shmem::is_level(delta) { Ok(()) } else { refuse_drained_elsewhere(table, foreign_table, delta) }
+    if shmem::is_in_sync(delta) { Ok(()) } else { refuse_drained_elsewhere(table, foreign_table, delta) }
 }
 
-/// Before a drain, which would bring rows to the lake a second time: also where original and copy go on side by side, and the other
-/// one was first.
+/// Prevents a drain from writing rows to the lake twice. This also covers an original and a copy that run side by side,
+/// if the other one drained first.
 pub(super) fn refuse_drained_elsewhere(table: &TableRef, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<()> {
-    // Among several servers each drain is part of a COMMIT, and they know each other.
-    if gucs::node().is_some() && shmem::is_level(delta) {
+    // In a mesh, each drain is part of a COMMIT, and the servers coordinate with each other.
+    if gucs::node().is_some() && shmem::is_in_sync(delta) {
         return Ok(());
     }
     if unknown_drain(table)?.is_some() && read::has(delta, |_| true) {
-        shmem::set_level(delta, false);
+        shmem::set_in_sync(delta, false);
         let relation = catalog::cold_table(foreign_table).relation;
         return Err(Error::Refused {
             sqlstate: sqlstate::NOT_IN_PREREQUISITE_STATE,
-            message: format!("coldfront: rows of {relation} that wait here for the lake are there already"),
+            message: format!("coldfront: undrained rows of {relation} are already in the lake"),
             detail: Some(
                 "This database is a copy, or was restored to an older state, and another server has drained the relation since."
                     .into(),
             ),
             hint: Some(
-                "Recover the server up to the end of its WAL. If it takes the place of the other one, coldfront.take_over() puts \
-                 these rows aside and goes on from the lake."
+                "Recover the server up to the end of its WAL. If it replaces the other server, call \
+                 coldfront.take_over() to set these rows aside and continue from the lake's state."
                     .into(),
             ),
         });
     }
-    shmem::set_level(delta, true);
+    shmem::set_in_sync(delta, true);
     Ok(())
 }
 
-/// The last drain that the lake has, if it is not one of this database.
+/// Returns the transaction ID of the lake's latest drain if this database did not perform it.
 fn unknown_drain(table: &TableRef) -> Result<Option<i64>> {
     // The embedded lake is part of the database.
     if embedded::is_used() {
         return Ok(None);
     }
-    // The property without a number may be that of another server, from before they joined each other.
+    // The property without a node number may have been set by another server before the mesh was formed.
     let last = match drain::last_of(table, query::rows_now, &[drain::property()]) {
         Ok(last) => last.map(|(by, _)| by),
-        // This transaction makes the table.
+        // The current transaction is creating the table.
         Err(error) if error.sqlstate() == sqlstate::UNDEFINED_TABLE => None,
         Err(error) => return Err(error),
     };
@@ -92,13 +92,13 @@ fn unknown_drain(table: &TableRef) -> Result<Option<i64>> {
     Ok(last.filter(|by| !known.contains(by)))
 }
 
-/// Whether rows that wait in a delta are in the lake already.
+/// Whether the lake contains a drain that this database does not know about.
 #[pg_extern]
 fn _is_behind(table_ref: &str) -> bool {
     unknown_drain(&registry::parse_table_ref(table_ref)).or_raise().is_some()
 }
 
-/// Takes the last drain that the lake has for one of this database.
+/// Records the lake's latest drain as if this database had performed it.
 #[pg_extern]
 fn _catch_up(table_ref: &str) {
     let table = registry::parse_table_ref(table_ref);

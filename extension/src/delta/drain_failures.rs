@@ -1,32 +1,33 @@
-//! Drains of a delta that fail one after the other: since when, why, and when to say so again.
+//! Tracks consecutive drain failures of a delta, and limits how often they are logged.
 
-/// Longest account of a cause, in bytes. It lives in shared memory.
+/// Maximum length in bytes of the error text, which is kept in shared memory.
 const CAUSE_MAX: usize = 600;
-/// For how long those who wait for the lake put up with what may pass, in microseconds.
-const PATIENCE_US: i64 = 30_000_000;
-/// The log is told at least so often.
-const SILENCE_MAX_US: i64 = 3_600_000_000;
+/// How long a COMMIT that waits for the lake tolerates transient failures, in microseconds.
+const GRACE_PERIOD_US: i64 = 30_000_000;
+/// Maximum interval between log messages, in microseconds.
+const LOG_INTERVAL_MAX_US: i64 = 3_600_000_000;
 
 #[derive(Clone, Copy)]
-pub struct Failing {
-    /// How many there were.
+pub struct DrainFailures {
+    /// Number of consecutive failures.
     pub drains: i64,
-    /// When the first of them failed.
+    /// Time of the first failure.
     pub since: i64,
-    /// When the log had one of them last.
-    told: i64,
+    /// Time at which a failure was last logged.
+    logged_at: i64,
     length: usize,
     cause: [u8; CAUSE_MAX],
 }
 
-impl Default for Failing {
+impl Default for DrainFailures {
     fn default() -> Self {
-        Self { drains: 0, since: 0, told: 0, length: 0, cause: [0; CAUSE_MAX] }
+        Self { drains: 0, since: 0, logged_at: 0, length: 0, cause: [0; CAUSE_MAX] }
     }
 }
 
-impl Failing {
-    /// Notes one more. Returns whether the log should have it: the first, and then each time that they last twice as long.
+impl DrainFailures {
+    /// Records a failure and returns whether to log it. The first is logged, and then one whenever the outage has
+    /// doubled in length.
     pub fn add(&mut self, now: i64, cause: &str) -> bool {
         if self.drains == 0 {
             self.since = now;
@@ -34,15 +35,16 @@ impl Failing {
         self.drains += 1;
         self.length = cause.floor_char_boundary(CAUSE_MAX);
         self.cause[..self.length].copy_from_slice(&cause.as_bytes()[..self.length]);
-        let is_news = self.drains == 1 || now - self.told >= (self.told - self.since).min(SILENCE_MAX_US);
-        if is_news {
-            self.told = now;
+        let should_log =
+            self.drains == 1 || now - self.logged_at >= (self.logged_at - self.since).min(LOG_INTERVAL_MAX_US);
+        if should_log {
+            self.logged_at = now;
         }
-        is_news
+        should_log
     }
 
-    pub fn is_lasting(&self, now: i64) -> bool {
-        now - self.since >= PATIENCE_US
+    pub fn is_persistent(&self, now: i64) -> bool {
+        now - self.since >= GRACE_PERIOD_US
     }
 
     pub fn cause(&self) -> String {

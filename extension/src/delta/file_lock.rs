@@ -1,4 +1,4 @@
-//! Locks on rows of the lake's files, which have no tuple header to hold one.
+//! Locks on rows in data files, which have no tuple header to store a lock in.
 //!
 //! They are tuple locks in PostgreSQL's lock manager. SELECT FOR UPDATE and FOR SHARE keep theirs until the transaction ends. A
 //! writer holds one only until it has added a row to the delta, which carries all locks from then on.
@@ -36,7 +36,7 @@ impl<'a> FileLock<'a> {
         pg_sys::ItemPointerData { ip_blkid, ip_posid: self.hash as u16 | 0x8000 }
     }
 
-    /// Waits for the lock. Returns false, without holding it, if a row of the delta has replaced the row of the files.
+    /// Waits for the lock. Returns false, without holding it, if a delta row has replaced the row in the data file.
     pub fn acquire(&self) -> bool {
         // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
         unsafe {
@@ -46,7 +46,7 @@ impl<'a> FileLock<'a> {
                 dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
                 let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {
                     let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
-                    tombstones::is_named(self.delta, index, &raw mut dirty, self.file, self.position)
+                    tombstones::is_replaced(self.delta, index, &raw mut dirty, self.file, self.position)
                 });
                 if !is_replaced {
                     return true;

@@ -1,4 +1,4 @@
-//! Row locks of SELECT FOR UPDATE and its kin.
+//! Row locks for SELECT FOR UPDATE and the other locking clauses.
 
 use std::collections::HashSet;
 
@@ -7,11 +7,11 @@ use pgrx::pg_sys;
 use super::{Found, Writer};
 use crate::{engine::rowid, error::Result, pg::expressions};
 
-/// Locks the rows that a scan delivers. If the lock manager has no room for a row of the files, the row is copied to the
-/// delta, which locks it exclusively.
+/// Locks the rows that a scan returns. If the lock manager has no room for a row in a data file, the row is copied to
+/// the delta, which locks it exclusively.
 pub struct Locker {
     writer: Writer,
-    /// A scan may deliver a row again.
+    /// Rows that are already locked. A scan can return the same row more than once.
     locked: HashSet<u64>,
 }
 
@@ -33,13 +33,13 @@ impl Locker {
         self.writer.close();
     }
 
-    /// Locks the row in the scan's slot, and puts there what it is now. False if it is gone, or does not meet the scan's
-    /// conditions any more.
+    /// Locks the row in the scan's slot and replaces it with its latest version. Returns false if the row was deleted
+    /// or no longer satisfies the scan's quals.
     ///
     /// # Safety
-    /// `node` is a running scan of the foreign table that has delivered a row with all of its columns.
+    /// `node` is a running scan of the foreign table that has returned a row with all of its columns.
     pub unsafe fn lock(&mut self, node: *mut pg_sys::ForeignScanState) -> Result<bool> {
-        // SAFETY: the caller's promise.
+        // SAFETY: the scan is running, so its executor state is valid and its slot holds a complete row.
         unsafe {
             let row = (*node).ss.ss_ScanTupleSlot;
             let id = rowid::from_item_pointer(&raw const (*row).tts_tid);

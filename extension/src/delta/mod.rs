@@ -1,28 +1,29 @@
-//! The write path `wal`: a cold relation is its Iceberg files and a delta, a small heap table with the rows that were
-//! written lately.
+//! The write path `wal`, on which a cold table consists of its Iceberg data files and a delta: a small heap table that
+//! holds recent changes.
 //!
-//! * **Where.** The delta of the foreign table `coldfront_cold.x` is `coldfront_delta.x`; a relation is on this path as long
-//!   as it has one. It has three columns of its own in front (`rowid`, `filename`, `file_row_number`, names that no cold
-//!   relation may use), then those of the foreign table, found by name.
-//! * **Writes** are rows of the delta and nothing else ([`writer`]): PostgreSQL's own transaction, with savepoints and many
-//!   writers at once. A row of the files is changed or deleted by a row of the delta that names it by file and position. Each
-//!   row is converted as if it went to the lake, so that none can block a drain.
-//! * **Reads** take the files in the state that belongs to their snapshot, without the rows that the delta names, and the rows
-//!   of the delta: behind those of the files ([`read`]), or with the query where the engine aggregates ([`overlay`]). Who looks
-//!   for rows to change them asks about each one that the files have ([`tombstones`]).
-//! * **Positions** have to stay as long as somebody may use them. Who changes or locks rows shares a lock from the beginning
-//!   of the statement to the end of the transaction ([`crate::txn::lock_rows`]); a drain has it to itself.
-//!   Other programs do not take that lock, so each read verifies that the positions are still valid ([`read_check`]).
-//! * **A drain** ([`drain`]) moves what has gathered, in one transaction: the rows leave the delta, and one Iceberg commit
-//!   brings them to the files, with their numbers in a property of the table. If PostgreSQL fails after the lake has
-//!   committed, a row of `coldfront.joint_commit` stands that says so ([`crate::txn::joint`]): readers stay with the state
-//!   before, and the next drain takes out of the delta what the lake says it has.
-//! * **Copies** of the database, and servers that were restored to an older state, have rows that the original has drained
-//!   since, and are refused the relation until somebody decides ([`divergence`]).
-//! * **Several servers** ([`crate::mesh`]) have a delta each. Added rows wait in it as ever; who changes rows has its turn among
-//!   the writers of all servers, and drains with its COMMIT, so that no delta names rows that another server may change.
-//! * **When** to drain follows from the age of the rows, and from what has [`shmem`]: many rows, or somebody who waits for
-//!   the lake in COMMIT ([`commit_wait`]).
+//! * **Layout.** The delta of the foreign table `coldfront_cold.x` is `coldfront_delta.x`, and a table uses this path
+//!   if and only if it has a delta. The delta starts with three internal columns (`rowid`, `filename` and
+//!   `file_row_number`, which are reserved names). The foreign table's columns follow and are matched by name.
+//! * **Writes** touch only the delta ([`writer`]), so PostgreSQL provides transactions, savepoints and concurrency. A
+//!   row in a data file is updated or deleted by a delta row that identifies it by file and position. Every row is
+//!   converted to its Iceberg types when it is written, so that an invalid value cannot block a drain.
+//! * **Reads** scan the data files that match their snapshot, skip the rows that the delta replaces, and add the
+//!   delta's rows. These are returned last ([`read`]), or sent with the query if the engine aggregates ([`overlay`]). A
+//!   scan for UPDATE or DELETE instead looks up each row that it finds in the delta ([`tombstones`]).
+//! * **Positions** must remain valid while they are in use. A statement that changes or locks rows first takes a shared
+//!   lock until the end of the transaction ([`crate::txn::lock_rows`]), which a drain takes exclusively. Other programs
+//!   do not take that lock, so each read verifies that the positions are still valid ([`read_check`]).
+//! * **A drain** ([`drain`]) deletes the delta's rows in one transaction and applies them in one Iceberg commit, which
+//!   records their numbers in a table property. If PostgreSQL fails after the lake has committed, a row remains in
+//!   `coldfront.joint_commit` ([`crate::txn::joint`]). Readers then keep using the previous state, and the next drain
+//!   deletes the rows listed in the property without applying them again.
+//! * **Copies** of the database, and servers restored to an earlier state, can hold rows that the original has since
+//!   drained. They cannot use the table until an administrator intervenes ([`divergence`]).
+//! * **In a mesh** ([`crate::mesh`]), each server has its own delta. Inserted rows are buffered as usual. A transaction
+//!   that updates or deletes rows takes the mesh-wide write lock and drains at COMMIT, so that no delta refers to rows
+//!   that another server could change.
+//! * **Scheduling** depends on the age of the rows and on the state in [`shmem`]. A drain starts early if the delta is
+//!   large or a COMMIT is waiting for it ([`commit_wait`]).
 
 pub mod base_snapshots;
 pub mod commit_wait;
@@ -56,19 +57,19 @@ pub use lock::Locker;
 pub use overlay::{Overlay, Source};
 pub use read::Rows;
 pub use read_check::ReadCheck;
-pub use report::{state, tell};
+pub use report::{collect_metrics, send_metrics};
 pub use tombstones::Tombstones;
 pub use writer::{Found, Writer};
 
 const SCHEMA: &str = "coldfront_delta";
-/// Columns of a delta that are not the relation's: the row's number, and the row of the files that it stands for, if any.
+/// Number of internal columns in a delta: the row number, and the file and position of the replaced row, if any.
 const OWN_COLUMNS: usize = 3;
 const FILE: usize = 1;
 const POSITION: usize = 2;
 /// Columns of a delta's unique index.
 const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 
-/// A transaction has committed what it wrote and drained. Cannot fail.
+/// Publishes the writes and drains of a committed transaction in shared memory. Cannot fail.
 pub fn committed(transaction: &Transaction) {
     if !transaction.delta_writes().is_empty() {
         shmem::committed(transaction.delta_writes());
@@ -78,10 +79,10 @@ pub fn committed(transaction: &Transaction) {
     transaction.drains().iter().for_each(shmem::end);
 }
 
-/// Nothing is urgent about deltas that have no rows, or are gone, and nobody waits for them any more.
+/// Clears the drain requests of deltas that are empty or have been dropped, which releases their waiters.
 pub fn forget_empty() {
     for delta in shmem::urgent_here() {
-        // Before the rows are looked at.
+        // Capture the pending requests before checking for rows.
         let begun = shmem::begin(delta);
         if catalog::relation_kind(delta) == 0 || !read::has(delta, |_| true) {
             shmem::end(&begun);
@@ -89,7 +90,7 @@ pub fn forget_empty() {
     }
 }
 
-/// The delta of a cold foreign table; none if its rows are written to the lake at once.
+/// Returns the delta of a cold foreign table, or `None` on the write path `lake`.
 pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let (_, name) = catalog::schema_and_name(foreign_table);
     match catalog::relation_oid(SCHEMA, &name) {
@@ -98,8 +99,8 @@ pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     }
 }
 
-/// The same for a statement that changes or locks rows. None where the transaction writes to the lake itself: beyond the cutoff,
-/// where nobody reads, and what is new in all rows of a relation that it has to itself.
+/// Like [`of`], for a statement that changes or locks rows. Returns `None` if the transaction bypasses the delta, as it
+/// does to write above the cutoff, where no query reads, or to rewrite all rows of an exclusively locked table.
 pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys::Oid> {
     match session::with(|s| s.txn.bypasses_delta(table)) {
         true => None,
@@ -107,7 +108,7 @@ pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys:
     }
 }
 
-/// Keeps a delta that has rows: nobody else has them.
+/// Rejects dropping a delta that is not empty, because it holds the only copy of its rows.
 pub fn refuse_drop(relation: pg_sys::Oid) {
     if catalog::relation_kind(relation) != b'r' {
         return;
@@ -117,13 +118,13 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
         Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
             format!("coldfront: {name} has rows in PostgreSQL that are not in the lake yet"),
-            "SELECT coldfront.drain('…') brings them there.",
+            "Run SELECT coldfront.drain('…') first.",
         )
         .raise();
     }
 }
 
-/// About how many rows a delta has.
+/// Estimates the number of rows in a delta.
 pub fn rows(delta: pg_sys::Oid) -> f64 {
     // SAFETY: the relation is open while it is measured; the pointers are valid.
     unsafe {
@@ -135,12 +136,12 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
     }
 }
 
-/// For each column of the relation its place among the foreign table's attributes and among the delta's, from zero.
+/// Returns each column's zero-based attribute index in the foreign table and in the delta.
 ///
 /// # Safety
-/// Descriptors of a foreign table and its delta.
-unsafe fn places(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc) -> Vec<(usize, usize)> {
-    // SAFETY: the caller's promise.
+/// The arguments are the tuple descriptors of a foreign table and its delta.
+unsafe fn column_map(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc) -> Vec<(usize, usize)> {
+    // SAFETY: both descriptors are valid, and every index is below `natts`.
     unsafe {
         let columns = |descriptor: pg_sys::TupleDesc| {
             (0..(*descriptor).natts)
@@ -150,7 +151,7 @@ unsafe fn places(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc) -> 
                 .collect::<Vec<_>>()
         };
         let stored = columns(delta);
-        let place = |name| stored[OWN_COLUMNS..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
-        columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, place(name)?))).collect()
+        let position = |name| stored[OWN_COLUMNS..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
+        columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
     }
 }

@@ -1,5 +1,5 @@
-//! What the engine has to know of a delta to read the files: which of their rows are changed or gone, and, for a query that it
-//! answers as a whole, the rows of the delta. Both travel to it with the query.
+//! Sends a delta to the engine along with a query: the positions of updated and deleted rows and, if the whole query is
+//! pushed down, the delta's own rows.
 
 use coldfront_core::{pick::WITH_PLACE, quote};
 use pgrx::pg_sys;
@@ -12,40 +12,40 @@ use crate::{
     pg::{index, interrupts},
 };
 
-/// What the engine has been sent for one query, as inputs of these numbers.
+/// The IDs of the inputs that were sent to the engine for one query.
 pub struct Overlay {
-    gone: Option<u64>,
+    deletes: Option<u64>,
     rows: Option<Rows>,
 }
 
 struct Rows {
     input: u64,
-    /// Names of the columns, as the lake has them, and SQL for their values in the input.
+    /// The Iceberg name of each column, and the SQL expression that reads it from the input.
     columns: Vec<(String, String)>,
 }
 
 impl Overlay {
-    /// Sends what a snapshot sees; none if the files are read as they are.
+    /// Sends the changes that a snapshot sees. Returns `None` if there is nothing to apply to the data files.
     ///
     /// # Safety
     /// `snapshot` is registered.
     pub unsafe fn send(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot, with_rows: bool) -> Result<Option<Self>> {
-        // SAFETY: the relation is open as long as it is read; an error ends that too.
+        // SAFETY: the relation stays open while it is read, and PostgreSQL closes it after an error.
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
             let found = match with_rows || names_rows_of_files(delta) {
                 true => Self::read(delta, snapshot, with_rows)?,
-                false => Self { gone: None, rows: None },
+                false => Self { deletes: None, rows: None },
             };
             pg_sys::table_close(delta, pg_sys::NoLock as i32);
-            Ok((found.gone.is_some() || found.rows.is_some()).then_some(found))
+            Ok((found.deletes.is_some() || found.rows.is_some()).then_some(found))
         }
     }
 
     unsafe fn read(delta: pg_sys::Relation, snapshot: pg_sys::Snapshot, with_rows: bool) -> Result<Self> {
-        // SAFETY: as above.
+        // SAFETY: `send` keeps the delta open and the snapshot is registered. Each row is deformed before it is used.
         unsafe {
-            let mut gone = RowBatches::new(targets(delta, is_identity)?, false);
+            let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
             let mut rows = RowBatches::new(targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?, false);
             let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
             let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
@@ -53,7 +53,7 @@ impl Overlay {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(slot);
                 if read::is_change(slot) {
-                    gone.add(slot)?;
+                    deletes.add(slot)?;
                 }
                 if with_rows && read::is_row(slot) {
                     rows.add(slot)?;
@@ -63,17 +63,18 @@ impl Overlay {
             pg_sys::table_endscan(scan);
             let names = rows.targets().iter().map(|target| quote::ident(&target.name));
             let columns = names.zip(rows.values()).collect();
-            Ok(Self { gone: gone.finish()?, rows: rows.finish()?.map(|input| Rows { input, columns }) })
+            Ok(Self { deletes: deletes.finish()?, rows: rows.finish()?.map(|input| Rows { input, columns }) })
         }
     }
 
-    /// What to read in place of a table's name, or another source with its columns, `files`.
+    /// Returns a table expression that applies the overlay to `files`, which is a table name or an equivalent
+    /// expression.
     pub fn over(&self, files: &str) -> String {
-        let files = match self.gone {
-            // Conditions may ask for a file's name: see `fdw::template::UNPRUNED`.
-            Some(gone) => format!(
+        let files = match self.deletes {
+            // Predicates may refer to the file name; see `deparse::template::UNPRUNED`.
+            Some(deletes) => format!(
                 "(SELECT t.* FROM ({WITH_PLACE}{files}) AS t \
-                 ANTI JOIN coldfront_input({gone}) AS g ON t.file_row_number = g.c1 AND t.filename = g.c0)"
+                 ANTI JOIN coldfront_input({deletes}) AS g ON t.file_row_number = g.c1 AND t.filename = g.c0)"
             ),
             None => files.to_owned(),
         };
@@ -88,17 +89,17 @@ impl Overlay {
     }
 }
 
-/// Whether an attribute of a delta, counted from one, is part of what names a row of the files.
+/// Whether a one-based attribute number of a delta is that of the file or position column.
 pub fn is_identity(attribute: i32) -> bool {
     [FILE, POSITION].contains(&(attribute as usize - 1))
 }
 
-/// Whether a delta may have such names: their index has more than its first page.
+/// Whether a delta may refer to rows in data files, which is the case once its index has more than a metapage.
 ///
 /// # Safety
 /// The delta is open.
 pub unsafe fn names_rows_of_files(delta: pg_sys::Relation) -> bool {
-    // SAFETY: the caller's promise; the index is open as long as it is measured.
+    // SAFETY: the delta is open, and the index stays open while it is measured.
     unsafe {
         index::valid_unique(delta, &INDEX_COLUMNS).is_none_or(|index| {
             let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
@@ -109,7 +110,7 @@ pub unsafe fn names_rows_of_files(delta: pg_sys::Relation) -> bool {
     }
 }
 
-/// What the statement reads for a table.
+/// The version of a table that a statement reads, and the overlay to apply to it.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
     pub version: Version,

@@ -1,14 +1,14 @@
-//! The rows of a delta, for a scan of the relation.
+//! Reads the rows of a delta during a scan of its table.
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{FILE, places};
+use super::{FILE, column_map};
 use crate::{
     engine::{rowid, transaction::Amount},
     pg::{expressions, interrupts},
 };
 
-/// Makes keys for a scan of a delta, of the places of the relation's columns in it.
+/// Builds the scan keys for a delta from its column map.
 pub type Keys<'a> = &'a dyn Fn(&[(usize, usize)]) -> Vec<pg_sys::ScanKeyData>;
 
 /// Reads a delta with the snapshot of a statement.
@@ -22,7 +22,7 @@ struct Open {
     delta: pg_sys::Relation,
     scan: pg_sys::TableScanDesc,
     slot: *mut pg_sys::TupleTableSlot,
-    places: Vec<(usize, usize)>,
+    column_map: Vec<(usize, usize)>,
 }
 
 impl Rows {
@@ -30,13 +30,13 @@ impl Rows {
         Self { delta, open: None, at_end: false }
     }
 
-    /// The next row that meets the scan's conditions, into the scan's slot; false at the end. What it refers to is valid until
-    /// the next call. The keys are asked for when the scan begins.
+    /// Stores the next row that satisfies the quals in the scan's slot, or returns false at the end. The values are
+    /// valid until the next call. `keys` is called when the scan begins.
     ///
     /// # Safety
     /// `node` is a running scan of the foreign table.
     pub unsafe fn next(&mut self, node: *mut pg_sys::ForeignScanState, keys: Keys) -> bool {
-        // SAFETY: the caller's promise; slots have an entry for each attribute of their relation.
+        // SAFETY: `node` is a running scan, and slots have an entry for each attribute of their relation.
         unsafe {
             let into = (*node).ss.ss_ScanTupleSlot;
             if self.at_end {
@@ -53,7 +53,7 @@ impl Rows {
                 if !is_row(open.slot) {
                     continue;
                 }
-                copy(open.slot, into, &open.places);
+                copy(open.slot, into, &open.column_map);
                 if expressions::meets_conditions(node, into) {
                     return true;
                 }
@@ -64,11 +64,12 @@ impl Rows {
         }
     }
 
-    /// Ends the scan, or lets it begin anew. After an error PostgreSQL has done so.
+    /// Ends the scan, so that the next fetch restarts it. After an error, PostgreSQL releases the resources instead.
     pub fn close(&mut self) {
         self.at_end = false;
         if let Some(open) = self.open.take() {
-            // SAFETY: `Open::new` made them; the lock stays until the transaction ends.
+            // SAFETY: `Open::new` created these objects, and they are released once. The lock is held until the
+            // transaction ends.
             unsafe {
                 pg_sys::table_endscan(open.scan);
                 pg_sys::ExecDropSingleTupleTableSlot(open.slot);
@@ -80,45 +81,49 @@ impl Rows {
 
 impl Open {
     unsafe fn new(delta: pg_sys::Oid, node: *mut pg_sys::ForeignScanState, keys: Keys) -> Self {
-        // SAFETY: the executor's state outlives its nodes, and its snapshot is registered as long.
+        // SAFETY: the executor state outlives its nodes and keeps its snapshot registered.
         unsafe {
             let estate = (*node).ss.ps.state;
             PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                 let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-                let places = places((*(*node).ss.ss_currentRelation).rd_att, (*delta).rd_att);
-                // The scan has a copy of them.
-                let mut keys = keys(&places);
+                let column_map = column_map((*(*node).ss.ss_currentRelation).rd_att, (*delta).rd_att);
+                // The scan copies the keys.
+                let mut keys = keys(&column_map);
                 Self {
                     delta,
                     scan: pg_sys::table_beginscan(delta, (*estate).es_snapshot, keys.len() as i32, keys.as_mut_ptr()),
                     slot: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
-                    places,
+                    column_map,
                 }
             })
         }
     }
 }
 
-/// Whether a row of a delta is one of the relation's, and does not only say that one is gone.
+/// Whether a delta row is a live row rather than a tombstone.
 ///
 /// # Safety
-/// The slot has a row of a delta, with its attributes deformed.
+/// The slot holds a deformed delta row.
 pub unsafe fn is_row(slot: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the caller's promise; the first column is a bigint that is never NULL.
+    // SAFETY: the row is deformed, and its first column is a bigint that is never NULL.
     unsafe { (*(*slot).tts_values).value() as i64 > 0 }
 }
 
-/// Puts a row of a delta into a slot of the foreign table, with its identity. What that refers to stays in the first slot.
+/// Stores a delta row and its row ID in a slot of the foreign table. By-reference values still point into `from`.
 ///
 /// # Safety
-/// As above; `places` are those of the two tables.
-pub unsafe fn copy(from: *mut pg_sys::TupleTableSlot, into: *mut pg_sys::TupleTableSlot, places: &[(usize, usize)]) {
-    // SAFETY: the caller's promise.
+/// `from` holds a deformed delta row, and `column_map` was built for the tables of the two slots.
+pub unsafe fn copy(
+    from: *mut pg_sys::TupleTableSlot,
+    into: *mut pg_sys::TupleTableSlot,
+    column_map: &[(usize, usize)],
+) {
+    // SAFETY: `from` is deformed, and the indexes in `column_map` are within the attributes of both slots.
     unsafe {
         pg_sys::ExecClearTuple(into);
         let attributes = (*(*into).tts_tupleDescriptor).natts as usize;
         std::slice::from_raw_parts_mut((*into).tts_isnull, attributes).fill(true);
-        for (to, at) in places {
+        for (to, at) in column_map {
             *(*into).tts_values.add(*to) = *(*from).tts_values.add(*at);
             *(*into).tts_isnull.add(*to) = *(*from).tts_isnull.add(*at);
         }
@@ -127,16 +132,16 @@ pub unsafe fn copy(from: *mut pg_sys::TupleTableSlot, into: *mut pg_sys::TupleTa
     }
 }
 
-/// Whether a row of a delta stands for one of the files.
+/// Whether a delta row updates or deletes a row in a data file.
 ///
 /// # Safety
 /// As for [`is_row`].
 pub unsafe fn is_change(slot: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: the row is deformed, and every delta has the file column.
     unsafe { !*(*slot).tts_isnull.add(FILE) }
 }
 
-/// How much a delta has now.
+/// Returns the current number and size of a delta's rows.
 pub fn amount(delta: pg_sys::Oid) -> Amount {
     let mut found = Amount::default();
     search(delta, |slot| {
@@ -148,14 +153,14 @@ pub fn amount(delta: pg_sys::Oid) -> Amount {
     found
 }
 
-/// Whether a delta has such a row now.
-pub fn has(delta: pg_sys::Oid, wanted: unsafe fn(*mut pg_sys::TupleTableSlot) -> bool) -> bool {
+/// Whether a delta currently contains a row that satisfies the predicate.
+pub fn has(delta: pg_sys::Oid, predicate: unsafe fn(*mut pg_sys::TupleTableSlot) -> bool) -> bool {
     // SAFETY: the rows have their attributes deformed.
-    search(delta, |slot| unsafe { wanted(slot) })
+    search(delta, |slot| unsafe { predicate(slot) })
 }
 
-/// Looks at the rows that a delta has now, until one is the wanted one.
-fn search(delta: pg_sys::Oid, mut is_wanted: impl FnMut(*mut pg_sys::TupleTableSlot) -> bool) -> bool {
+/// Scans a delta with the latest snapshot until a row matches.
+fn search(delta: pg_sys::Oid, mut matches: impl FnMut(*mut pg_sys::TupleTableSlot) -> bool) -> bool {
     // SAFETY: the relation is open and the snapshot registered as long as they are used.
     unsafe {
         let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
@@ -165,7 +170,7 @@ fn search(delta: pg_sys::Oid, mut is_wanted: impl FnMut(*mut pg_sys::TupleTableS
         let mut found = false;
         while !found && pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             pg_sys::slot_getallattrs(slot);
-            found = is_wanted(slot);
+            found = matches(slot);
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         pg_sys::table_endscan(scan);

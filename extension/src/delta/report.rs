@@ -1,4 +1,4 @@
-//! Tells the engine how the deltas of the present database are. It shows that as metrics.
+//! Reports the state of the current database's deltas to the engine, which exports it as metrics.
 
 use coldfront_core::{
     frame::{Delta, Deltas},
@@ -15,17 +15,17 @@ use crate::{
     error::{Error, Result},
 };
 
-/// What there is to tell. The transaction holds a lock of each delta from then on, so it ends before the engine is told.
-pub fn state() -> Result<Option<Deltas>> {
+/// Collects the report. This locks every delta, so the transaction should end before the report is sent.
+pub fn collect_metrics() -> Result<Option<Deltas>> {
     let deltas = read().map_err(|error| {
-        Error::value(sqlstate::INTERNAL, format!("coldfront: the state of the deltas cannot be read: {error}"))
+        Error::value(sqlstate::INTERNAL, format!("coldfront: could not read the state of the deltas: {error}"))
     })?;
-    // The engine hears of the last one that goes, and nothing where there never was one.
+    // Send an empty report after the last delta is dropped, but no report if the database never had one.
     Ok((!deltas.is_empty() || shmem::is_used_here()).then_some(Deltas { deltas }))
 }
 
-pub fn tell(deltas: &Deltas) -> Result<()> {
-    // An engine that is starting anew is told next time.
+pub fn send_metrics(deltas: &Deltas) -> Result<()> {
+    // Do not wait for a restarting engine; it will receive the next report.
     session::ensure_connected_within(0)?;
     session::with(|s| s.tell_deltas(deltas))
 }

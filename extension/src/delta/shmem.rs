@@ -1,73 +1,73 @@
-//! What all processes know of the deltas: how much has gathered since the last drain, and who waits for the next one. It lives
-//! in shared memory, begins anew with the server, and decides only when to drain, never what.
+//! Shared-memory state of the deltas: how much was written since the last drain, and whether a COMMIT is waiting for
+//! the next one. It is reset at server start, and determines only when to drain, never what.
 //!
-//! Everything here may be called where PostgreSQL's transaction has ended, and cannot fail.
+//! These functions cannot fail, and may be called after the transaction has ended.
 
 use std::time::Duration;
 
 use pgrx::{PGRXSharedMemory, PgLwLock, pg_guard, pg_sys};
 
-use super::drain_failures::Failing;
+use super::drain_failures::DrainFailures;
 use crate::{
     engine::transaction::{Amount, Drain},
     pg::xact,
 };
 
-/// Deltas that are known at a time, of all databases.
+/// Maximum number of deltas tracked at a time, across all databases.
 const DELTAS_MAX: usize = 512;
-const PATIENCE: Duration = Duration::from_millis(500);
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-static GATHERED: PgLwLock<Gathered> =
-    // SAFETY: nothing else has this name.
+static STATE: PgLwLock<SharedState> =
+    // SAFETY: no other shared memory object has this name.
     unsafe { PgLwLock::new(c"coldfront gathered") };
 
 #[derive(Clone, Copy)]
-struct Gathered {
-    /// Number of the last wait.
+struct SharedState {
+    /// Sequence number of the latest drain request.
     last: u64,
-    /// Latch of the process that starts drains, in shared memory.
+    /// Address of the drain launcher's latch in shared memory.
     launcher: usize,
     used: usize,
     deltas: [Delta; DELTAS_MAX],
 }
 
-// SAFETY: plain numbers.
-unsafe impl PGRXSharedMemory for Gathered {}
+// SAFETY: the struct is plain data without pointers into process-local memory.
+unsafe impl PGRXSharedMemory for SharedState {}
 
 #[derive(Clone, Copy, Default)]
 struct Delta {
     database: u32,
     relation: u32,
     amount: Amount,
-    /// When the first of it was committed; zero for nothing.
+    /// Commit time of the oldest undrained row, or zero if there is none.
     since: i64,
-    /// The last wait that somebody began, the last one that a drain has fulfilled, and the last one that ended without.
+    /// Sequence numbers of the latest request that was made, fulfilled and abandoned, respectively.
     wanted: u64,
     drained: u64,
-    given_up: u64,
+    abandoned: u64,
     drains: i64,
     drain_us: i64,
-    /// How old the oldest row was when a drain last waited longer than usual for writers.
-    pressed: i64,
-    /// The lake was found to have no drain that this database does not know of.
-    is_level: bool,
-    failing: Failing,
+    /// Age of the oldest row when a drain last extended its lock timeout.
+    escalated_at_age: i64,
+    /// This database is known to have seen every drain in the lake.
+    is_in_sync: bool,
+    failing: DrainFailures,
 }
 
-/// What became of a wait for the lake.
+/// The status of a drain request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    Open,
+    Pending,
     Fulfilled,
-    /// The drain failed, and will go on doing so.
-    GivenUp,
+    /// The drain failed and is expected to keep failing.
+    Abandoned,
 }
 
 /// Counters of a delta since the server started.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counters {
-    /// When the oldest waiting row was committed, in PostgreSQL's microseconds.
+    /// Commit time of the oldest undrained row, as a `TimestampTz`.
     pub since: Option<i64>,
     pub drains: i64,
     pub drain_us: i64,
@@ -75,22 +75,23 @@ pub struct Counters {
 
 impl Delta {
     fn is_urgent(&self) -> bool {
-        self.is_wanted() || self.amount.is_much()
+        self.has_waiters() || self.amount.is_much()
     }
 
-    fn is_wanted(&self) -> bool {
-        self.wanted > self.drained.max(self.given_up)
+    fn has_waiters(&self) -> bool {
+        self.wanted > self.drained.max(self.abandoned)
     }
 }
 
-impl Gathered {
+impl SharedState {
     fn find(&mut self, relation: u32) -> Option<&mut Delta> {
         let database = database();
         self.deltas[..self.used].iter_mut().find(|delta| (delta.database, delta.relation) == (database, relation))
     }
 
-    /// The same, with a place for a delta that has none. None if all are taken by deltas for which somebody waits.
-    fn place(&mut self, relation: u32) -> Option<&mut Delta> {
+    /// Finds a delta's entry or allocates one. Returns `None` if all entries belong to deltas that need an urgent
+    /// drain.
+    fn find_or_insert(&mut self, relation: u32) -> Option<&mut Delta> {
         let database = database();
         let known = |delta: &Delta| (delta.database, delta.relation) == (database, relation);
         let at = match self.deltas[..self.used].iter().position(known) {
@@ -106,10 +107,10 @@ impl Gathered {
     }
 }
 
-/// Asks for the memory. Runs once, at load.
-#[allow(unexpected_cfgs, reason = "the macro asks for versions of PostgreSQL that this is not built for")]
+/// Requests the shared memory. Runs once, when the library is loaded.
+#[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
-    pgrx::pg_shmem_init!(GATHERED = Gathered { last: 0, launcher: 0, used: 0, deltas: [Delta::default(); DELTAS_MAX] });
+    pgrx::pg_shmem_init!(STATE = SharedState { last: 0, launcher: 0, used: 0, deltas: [Delta::default(); DELTAS_MAX] });
 }
 
 fn database() -> u32 {
@@ -123,16 +124,16 @@ fn now() -> i64 {
 }
 
 pub fn server_start() -> i64 {
-    // SAFETY: a plain read.
+    // SAFETY: the postmaster sets this variable before it starts other processes.
     unsafe { pg_sys::PgStartTime }
 }
 
 /// Counts rows that a transaction has committed.
 pub fn committed(written: &[(pg_sys::Oid, Amount)]) {
-    let mut gathered = GATHERED.exclusive();
+    let mut state = STATE.exclusive();
     let mut is_urgent = false;
     for (relation, amount) in written {
-        if let Some(delta) = gathered.place(relation.to_u32()) {
+        if let Some(delta) = state.find_or_insert(relation.to_u32()) {
             if delta.since == 0 {
                 delta.since = now();
             }
@@ -140,154 +141,154 @@ pub fn committed(written: &[(pg_sys::Oid, Amount)]) {
             is_urgent |= delta.is_urgent();
         }
     }
-    let launcher = gathered.launcher;
-    drop(gathered);
+    let launcher = state.launcher;
+    drop(state);
     if is_urgent {
         wake(launcher);
     }
 }
 
-/// Wants a delta drained of all that is committed by now; returns what to ask [`wait`] about. None if there is no place
-/// left to note that.
-pub fn want(relation: pg_sys::Oid) -> Option<u64> {
-    let mut gathered = GATHERED.exclusive();
-    gathered.last += 1;
-    let (wanted, launcher) = (gathered.last, gathered.launcher);
-    gathered.place(relation.to_u32())?.wanted = wanted;
-    drop(gathered);
+/// Requests a drain of all rows committed so far. Returns the sequence number to pass to [`request_status`], or `None`
+/// if no entry is free.
+pub fn request_drain(relation: pg_sys::Oid) -> Option<u64> {
+    let mut state = STATE.exclusive();
+    state.last += 1;
+    let (wanted, launcher) = (state.last, state.launcher);
+    state.find_or_insert(relation.to_u32())?.wanted = wanted;
+    drop(state);
     wake(launcher);
     Some(wanted)
 }
 
-pub fn wait(relation: pg_sys::Oid, wanted: u64) -> Wait {
-    match GATHERED.exclusive().find(relation.to_u32()) {
-        Some(delta) if delta.drained < wanted && delta.given_up >= wanted => Wait::GivenUp,
-        Some(delta) if delta.drained < wanted => Wait::Open,
+pub fn request_status(relation: pg_sys::Oid, wanted: u64) -> Wait {
+    match STATE.exclusive().find(relation.to_u32()) {
+        Some(delta) if delta.drained < wanted && delta.abandoned >= wanted => Wait::Abandoned,
+        Some(delta) if delta.drained < wanted => Wait::Pending,
         _ => Wait::Fulfilled,
     }
 }
 
-/// Whether somebody waits for a delta of this database.
-pub fn is_wanted() -> bool {
-    let gathered = GATHERED.share();
-    gathered.deltas[..gathered.used].iter().any(|delta| delta.database == database() && delta.is_wanted())
+/// Whether any COMMIT in this database is waiting for a drain.
+pub fn has_waiters() -> bool {
+    let state = STATE.share();
+    state.deltas[..state.used].iter().any(|delta| delta.database == database() && delta.has_waiters())
 }
 
 /// Deltas of this database that should be drained now.
 pub fn urgent_here() -> Vec<pg_sys::Oid> {
-    let gathered = GATHERED.share();
-    let urgent =
-        gathered.deltas[..gathered.used].iter().filter(|delta| delta.database == database() && delta.is_urgent());
+    let state = STATE.share();
+    let urgent = state.deltas[..state.used].iter().filter(|delta| delta.database == database() && delta.is_urgent());
     urgent.map(|delta| delta.relation.into()).collect()
 }
 
 /// Whether a relation of this database has been written or drained since the server started.
 pub fn is_used_here() -> bool {
-    let gathered = GATHERED.share();
-    gathered.deltas[..gathered.used].iter().any(|delta| delta.database == database())
+    let state = STATE.share();
+    state.deltas[..state.used].iter().any(|delta| delta.database == database())
 }
 
-/// Notes how a drain begins, before it looks for rows.
+/// Captures a delta's state at the start of a drain. Call this before reading its rows.
 pub fn begin(relation: pg_sys::Oid) -> Drain {
-    let delta = GATHERED.exclusive().find(relation.to_u32()).copied().unwrap_or_default();
+    let delta = STATE.exclusive().find(relation.to_u32()).copied().unwrap_or_default();
     let (subxact, relation) = (xact::current_subxact(), relation.to_u32());
     Drain { subxact, has_moved: false, relation, at: now(), amount: delta.amount, wanted: delta.wanted }
 }
 
-/// The drain has committed.
+/// Records that a drain has committed.
 pub fn end(begun: &Drain) {
-    let mut gathered = GATHERED.exclusive();
-    let Some(delta) = gathered.place(begun.relation) else { return };
+    let mut state = STATE.exclusive();
+    let Some(delta) = state.find_or_insert(begun.relation) else { return };
     delta.drained = delta.drained.max(begun.wanted);
     delta.amount.rows = delta.amount.rows.saturating_sub(begun.amount.rows);
     delta.amount.bytes = delta.amount.bytes.saturating_sub(begun.amount.bytes);
     delta.since = if delta.amount.rows == 0 { 0 } else { begun.at };
-    delta.pressed = 0;
-    delta.failing = Failing::default();
+    delta.escalated_at_age = 0;
+    delta.failing = DrainFailures::default();
     if begun.has_moved {
         delta.drains += 1;
         delta.drain_us += now() - begun.at;
     }
 }
 
-/// The drain has failed. `is_passing` says that the next one may work with nobody's help, and so that those who wait for the lake
-/// have some patience. Returns whether the log should have it.
-pub fn fail(begun: &Drain, cause: &str, is_passing: bool) -> bool {
-    let mut gathered = GATHERED.exclusive();
-    let Some(delta) = gathered.place(begun.relation) else { return true };
-    let is_news = delta.failing.add(now(), cause);
-    if !is_passing || delta.failing.is_lasting(now()) {
-        delta.given_up = delta.given_up.max(begun.wanted);
+/// Records that a drain has failed, and returns whether to log it. After a transient error, waiting sessions keep
+/// waiting for a grace period.
+pub fn fail(begun: &Drain, cause: &str, is_transient: bool) -> bool {
+    let mut state = STATE.exclusive();
+    let Some(delta) = state.find_or_insert(begun.relation) else { return true };
+    let should_log = delta.failing.add(now(), cause);
+    if !is_transient || delta.failing.is_persistent(now()) {
+        delta.abandoned = delta.abandoned.max(begun.wanted);
     }
-    is_news
+    should_log
 }
 
-/// Drains that have failed since the last one that worked.
-pub fn failing(relation: pg_sys::Oid) -> Option<Failing> {
-    GATHERED.exclusive().find(relation.to_u32()).map(|delta| delta.failing).filter(|failing| failing.drains > 0)
+/// Returns the failures since the last successful drain.
+pub fn failing(relation: pg_sys::Oid) -> Option<DrainFailures> {
+    STATE.exclusive().find(relation.to_u32()).map(|delta| delta.failing).filter(|failing| failing.drains > 0)
 }
 
-/// How long a drain may wait for open writers, who have others wait behind it. Where they leave no gap, it waits for a tenth of
-/// the oldest row's age, each time that this has doubled.
-pub fn patience(relation: pg_sys::Oid) -> Duration {
-    let mut gathered = GATHERED.exclusive();
-    let Some(delta) = gathered.find(relation.to_u32()).filter(|delta| delta.since != 0) else { return PATIENCE };
+/// Returns how long a drain may wait for open writers. The timeout is short because new writers queue behind the drain.
+/// To avoid starvation, it is extended to a tenth of the oldest row's age each time that age has doubled.
+pub fn lock_timeout(relation: pg_sys::Oid) -> Duration {
+    let mut state = STATE.exclusive();
+    let Some(delta) = state.find(relation.to_u32()).filter(|delta| delta.since != 0) else { return LOCK_TIMEOUT };
     let age = now() - delta.since;
-    if age < 2 * delta.pressed {
-        return PATIENCE;
+    if age < 2 * delta.escalated_at_age {
+        return LOCK_TIMEOUT;
     }
-    delta.pressed = age;
-    Duration::from_micros(age.unsigned_abs() / 10).clamp(PATIENCE, PATIENCE_MAX)
+    delta.escalated_at_age = age;
+    Duration::from_micros(age.unsigned_abs() / 10).clamp(LOCK_TIMEOUT, LOCK_TIMEOUT_MAX)
 }
 
-/// What [`set_level`] was told of a delta last, since the server started.
-pub fn is_level(relation: pg_sys::Oid) -> bool {
-    let (gathered, place) = (GATHERED.share(), (database(), relation.to_u32()));
-    gathered.deltas[..gathered.used].iter().any(|delta| delta.is_level && (delta.database, delta.relation) == place)
+/// Returns the value last passed to [`set_in_sync`], or false if there is none.
+pub fn is_in_sync(relation: pg_sys::Oid) -> bool {
+    let (state, key) = (STATE.share(), (database(), relation.to_u32()));
+    state.deltas[..state.used].iter().any(|delta| delta.is_in_sync && (delta.database, delta.relation) == key)
 }
 
-pub fn set_level(relation: pg_sys::Oid, is_level: bool) {
-    if let Some(delta) = GATHERED.exclusive().place(relation.to_u32()) {
-        delta.is_level = is_level;
+pub fn set_in_sync(relation: pg_sys::Oid, is_in_sync: bool) {
+    if let Some(delta) = STATE.exclusive().find_or_insert(relation.to_u32()) {
+        delta.is_in_sync = is_in_sync;
     }
 }
 
 pub fn counters(relation: pg_sys::Oid) -> Counters {
-    GATHERED.exclusive().find(relation.to_u32()).map_or_else(Counters::default, |delta| Counters {
+    STATE.exclusive().find(relation.to_u32()).map_or_else(Counters::default, |delta| Counters {
         since: (delta.since != 0).then_some(delta.since),
         drains: delta.drains,
         drain_us: delta.drain_us,
     })
 }
 
-/// The present process starts drains from now on.
-pub fn launch_here() {
-    // SAFETY: a plain read; the latch of a process with a place among PostgreSQL's is in shared memory.
-    GATHERED.exclusive().launcher = unsafe { pg_sys::MyLatch } as usize;
+/// Registers the current process as the drain launcher.
+pub fn register_launcher() {
+    // SAFETY: `MyLatch` is set at process start, and points into shared memory for a process that has a `PGPROC`.
+    STATE.exclusive().launcher = unsafe { pg_sys::MyLatch } as usize;
 }
 
 /// Databases with a delta that should be drained now.
 pub fn urgent() -> Vec<pg_sys::Oid> {
-    let gathered = GATHERED.share();
+    let state = STATE.share();
     let mut found: Vec<u32> =
-        gathered.deltas[..gathered.used].iter().filter(|delta| delta.is_urgent()).map(|delta| delta.database).collect();
+        state.deltas[..state.used].iter().filter(|delta| delta.is_urgent()).map(|delta| delta.database).collect();
     found.sort_unstable();
     found.dedup();
     found.into_iter().map(Into::into).collect()
 }
 
 /// Forgets the deltas of all but these databases.
-pub fn keep(databases: &[pg_sys::Oid]) {
-    let mut gathered = GATHERED.exclusive();
-    let used = gathered.used;
-    for delta in gathered.deltas[..used].iter_mut().filter(|delta| !databases.contains(&delta.database.into())) {
+pub fn retain_databases(databases: &[pg_sys::Oid]) {
+    let mut state = STATE.exclusive();
+    let used = state.used;
+    for delta in state.deltas[..used].iter_mut().filter(|delta| !databases.contains(&delta.database.into())) {
         *delta = Delta::default();
     }
 }
 
 fn wake(launcher: usize) {
     if launcher != 0 {
-        // SAFETY: latches in shared memory stay where they are. Whoever has it by now looks around once for nothing.
+        // SAFETY: a latch in shared memory never moves. If another process owns it by now, that process only wakes
+        // spuriously.
         unsafe { pg_sys::SetLatch(launcher as *mut pg_sys::Latch) };
     }
 }

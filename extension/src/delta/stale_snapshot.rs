@@ -22,7 +22,7 @@ pub fn refuse_stale_snapshot(foreign_table: pg_sys::Oid) -> Result<()> {
     })
 }
 
-/// The same for the rows in the lake only.
+/// Like [`refuse_stale_snapshot`], but ignores the delta.
 pub fn refuse_stale_lake(foreign_table: pg_sys::Oid) -> Result<()> {
     if !xact::uses_transaction_snapshot() {
         return Ok(());
@@ -36,7 +36,7 @@ fn require(is_current: bool) -> Result<()> {
     if is_current { Ok(()) } else { Err(joint::serialization_failure("This statement needs all rows of the table.")) }
 }
 
-/// Whether this transaction has locked everyone else out of a relation.
+/// Whether this transaction holds an ACCESS EXCLUSIVE lock on a relation.
 pub fn is_locked_exclusively(relation: pg_sys::Oid) -> bool {
     // SAFETY: the relation is open while the local lock table is searched.
     unsafe {

@@ -1,17 +1,17 @@
-//! Which rows of the files a snapshot sees changed or gone, asked one by one: for a scan that knows where its rows stand, and that
-//! need not tell the engine all of them for the few that it looks for.
+//! Checks, row by row, whether a snapshot sees a row in a data file as updated or deleted. A scan that fetches row
+//! positions uses this to avoid sending every tombstone to the engine when it needs only a few rows.
 
 use pgrx::{IntoDatum, pg_sys};
 
 use super::{FILE, INDEX_COLUMNS, POSITION, overlay};
 use crate::{engine::rowid, pg::index};
 
-/// Belongs to one statement, whose end closes the delta, also after an error.
+/// Lives for one statement. The delta is closed when the statement ends or fails.
 pub struct Tombstones {
     delta: pg_sys::Relation,
     index: Option<pg_sys::Oid>,
     snapshot: pg_sys::Snapshot,
-    /// The delta names no row of the files, so that none has to be looked for.
+    /// The delta refers to no row in a data file, so lookups can be skipped.
     is_empty: bool,
 }
 
@@ -29,25 +29,27 @@ impl Tombstones {
     }
 
     pub fn close(self) {
-        // SAFETY: `open` opened it; the lock stays until the transaction ends.
+        // SAFETY: `open` opened the relation. The lock is held until the transaction ends.
         unsafe { pg_sys::table_close(self.delta, pg_sys::NoLock as i32) };
     }
 
-    /// Whether the delta has something about this row of the files. Leaves some bytes behind in the current memory context.
+    /// Whether the delta updates or deletes this row. Leaks a few bytes in the current memory context.
     pub fn has(&self, id: u64) -> bool {
         if self.is_empty {
             return false;
         }
         // SAFETY: the delta is open and the snapshot is registered until `close`.
-        rowid::resolve(id, |file, position| unsafe { is_named(self.delta, self.index, self.snapshot, file, position) })
+        rowid::resolve(id, |file, position| unsafe {
+            is_replaced(self.delta, self.index, self.snapshot, file, position)
+        })
     }
 }
 
-/// Whether a snapshot sees a row of the delta that names this row of the files.
+/// Whether a snapshot sees a delta row that replaces the row at this file and position.
 ///
 /// # Safety
 /// The delta is open, `index` is its unique index, and the snapshot is valid.
-pub unsafe fn is_named(
+pub unsafe fn is_replaced(
     delta: pg_sys::Relation,
     index: Option<pg_sys::Oid>,
     snapshot: pg_sys::Snapshot,
@@ -57,7 +59,7 @@ pub unsafe fn is_named(
     // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
     unsafe {
         let mut keys: [pg_sys::ScanKeyData; 2] = std::mem::zeroed();
-        // In the order of the index.
+        // The keys must be in index column order.
         let values = [(POSITION, pg_sys::F_INT8EQ, position.into_datum()), (FILE, pg_sys::F_TEXTEQ, file.into_datum())];
         for (key, (column, equals, value)) in keys.iter_mut().zip(values) {
             let (column, equals) = (column as i16 + 1, pg_sys::Oid::from(equals));
@@ -68,8 +70,8 @@ pub unsafe fn is_named(
         keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
         let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
         let scan = pg_sys::systable_beginscan(delta, index, has_index, snapshot, 2, keys.as_mut_ptr());
-        let is_there = !pg_sys::systable_getnext(scan).is_null();
+        let found = !pg_sys::systable_getnext(scan).is_null();
         pg_sys::systable_endscan(scan);
-        is_there
+        found
     }
 }

@@ -1,14 +1,14 @@
-//! Adds, changes and deletes rows of a delta, with PostgreSQL's own rules for writers that meet.
+//! Inserts, updates and deletes delta rows, following PostgreSQL's rules for concurrent writers.
 //!
-//! A row of the files is changed by a row of the delta that names it: its new version, or one that says that it is gone. A
-//! unique index lets one writer do so at a time. The next one finds that row, and goes on with it as with any other.
+//! A row in a data file is changed by inserting a delta row that refers to it: either its new version or a tombstone. A
+//! unique index lets only one writer do so. Later writers find that delta row and treat it like any heap row.
 
 use std::cell::RefCell;
 
 use coldfront_core::{quote, sqlstate};
 use pgrx::{IntoDatum, PgList, PgMemoryContexts, Spi, datum::DatumWithOid, pg_sys, spi::OwnedPreparedStatement};
 
-use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, file_lock::FileLock, places};
+use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, column_map, file_lock::FileLock};
 use crate::{
     engine::{
         rowid::{self, RowLocation},
@@ -19,28 +19,28 @@ use crate::{
     pg::{catalog, index, privilege, sequence, tuple, xact},
 };
 
-/// Writes rows of a foreign table to its delta. Belongs to one statement; [`Writer::close`] ends it, and an error does so
-/// too, with all that PostgreSQL cleans up then.
+/// Writes rows of a foreign table to its delta during one statement. [`Writer::close`] releases its resources; after an
+/// error, PostgreSQL does.
 pub struct Writer {
     delta: pg_sys::Relation,
     slot: *mut pg_sys::TupleTableSlot,
-    places: Vec<(usize, usize)>,
+    column_map: Vec<(usize, usize)>,
     numbers: pg_sys::Oid,
-    /// The row that is going to be changed, locked, as it stands in the delta.
+    /// The locked delta row that is about to be changed.
     held: *mut pg_sys::TupleTableSlot,
     written: Amount,
     /// Rows are locked FOR SHARE, not FOR UPDATE.
     pub(super) shares_locks: bool,
 }
 
-/// What became of a row that a statement found.
+/// The outcome of locking a row that a statement found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// It is as the statement saw it.
+    /// The row is unchanged.
     Same,
-    /// Others have changed it since.
+    /// Another transaction has updated the row.
     Newer,
-    /// It is gone, or the statement has changed it already.
+    /// The row was deleted, or this statement has already changed it.
     Gone,
 }
 
@@ -49,7 +49,7 @@ pub enum Found {
 enum Version {
     First,
     Next,
-    /// It says that a row of the files is gone.
+    /// Marks a row in a data file as deleted.
     Tombstone,
 }
 
@@ -57,14 +57,14 @@ impl Writer {
     /// # Safety
     /// `foreign_table` is open and `delta` its delta; the current memory context lives as long as the statement.
     pub unsafe fn open(foreign_table: pg_sys::Relation, delta: pg_sys::Oid) -> Self {
-        // SAFETY: the caller's promise; the relation stays open until `close`.
+        // SAFETY: the foreign table is open, and the delta and the slots remain valid until `close`.
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
             let owned = PgList::<pg_sys::Oid>::from_pg(pg_sys::getOwnedSequences((*delta).rd_id));
             Self {
                 delta,
                 slot: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
-                places: places((*foreign_table).rd_att, (*delta).rd_att),
+                column_map: column_map((*foreign_table).rd_att, (*delta).rd_att),
                 numbers: owned.get_oid(0).unwrap_or(pg_sys::InvalidOid),
                 held: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
                 written: Amount::default(),
@@ -74,7 +74,8 @@ impl Writer {
     }
 
     pub fn close(self) {
-        // SAFETY: `open` made them; the lock stays until the transaction ends.
+        // SAFETY: `open` created these objects, and they are released once. The lock is held until the transaction
+        // ends.
         unsafe {
             let delta = (*self.delta).rd_id;
             session::with(|s| s.txn.add_delta_write(delta, self.written));
@@ -89,42 +90,42 @@ impl Writer {
     /// # Safety
     /// `row` has the foreign table's row type, with all attributes deformed.
     pub unsafe fn insert(&mut self, row: *mut pg_sys::TupleTableSlot) {
-        // SAFETY: the caller's promise.
+        // SAFETY: `row` is a deformed row of the foreign table, and the delta is open.
         unsafe {
             self.form(Some(row), Version::First);
             pg_sys::simple_table_tuple_insert(self.delta, self.slot);
         }
     }
 
-    /// Gives the row that is held these values.
+    /// Updates the held row with these values.
     ///
     /// # Safety
     /// As for [`Self::insert`], after [`Self::hold`].
     pub unsafe fn update(&mut self, row: *mut pg_sys::TupleTableSlot) {
-        // SAFETY: the caller's promise.
+        // SAFETY: `row` is a deformed row of the foreign table, and `hold` has locked the old version.
         unsafe {
             self.form(Some(row), Version::Next);
             self.replace();
         }
     }
 
-    /// Leaves the row that is held as it was, with these values. One of the files is in the delta from now on.
+    /// Keeps the held row unchanged. If it comes from a data file, its values in `row` are copied to the delta.
     ///
     /// # Safety
     /// As for [`Self::update`].
     pub unsafe fn keep(&mut self, row: *mut pg_sys::TupleTableSlot) {
-        // SAFETY: the caller's promise.
+        // SAFETY: `row` is a deformed row of the foreign table, and `hold` has filled `self.held`.
         unsafe {
             if self.held_number() < 0 {
                 self.update(row);
-                let copy = self.place((*self.slot).tts_tid);
+                let copy = self.row_key((*self.slot).tts_tid);
                 session::with(|s| s.txn.add_lock_copy(copy));
             }
         }
     }
 
-    /// A row of the delta among those of all.
-    fn place(&self, at: pg_sys::ItemPointerData) -> (u32, u64) {
+    /// Returns a key that identifies a row across all deltas.
+    fn row_key(&self, at: pg_sys::ItemPointerData) -> (u32, u64) {
         // SAFETY: the relation is open.
         (unsafe { (*self.delta).rd_id }.to_u32(), rowid::of_delta(at))
     }
@@ -135,7 +136,7 @@ impl Writer {
     /// # Safety
     /// After [`Self::hold`]; `moved` has the foreign table's row type, with all attributes deformed.
     pub unsafe fn delete(&mut self, moved: Option<*mut pg_sys::TupleTableSlot>) {
-        // SAFETY: the caller's promise.
+        // SAFETY: `hold` has locked and deformed `self.held`, and `moved` is a deformed row of the foreign table.
         unsafe {
             self.written.rows += 1;
             if *(*self.held).tts_isnull.add(FILE) {
@@ -150,15 +151,15 @@ impl Writer {
         }
     }
 
-    /// Number of the row that is held: negative for a row of the files that is gone.
+    /// Returns the number of the held row, which is negative for a tombstone.
     unsafe fn held_number(&self) -> i64 {
         // SAFETY: the first column is a bigint that is never NULL.
         unsafe { (*(*self.held).tts_values).value() as i64 }
     }
 
-    /// Makes a row of the delta. Unless it is a first version, it stands for the same row of the files as the one that is held.
+    /// Builds a delta row in `self.slot`. Unless it is a first version, it inherits the held row's file and position.
     unsafe fn form(&mut self, row: Option<*mut pg_sys::TupleTableSlot>, version: Version) {
-        // SAFETY: slots have an entry for each attribute of their relation, and the places are among them.
+        // SAFETY: slots have an entry for each attribute of their relation, and the column map stays within them.
         unsafe {
             pg_sys::ExecClearTuple(self.slot);
             let attributes = (*(*self.slot).tts_tupleDescriptor).natts as usize;
@@ -174,7 +175,7 @@ impl Writer {
                 }
             }
             if let Some(row) = row {
-                for (from, to) in &self.places {
+                for (from, to) in &self.column_map {
                     (values[*to], nulls[*to]) = (*(*row).tts_values.add(*from), *(*row).tts_isnull.add(*from));
                 }
             }
@@ -188,9 +189,9 @@ impl Writer {
         }
     }
 
-    /// Puts the row that was made in the place of the one that is held.
+    /// Replaces the held row with the one in `self.slot`, and adds an index entry unless the update is HOT.
     unsafe fn replace(&mut self) {
-        // SAFETY: the old version is locked, so nobody else changes it; an index entry is due unless the new one is beside it.
+        // SAFETY: the old version is locked, so no other transaction can change it.
         unsafe {
             let mut entries = pg_sys::TU_UpdateIndexes::TU_None;
             let old = &raw mut (*self.held).tts_tid;
@@ -202,21 +203,21 @@ impl Writer {
         }
     }
 
-    /// Locks a row of the files without copying it to the delta. If this returns false, [`Self::hold`] must lock the row.
+    /// Locks a row in a data file without copying it to the delta. If this returns false, [`Self::hold`] must lock the
+    /// row.
     pub fn lock_in_file(&self, id: u64) -> bool {
         let RowLocation::File(file, position) = rowid::locate(id) else { return false };
         // SAFETY: the delta is open until `close`.
         unsafe { FileLock::new(self.delta, &file, position, self.shares_locks) }.acquire_to_keep()
     }
 
-    /// Locks the row with this identity for the rest of the transaction, in the version that is there now. Waits for whoever is
-    /// changing it.
+    /// Locks the latest version of a row until the end of the transaction, waiting for any concurrent writer.
     ///
     /// # Errors
-    /// 40001 where the transaction has one snapshot, and that misses a change, or if the row has moved to the hot tier.
+    /// 40001 after a concurrent change at REPEATABLE READ or SERIALIZABLE, or if the row has moved to the hot tier.
     ///
     /// # Safety
-    /// The identity is one that a scan of the statement made, whose executor this is.
+    /// `estate` is the executor state of the statement whose scan produced `id`.
     pub unsafe fn hold(&mut self, id: u64, estate: *mut pg_sys::EState) -> Result<Found> {
         let (at, found) = match rowid::locate(id) {
             RowLocation::Delta(at) => (at, Found::Same),
@@ -227,14 +228,14 @@ impl Writer {
                 let lock = unsafe { FileLock::new(self.delta, &file, position, false) };
                 let is_locked = lock.acquire();
                 // SAFETY: only a ctid, which is a copy, leaves the context. It is deleted so that memory does not grow with each row.
-                let claimed = unsafe {
+                let inserted = unsafe {
                     PgMemoryContexts::new("coldfront tombstone")
-                        .switch_to(|_| statements.claim(self.tombstone(&file, position)))
+                        .switch_to(|_| statements.insert_tombstone(self.tombstone(&file, position)))
                 };
                 if is_locked {
                     lock.release();
                 }
-                if let Some(at) = claimed? {
+                if let Some(at) = inserted? {
                     // SAFETY: this transaction has just inserted it.
                     unsafe { self.fetch(at) };
                     return Ok(Found::Same);
@@ -245,12 +246,12 @@ impl Writer {
                 }
             }
         };
-        // SAFETY: the caller's promise.
+        // SAFETY: `at` is a ctid in the delta, and `estate` belongs to the running statement.
         unsafe { self.lock(at, found, estate) }
     }
 
-    /// A value of the delta's row type that marks a row of the files as deleted. Unlike an INSERT that omits the user's columns, it
-    /// does not present NULL to their domains, which a delta restored from a dump of release 0.2.0 still has.
+    /// Builds a tombstone as a value of the delta's row type. Unlike an INSERT that omits the user's columns, this does
+    /// not check NULL against their domains, which a delta restored from a dump of release 0.2.0 still has.
     fn tombstone(&self, file: &str, position: i64) -> DatumWithOid<'static> {
         let own = [(-sequence::next(self.numbers)).into_datum(), file.into_datum(), position.into_datum()];
         // SAFETY: the delta is open, both arrays have an entry for each of its attributes, and the first ones have these types.
@@ -265,11 +266,13 @@ impl Writer {
     }
 
     /// # Safety
-    /// A row of the delta that this transaction sees.
+    /// `at` is the ctid of a delta row that this transaction sees.
     unsafe fn fetch(&mut self, mut at: pg_sys::ItemPointerData) {
-        // SAFETY: the caller's promise; the boundary turns an ERROR into an unwinding panic.
+        // SAFETY: `at` is a valid ctid in the open delta. The boundary turns an ERROR into an unwinding panic.
         unsafe {
-            let fetch = (*(*self.delta).rd_tableam).tuple_fetch_row_version.expect("every table has it");
+            let fetch = (*(*self.delta).rd_tableam)
+                .tuple_fetch_row_version
+                .expect("table access methods must provide this callback");
             let any = &raw mut pg_sys::SnapshotAnyData;
             pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(self.delta, &raw mut at, any, self.held));
             pg_sys::slot_getallattrs(self.held);
@@ -282,9 +285,9 @@ impl Writer {
         found: Found,
         estate: *mut pg_sys::EState,
     ) -> Result<Found> {
-        // SAFETY: a place in the delta; the slot is of its kind.
+        // SAFETY: `at` is a ctid in the delta, and the slot was created for that table.
         let (result, traversed) = unsafe {
-            let lock = (*(*self.delta).rd_tableam).tuple_lock.expect("every table has it");
+            let lock = (*(*self.delta).rd_tableam).tuple_lock.expect("table access methods must provide this callback");
             let last =
                 if xact::uses_transaction_snapshot() { 0 } else { pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION as u8 };
             let mut failure = pg_sys::TM_FailureData::default();
@@ -310,12 +313,12 @@ impl Writer {
             pg_sys::TM_Result::TM_Ok => {
                 // SAFETY: the slot has the locked row.
                 unsafe { pg_sys::slot_getallattrs(self.held) };
-                // SAFETY: as above.
+                // SAFETY: the held row has just been deformed.
                 let is_gone = unsafe { self.held_number() } < 0;
-                // SAFETY: the places are among the slot's attributes.
+                // SAFETY: the column map stays within the slot's attributes.
                 let has_value = |(_, at): &(usize, usize)| unsafe { !*(*self.held).tts_isnull.add(*at) };
                 // The tombstone of a moved row has at least the partition key.
-                if is_gone && self.places.iter().any(has_value) {
+                if is_gone && self.column_map.iter().any(has_value) {
                     return Err(Error::refused(
                         sqlstate::SERIALIZATION_FAILURE,
                         "tuple to be locked was already moved to another tier due to concurrent update",
@@ -328,13 +331,13 @@ impl Writer {
                     (false, false) => found,
                 })
             }
-            // This statement has made it: by locking the row, which leaves it as it was, or by changing it.
+            // This statement created the version, either by changing the row or as an unchanged copy that locks it.
             pg_sys::TM_Result::TM_Invisible => {
-                let place = self.place(at);
-                if !session::with(|s| s.txn.is_lock_copy(place)) {
+                let row_key = self.row_key(at);
+                if !session::with(|s| s.txn.is_lock_copy(row_key)) {
                     return Ok(Found::Gone);
                 }
-                // SAFETY: as above.
+                // SAFETY: this transaction inserted the delta row at `at`.
                 unsafe { self.fetch(at) };
                 Ok(Found::Same)
             }
@@ -348,19 +351,19 @@ impl Writer {
         }
     }
 
-    /// Puts the row that is held into a slot of the foreign table.
+    /// Stores the held row in a slot of the foreign table.
     ///
     /// # Safety
-    /// After [`Self::hold`]; what the slot refers to is valid until the next call.
+    /// [`Self::hold`] has succeeded. The slot's values are valid only until the next call.
     pub unsafe fn read(&self, into: *mut pg_sys::TupleTableSlot) {
-        // SAFETY: the caller's promise.
-        unsafe { crate::delta::read::copy(self.held, into, &self.places) };
+        // SAFETY: `hold` has deformed `self.held`, and the column map was built for these two tables.
+        unsafe { crate::delta::read::copy(self.held, into, &self.column_map) };
     }
 }
 
-/// Statements about rows of the files, prepared once for each delta.
+/// Statements that insert and look up tombstones, prepared once for each delta.
 struct Statements {
-    claim: OwnedPreparedStatement,
+    insert_tombstone: OwnedPreparedStatement,
     find: OwnedPreparedStatement,
 }
 
@@ -377,7 +380,7 @@ impl Statements {
         }
         let (schema, name) = catalog::schema_and_name(delta);
         let table = format!("{}.{}", quote::ident(&schema), quote::ident(&name));
-        let claim = format!(
+        let insert_tombstone = format!(
             "INSERT INTO {table} SELECT ($1).* \
              ON CONFLICT (file_row_number, filename) WHERE filename IS NOT NULL DO NOTHING RETURNING ctid"
         );
@@ -385,25 +388,25 @@ impl Statements {
         let (int8, text) = (pg_sys::INT8OID, pg_sys::TEXTOID);
         // SAFETY: a catalog look-up of a relation that the caller has open.
         let row_type = unsafe { pg_sys::get_rel_type_id(delta) };
-        let made = privilege::as_bootstrap_superuser(|| {
+        let prepared = privilege::as_bootstrap_superuser(|| {
             Spi::connect_mut(|client| {
                 Ok::<_, pgrx::spi::Error>(Self {
-                    claim: client.prepare_mut(claim.as_str(), &[row_type.into()])?.keep(),
+                    insert_tombstone: client.prepare_mut(insert_tombstone.as_str(), &[row_type.into()])?.keep(),
                     find: client.prepare_mut(find.as_str(), &[text.into(), int8.into()])?.keep(),
                 })
             })
         });
-        let made: &'static Self = Box::leak(Box::new(made.map_err(failed)?));
-        STATEMENTS.with_borrow_mut(|all| all.push((delta, made)));
-        Ok(made)
+        let prepared: &'static Self = Box::leak(Box::new(prepared.map_err(failed)?));
+        STATEMENTS.with_borrow_mut(|all| all.push((delta, prepared)));
+        Ok(prepared)
     }
 
-    /// Adds a row that says that a row of the files is gone; none if there is one about that row already.
-    fn claim(&self, tombstone: DatumWithOid<'_>) -> Result<Option<pg_sys::ItemPointerData>> {
-        run(&self.claim, &[tombstone])
+    /// Inserts a tombstone and returns its ctid, or `None` if a delta row already refers to the same position.
+    fn insert_tombstone(&self, tombstone: DatumWithOid<'_>) -> Result<Option<pg_sys::ItemPointerData>> {
+        run(&self.insert_tombstone, &[tombstone])
     }
 
-    /// The row about a row of the files, as everybody sees it now.
+    /// Returns the ctid of the current delta row that refers to this position.
     fn find(&self, file: &str, position: i64) -> Result<Option<pg_sys::ItemPointerData>> {
         run(&self.find, &[file.into(), position.into()])
     }
@@ -420,5 +423,5 @@ fn run(statement: &OwnedPreparedStatement, values: &[DatumWithOid]) -> Result<Op
 }
 
 fn failed(error: pgrx::spi::Error) -> Error {
-    Error::value(sqlstate::INTERNAL, format!("coldfront: a row of a delta could not be found: {error}"))
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not look up a delta row: {error}"))
 }

@@ -1,5 +1,5 @@
-//! Check hooks: values that a program would refuse at its next start are refused where they are set. They look at the value
-//! alone and never put it into an error, because it may hold a password.
+//! Check hooks, which reject a value when it is set instead of when a program next starts. They examine only the value,
+//! and never quote it in an error because it may contain a password.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
@@ -11,25 +11,26 @@ use coldfront_core::{
 };
 use pgrx::{pg_guard, pg_sys};
 
-/// Names that `coldfront.supervise` knows.
+/// The programs that `coldfront.supervise` accepts.
 pub const PROGRAMS: [&str; 3] = ["engine", "archiver", "compactor"];
 
-/// Refuses a value; `false` is what a check hook returns then.
+/// Sets the error message and returns `false`, with which a check hook rejects a value.
 fn refuse(message: &str) -> bool {
     let text = CString::new(message).expect("messages have no NUL");
-    // SAFETY: the server reads the text right after the hook and lets its memory context free it, as GUC_check_errmsg does.
+    // SAFETY: the server reads the string right after the hook returns, and its memory context frees it, as with
+    // `GUC_check_errmsg`.
     unsafe { pg_sys::GUC_check_errmsg_string = pg_sys::pstrdup(text.as_ptr()) };
     false
 }
 
-fn judge(name: &str, outcome: Result<(), impl ToString>) -> bool {
+fn accept_if_ok(name: &str, outcome: Result<(), impl ToString>) -> bool {
     outcome.map_or_else(|error| refuse(&format!("{name} {}", error.to_string())), |()| true)
 }
 
 /// # Safety
-/// The server passes a valid pointer to NULL or a NUL-terminated text.
+/// `value` points to a null pointer or to a pointer to a C string.
 unsafe fn text<'a>(value: *mut *mut c_char) -> Option<std::borrow::Cow<'a, str>> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `value` is valid, and `*value` is a C string unless it is null.
     let text = unsafe { (!(*value).is_null()).then(|| CStr::from_ptr(*value).to_string_lossy()) };
     text.filter(|text| !text.is_empty())
 }
@@ -40,13 +41,13 @@ pub unsafe extern "C-unwind" fn lakekeeper_endpoint(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
     let url = text.trim();
     if url.trim_end_matches('/').ends_with("/v1") {
-        return refuse("coldfront.lakekeeper_endpoint must not end with /v1, which is added to it");
+        return refuse("coldfront.lakekeeper_endpoint must not end with /v1, which is appended automatically");
     }
-    judge("coldfront.lakekeeper_endpoint", address::http_url(url))
+    accept_if_ok("coldfront.lakekeeper_endpoint", address::http_url(url))
 }
 
 #[pg_guard]
@@ -55,9 +56,9 @@ pub unsafe extern "C-unwind" fn min_watermark(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
-    judge("coldfront.min_watermark", text.parse::<Watermark>().map(drop))
+    accept_if_ok("coldfront.min_watermark", text.parse::<Watermark>().map(drop))
 }
 
 #[pg_guard]
@@ -66,9 +67,9 @@ pub unsafe extern "C-unwind" fn engine_metrics_listen(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
-    judge("coldfront.engine_metrics_listen", address::loopback(&text).map(drop))
+    accept_if_ok("coldfront.engine_metrics_listen", address::loopback(&text).map(drop))
 }
 
 #[pg_guard]
@@ -77,7 +78,7 @@ pub unsafe extern "C-unwind" fn supervise(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
     let is_known = |word: &str| word.is_empty() || PROGRAMS.contains(&word);
     match text.split(',').map(str::trim).all(is_known) {
@@ -92,7 +93,7 @@ pub unsafe extern "C-unwind" fn local_pg_dsn(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
     match conninfo::as_url(&text) {
         Some(_) => true,
@@ -108,7 +109,7 @@ pub unsafe extern "C-unwind" fn engine_memory_limit_mb(
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: called by the server.
+    // SAFETY: the server passes a valid pointer to the proposed integer.
     let limit = unsafe { *value };
     match limit == 0 || limit.unsigned_abs() as u64 >= ENGINE_MEMORY_LIMIT_MIN_MB {
         true => true,

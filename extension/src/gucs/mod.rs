@@ -1,4 +1,4 @@
-//! Every setting of the extension: a private static, its documentation, and an accessor.
+//! The extension's settings. Each has a private static, a description and an accessor.
 //!
 //! Settings that redirect I/O are superuser-only. Credentials never live in a setting.
 
@@ -51,17 +51,17 @@ static PEER_ALIVE_WINDOW_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 /// What a COMMIT of rows on the write path `wal` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PostgresGucEnum)]
 enum CommitWait {
-    /// PostgreSQL, as `synchronous_commit` says.
+    /// The local commit, as configured by `synchronous_commit`.
     #[name = c"local"]
     Local,
-    /// The drain that brings them to the lake, too.
+    /// The local commit and the drain that writes the rows to the lake.
     #[name = c"lake"]
     Lake,
 }
 
-/// A plan made under one value of a setting may not be run under another.
-unsafe extern "C-unwind" fn forget_plans(_new: bool, _extra: *mut std::ffi::c_void) {
-    // SAFETY: marks saved plans, and cannot fail.
+/// Assign hook that invalidates cached plans, because they depend on the setting.
+unsafe extern "C-unwind" fn invalidate_plans(_new: bool, _extra: *mut std::ffi::c_void) {
+    // SAFETY: `ResetPlanCache` only marks cached plans as invalid, and cannot fail.
     unsafe { pg_sys::ResetPlanCache() };
 }
 
@@ -105,32 +105,32 @@ pub fn engine_autostart() -> bool {
     ENGINE_AUTOSTART.get()
 }
 
-/// How often relations on the write path `wal` are drained; `None` = never.
+/// Interval between drains, or `None` if periodic drains are disabled.
 pub fn drain_every() -> Option<Duration> {
     positive(DRAIN_MS.get()).map(|ms| Duration::from_millis(ms.unsigned_abs().into()))
 }
 
-/// A relation with so many undrained rows is drained at once; `None` = its size does not matter.
+/// Number of undrained rows that triggers an immediate drain, or `None` for no limit.
 pub fn drain_rows() -> Option<u64> {
     positive(DRAIN_ROWS.get()).map(|rows| rows.unsigned_abs().into())
 }
 
-/// The same for their size.
+/// Size of undrained rows that triggers an immediate drain, or `None` for no limit.
 pub fn drain_bytes() -> Option<u64> {
     positive(DRAIN_MB.get()).map(|mb| u64::from(mb.unsigned_abs()) << 20)
 }
 
-/// Whether COMMIT waits until the lake has what it wrote.
+/// Whether COMMIT waits until its rows have been drained.
 pub fn commit_waits_for_lake() -> bool {
     COMMIT_WAIT.get() == CommitWait::Lake
 }
 
-/// Token of the state that a session wants to see at least; empty = any.
+/// Watermark of the oldest state that the session accepts, or empty for any state.
 pub fn min_watermark() -> String {
     text(&MIN_WATERMARK)
 }
 
-/// How long a statement waits for that state.
+/// How long a statement waits for [`min_watermark`] to be reached.
 pub fn watermark_timeout() -> Duration {
     Duration::from_millis(WATERMARK_TIMEOUT_MS.get().unsigned_abs().into())
 }
@@ -140,32 +140,32 @@ pub fn supervise() -> String {
     text(&SUPERVISE)
 }
 
-/// Configuration file of archiver and compactor; empty = none.
+/// Configuration file of the archiver and the compactor, or empty if there is none.
 pub fn config_file() -> String {
     text(&CONFIG_FILE)
 }
 
-/// Connection string that archiver and compactor use; may hold a password. Empty = theirs.
+/// Connection string of the archiver and the compactor, or empty for their default. It may contain a password.
 pub fn local_pg_dsn() -> String {
     text(&LOCAL_PG_DSN)
 }
 
-/// Path of the engine's executable; empty = beside the server's own.
+/// Path of the engine's executable. If empty, the directory of `postgres` is used.
 pub fn engine_path() -> String {
     text(&ENGINE_PATH)
 }
 
-/// Directory with DuckDB's extensions; empty = `coldfront/duckdb` in the share directory.
+/// Directory of DuckDB's extensions. If empty, `coldfront/duckdb` in the share directory is used.
 pub fn engine_extension_dir() -> String {
     text(&ENGINE_EXTENSION_DIR)
 }
 
-/// Loopback address for the engine's `/metrics` and `/healthz`; empty = none.
+/// Loopback address for the engine's `/metrics` and `/healthz`, or empty to disable them.
 pub fn engine_metrics_listen() -> String {
     text(&ENGINE_METRICS_LISTEN)
 }
 
-/// Whether the engine may answer queries of several tables, and what is computed of them.
+/// Whether whole queries, including joins, may be pushed down.
 pub fn whole_queries() -> bool {
     WHOLE_QUERIES.get()
 }
@@ -175,22 +175,22 @@ pub fn allow_mixed_writes() -> bool {
     ALLOW_MIXED_WRITES.get()
 }
 
-/// Engine memory limit in MiB; `None` = the engine's default.
+/// Engine memory limit in MiB, or `None` for the engine's default.
 pub fn engine_memory_limit_mb() -> Option<i32> {
     positive(ENGINE_MEMORY_LIMIT_MB.get())
 }
 
-/// Engine threads; `None` = one for each core.
+/// Number of engine threads, or `None` for one per core.
 pub fn engine_threads() -> Option<i32> {
     positive(ENGINE_THREADS.get())
 }
 
-/// Cap of the engine's spill directory in MiB; `None` = the engine's default.
+/// Maximum size of the engine's spill directory in MiB, or `None` for the engine's default.
 pub fn engine_spill_limit_mb() -> Option<i32> {
     positive(ENGINE_SPILL_LIMIT_MB.get())
 }
 
-/// How old the state of a table may be that reads see, in milliseconds; `None` = the catalog is asked each time.
+/// How long reads may use cached table metadata, in milliseconds, or `None` to query the catalog every time.
 pub fn head_refresh_ms() -> Option<i32> {
     positive(HEAD_REFRESH_MS.get())
 }
@@ -200,17 +200,17 @@ pub fn engine_wait_ms() -> i32 {
     ENGINE_WAIT_MS.get()
 }
 
-/// Number of this server among those that share its cold tables; `snowflake.node` counts where it is set alone.
+/// This server's node number in a mesh. Falls back to `snowflake.node`.
 pub fn node() -> Option<Node> {
     Node::new(NODE.get()).or_else(|| Node::new(config::number_of_other(c"snowflake.node")?))
 }
 
-/// Connection string that leads to this database itself.
+/// Connection string for the loopback connection to this database.
 pub fn loopback_dsn() -> String {
     text(&LOOPBACK_DSN)
 }
 
-/// How long another server may give no sign of life before the others go on without it.
+/// How long a peer may go without a heartbeat before it is considered dead.
 pub fn peer_alive_window() -> Duration {
     Duration::from_millis(PEER_ALIVE_WINDOW_MS.get().unsigned_abs().into())
 }
@@ -223,7 +223,7 @@ fn positive(value: i32) -> Option<i32> {
     (value > 0).then_some(value)
 }
 
-/// Defines every setting. Runs once, at load.
+/// Defines all settings. Runs once, when the library is loaded.
 pub fn init() {
     let checked = |name: &'static CStr,
                    short: &'static CStr,
@@ -237,42 +237,47 @@ pub fn init() {
         }
     };
     let string = |name, short, setting, context| checked(name, short, setting, context, None);
-    string(c"coldfront.warehouse", c"Warehouse in the Iceberg catalog.", &WAREHOUSE, GucContext::Suset);
+    string(
+        c"coldfront.warehouse",
+        c"Sets the name of the warehouse in the Iceberg catalog.",
+        &WAREHOUSE,
+        GucContext::Suset,
+    );
     checked(
         c"coldfront.lakekeeper_endpoint",
-        c"Base URI of the Iceberg REST catalog, without /v1.",
+        c"Sets the base URI of the Iceberg REST catalog, without /v1.",
         &LAKEKEEPER_ENDPOINT,
         GucContext::Suset,
         Some(checks::lakekeeper_endpoint),
     );
     string(
         c"coldfront.engine_socket",
-        c"Unix socket of the engine; a relative path starts at the data directory.",
+        c"Sets the path of the engine's Unix socket, absolute or relative to the data directory.",
         &ENGINE_SOCKET,
         GucContext::Postmaster,
     );
     string(
         c"coldfront.engine_path",
-        c"Executable of the engine; empty means beside the server's own.",
+        c"Sets the path of the engine's executable. By default, it is in the same directory as postgres.",
         &ENGINE_PATH,
         GucContext::Postmaster,
     );
     string(
         c"coldfront.engine_extension_dir",
-        c"Directory with the engine's DuckDB extensions.",
+        c"Sets the directory that contains the engine's DuckDB extensions.",
         &ENGINE_EXTENSION_DIR,
         GucContext::Postmaster,
     );
     checked(
         c"coldfront.engine_metrics_listen",
-        c"Loopback address for the engine's /metrics and /healthz.",
+        c"Sets the loopback address for the engine's /metrics and /healthz.",
         &ENGINE_METRICS_LISTEN,
         GucContext::Sighup,
         Some(checks::engine_metrics_listen),
     );
     GucRegistry::define_bool_guc(
         c"coldfront.engine_autostart",
-        c"Start the engine with the server and restart it when it ends.",
+        c"Starts the engine with the server and restarts it if it exits.",
         c"",
         &ENGINE_AUTOSTART,
         GucContext::Sighup,
@@ -294,7 +299,7 @@ pub fn init() {
     };
     number(
         c"coldfront.engine_memory_limit_mb",
-        c"Memory limit of the engine.",
+        c"Sets the maximum memory to be used by the engine.",
         &ENGINE_MEMORY_LIMIT_MB,
         i32::MAX,
         GucFlags::UNIT_MB,
@@ -302,7 +307,7 @@ pub fn init() {
     );
     number(
         c"coldfront.engine_threads",
-        c"Threads of the engine.",
+        c"Sets the number of threads that the engine uses for queries.",
         &ENGINE_THREADS,
         checks::THREADS_MAX,
         GucFlags::default(),
@@ -310,7 +315,7 @@ pub fn init() {
     );
     number(
         c"coldfront.engine_spill_limit_mb",
-        c"Cap of the engine's spill directory.",
+        c"Sets the maximum size of the engine's spill directory.",
         &ENGINE_SPILL_LIMIT_MB,
         i32::MAX,
         GucFlags::UNIT_MB,
@@ -318,8 +323,8 @@ pub fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.head_refresh_ms",
-        c"How old the state of a table may be that reads see, where other programs commit to it.",
-        c"0 asks the catalog each time.",
+        c"Sets the maximum time before reads see commits made by other programs.",
+        c"0 queries the catalog for every read.",
         &HEAD_REFRESH_MS,
         0,
         600_000,
@@ -328,7 +333,7 @@ pub fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.engine_wait_ms",
-        c"How long a statement waits for an engine that is restarting.",
+        c"Sets the maximum time to wait for an engine that is restarting.",
         c"",
         &ENGINE_WAIT_MS,
         0,
@@ -338,8 +343,8 @@ pub fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.drain_ms",
-        c"How often rows of relations on the write path wal are brought to the lake.",
-        c"0 means never.",
+        c"Sets the time between drains of tables on the write path wal.",
+        c"0 disables periodic drains.",
         &DRAIN_MS,
         0,
         i32::MAX,
@@ -349,18 +354,23 @@ pub fn init() {
     for (name, short, setting, flags) in [
         (
             c"coldfront.drain_rows",
-            c"Undrained rows of a relation that are brought to the lake at once.",
+            c"Sets the number of undrained rows in a table that triggers a drain.",
             &DRAIN_ROWS,
             GucFlags::default(),
         ),
-        (c"coldfront.drain_mb", c"The same, by their size.", &DRAIN_MB, GucFlags::UNIT_MB),
+        (
+            c"coldfront.drain_mb",
+            c"Sets the size of undrained rows in a table that triggers a drain.",
+            &DRAIN_MB,
+            GucFlags::UNIT_MB,
+        ),
     ] {
-        let long = c"0 means that only their age counts.";
+        let long = c"0 disables this threshold.";
         GucRegistry::define_int_guc(name, short, long, setting, 0, i32::MAX, GucContext::Sighup, flags);
     }
     GucRegistry::define_enum_guc(
         c"coldfront.commit_wait",
-        c"What COMMIT of rows on the write path wal waits for: local, or the lake.",
+        c"Sets whether COMMIT on the write path wal waits for its rows to reach the lake.",
         c"",
         &COMMIT_WAIT,
         GucContext::Userset,
@@ -370,8 +380,8 @@ pub fn init() {
     unsafe {
         GucRegistry::define_string_guc_with_hooks(
             c"coldfront.min_watermark",
-            c"Reads see at least what this token stands for.",
-            c"coldfront.last_watermark() gives one.",
+            c"Sets the watermark of a commit that reads must see.",
+            c"Use coldfront.last_watermark() to obtain a watermark.",
             &MIN_WATERMARK,
             GucContext::Userset,
             GucFlags::default(),
@@ -382,7 +392,7 @@ pub fn init() {
     }
     GucRegistry::define_int_guc(
         c"coldfront.watermark_timeout_ms",
-        c"How long a statement waits for the state that coldfront.min_watermark names.",
+        c"Sets the maximum time to wait for coldfront.min_watermark to be reached.",
         c"",
         &WATERMARK_TIMEOUT_MS,
         0,
@@ -392,28 +402,28 @@ pub fn init() {
     );
     checked(
         c"coldfront.supervise",
-        c"Programs to run with the server: engine, archiver, compactor, separated by commas.",
+        c"Lists the programs to run with the server: engine, archiver, compactor, separated by commas.",
         &SUPERVISE,
         GucContext::Sighup,
         Some(checks::supervise),
     );
     string(
         c"coldfront.config_file",
-        c"Configuration file of the supervised archiver and compactor.",
+        c"Sets the configuration file of the supervised archiver and compactor.",
         &CONFIG_FILE,
         GucContext::Sighup,
     );
     checked(
         c"coldfront.local_pg_dsn",
-        c"Connection string of the supervised archiver and compactor.",
+        c"Sets the connection string of the supervised archiver and compactor.",
         &LOCAL_PG_DSN,
         GucContext::Sighup,
         Some(checks::local_pg_dsn),
     );
     GucRegistry::define_int_guc(
         c"coldfront.node",
-        c"Number of this server among those that share its cold tables.",
-        c"0 means that it shares them with nobody.",
+        c"Sets this server's node number among the servers that share its cold tables.",
+        c"0 means that the tables are not shared.",
         &NODE,
         0,
         i32::from(Node::MAX),
@@ -422,13 +432,13 @@ pub fn init() {
     );
     string(
         c"coldfront.loopback_dsn",
-        c"Connection string of a superuser that leads to this database itself, through a Unix socket.",
+        c"Sets the connection string for a superuser connection to this database over a Unix socket.",
         &LOOPBACK_DSN,
         GucContext::Suset,
     );
     GucRegistry::define_int_guc(
         c"coldfront.peer_alive_window_ms",
-        c"How long another server may give no sign of life before writers go on without it.",
+        c"Sets the time without a heartbeat after which writers stop waiting for another server.",
         c"",
         &PEER_ALIVE_WINDOW_MS,
         2_000,
@@ -440,31 +450,31 @@ pub fn init() {
     unsafe {
         GucRegistry::define_bool_guc_with_hooks(
             c"coldfront.allow_mixed_writes",
-            c"Let one UPDATE or DELETE change hot and cold rows of a tiered table.",
-            c"Off: a statement that is not known to concern one tier only is refused.",
+            c"Allows one UPDATE or DELETE to change both hot and cold rows of a tiered table.",
+            c"If off, a statement is rejected unless it is known to affect only one tier.",
             &ALLOW_MIXED_WRITES,
             GucContext::Userset,
             GucFlags::default(),
             None,
-            Some(forget_plans),
+            Some(invalidate_plans),
             None,
         );
         GucRegistry::define_bool_guc_with_hooks(
             c"coldfront.whole_queries",
-            c"Let the engine answer whole queries over cold tables.",
-            c"Off: PostgreSQL joins and computes what the engine reads of each table.",
+            c"Enables pushdown of whole queries on cold tables.",
+            c"If off, the engine scans each table separately and PostgreSQL runs the rest of the query.",
             &WHOLE_QUERIES,
             GucContext::Userset,
             GucFlags::default(),
             None,
-            Some(forget_plans),
+            Some(invalidate_plans),
             None,
         );
     }
     GucRegistry::define_bool_guc(
         c"coldfront.unchecked_keys",
-        c"Let CREATE TABLE … USING iceberg name primary and unique keys.",
-        c"Nothing checks that their values are unique.",
+        c"Allows primary keys and unique constraints in CREATE TABLE ... USING iceberg.",
+        c"Uniqueness is not enforced.",
         &UNCHECKED_KEYS,
         GucContext::Userset,
         GucFlags::default(),
@@ -474,16 +484,17 @@ pub fn init() {
         (c"coldfront.iceberg_async_parquet", &ICEBERG_ASYNC_PARQUET),
         (c"coldfront.iceberg_bakery_patch", &ICEBERG_BAKERY_PATCH),
     ] {
-        let short = c"Accepted for compatibility, without effect.";
+        let short = c"Has no effect, and is accepted only for compatibility.";
         GucRegistry::define_string_guc(name, short, c"", setting, GucContext::Userset, GucFlags::NO_SHOW_ALL);
     }
-    // Heap and cold writes may always mix. It is not defined: pg_duckdb does that, and two may not.
+    // Heap and cold writes can always be mixed. This is only a placeholder, because pg_duckdb defines the setting and a
+    // second definition would fail.
     config::offer_placeholder(c"duckdb.unsafe_allow_mixed_transactions", c"off");
     // SAFETY: the prefix is a C string literal, and every coldfront setting is defined above.
     unsafe { pg_sys::MarkGUCPrefixReserved(c"coldfront".as_ptr()) };
 }
 
-/// Whether the settings want the engine to be started.
+/// Whether the supervisor is configured to start the engine.
 pub fn starts_engine() -> bool {
     engine_autostart() && supervises("engine")
 }

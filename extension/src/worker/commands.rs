@@ -1,4 +1,4 @@
-//! How the supervised programs are started.
+//! Builds the command lines of the supervised programs.
 
 use std::{
     ffi::CStr,
@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 
 use crate::gucs;
 
-/// `coldfront-engine` with its state below the data directory.
+/// Builds the command for `coldfront-engine`, which keeps its state in the directory of its socket.
 pub fn engine() -> io::Result<Command> {
     let socket = PathBuf::from(gucs::engine_socket());
     let home = socket.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("coldfront"));
@@ -20,9 +20,9 @@ pub fn engine() -> io::Result<Command> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(home)?;
     }
     let configured = gucs::engine_path();
-    let path = if configured.is_empty() { beside_server("coldfront-engine") } else { configured.into() };
+    let path = if configured.is_empty() { in_bindir("coldfront-engine") } else { configured.into() };
     let mut command = base(path);
-    // An allocator that the server was given there would free what the engine's own has made.
+    // An allocator preloaded for the server would free memory that the engine's own allocator handed out.
     command.env_remove("LD_PRELOAD");
     // DuckDB's Azure client has its own variable for the certificates that the engine's other clients trust.
     if let (Some(bundle), None) = (std::env::var_os("SSL_CERT_FILE"), std::env::var_os("CURL_CA_INFO")) {
@@ -48,16 +48,16 @@ pub fn engine() -> io::Result<Command> {
     Ok(command)
 }
 
-/// `coldfront-<name> serve` with the shared configuration file, for this server's databases unless a DSN names another.
-pub fn with_schedule(name: &str) -> io::Result<Command> {
-    let mut command = base(beside_server(&format!("coldfront-{name}")));
+/// Builds the command `coldfront-<name> serve`. The program connects to this server unless a DSN specifies another.
+pub fn serve(name: &str) -> io::Result<Command> {
+    let mut command = base(in_bindir(&format!("coldfront-{name}")));
     let config = gucs::config_file();
     if !config.is_empty() {
         command.arg("--config").arg(config);
     }
     let dsn = gucs::local_pg_dsn();
     if !dsn.is_empty() {
-        // Not an argument: those are for everybody to read.
+        // Pass the DSN in the environment, because every user can read a process's arguments.
         command.env(format!("COLDFRONT_{}_DSN", name.to_uppercase()), dsn);
     }
     // SAFETY: the postmaster sets both before it starts workers; a string setting that has been set is NUL-terminated.
@@ -72,8 +72,8 @@ pub fn with_schedule(name: &str) -> io::Result<Command> {
 fn base(path: PathBuf) -> Command {
     let mut command = Command::new(path);
     command.stdin(Stdio::null());
-    // SAFETY: both calls are async-signal-safe. The program must not inherit the server's files and sockets, and ends
-    // with the supervisor, however that ends.
+    // SAFETY: both calls are async-signal-safe. They keep the program from inheriting the server's files and sockets,
+    // and terminate it if the supervisor exits for any reason.
     unsafe {
         command.pre_exec(|| {
             libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int);
@@ -84,7 +84,7 @@ fn base(path: PathBuf) -> Command {
     command
 }
 
-fn beside_server(program: &str) -> PathBuf {
+fn in_bindir(program: &str) -> PathBuf {
     // SAFETY: my_exec_path is a NUL-terminated array that the server fills at start.
     let server = unsafe { CStr::from_ptr((&raw const pg_sys::my_exec_path).cast()) };
     PathBuf::from(server.to_string_lossy().into_owned()).with_file_name(program)

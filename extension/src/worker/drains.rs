@@ -1,9 +1,9 @@
-//! Drains of relations on the write path `wal`: every `coldfront.drain_ms`, and at once where much has gathered or somebody waits
-//! for the lake.
+//! Schedules drains for the write path `wal`: every `coldfront.drain_ms`, and immediately if a delta is large or a
+//! COMMIT is waiting for the lake.
 //!
-//! A process of its own visits each database with a second one, which ends when it has done what is due: a session that stayed
-//! would keep DROP DATABASE waiting. However quickly drains fail, visits begin [`PAUSE`] apart, and ever later.
-//! Databases wait in a queue when there are more of them than free worker slots.
+//! A launcher starts one worker per database. The worker exits when it is done, because a lasting session would block
+//! DROP DATABASE. If drains fail, workers start at least [`BACKOFF`] apart, with exponential backoff. Databases are
+//! queued when there are not enough free worker slots.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -26,62 +26,63 @@ use crate::{
     pg::catalog,
 };
 
-/// Where drains are switched off, the settings are looked at this often.
+/// How often the launcher wakes if periodic drains are disabled.
 const IDLE: Duration = Duration::from_secs(10);
-/// Least time between the beginnings of two visits that something urgent is the reason for, doubled each time up to
-/// [`PAUSE_MAX`] as long as it stays urgent.
-const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// How long a visit stays for the next COMMIT that waits for the lake. More than [`PAUSE`], so that none waits for that.
-const STAY: Duration = Duration::from_millis(1500);
-/// How long it leaves open writers alone before it tries again for such a COMMIT.
-const GIVE_WAY: Duration = Duration::from_millis(300);
-/// How often it looks for one.
-const LOOK: Duration = Duration::from_millis(5);
+/// Minimum time between the starts of two workers for urgent drains. It doubles, up to [`BACKOFF_MAX`], while the
+/// database remains urgent.
+const BACKOFF: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// How long a worker stays for the next COMMIT that waits for the lake. It exceeds [`BACKOFF`], so that the backoff
+/// never delays a COMMIT.
+const LINGER: Duration = Duration::from_millis(1500);
+/// How long a worker yields to open writers before it retries a drain that a COMMIT is waiting for.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// How often a lingering worker checks for waiters.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The last visit of a database.
-struct Visit {
+/// The most recent worker of a database.
+struct Worker {
     process: DynamicBackgroundWorker,
     began: Instant,
-    /// Before the next one.
+    /// Minimum time from this worker's start to that of the next.
     pause: Duration,
 }
 
-impl Visit {
-    fn is_there(&self) -> bool {
+impl Worker {
+    fn is_running(&self) -> bool {
         matches!(self.process.pid(), Ok(_) | Err(BackgroundWorkerStatus::NotYetStarted))
     }
 }
 
-/// Visits the databases.
+/// Entry point of the launcher.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
     BackgroundWorker::connect_worker_to_spi(None, None);
-    shmem::launch_here();
+    shmem::register_launcher();
     if !crate::worker::upkeep::after_start(BackgroundWorker::transaction(databases)) {
         return;
     }
-    let mut visits: HashMap<pg_sys::Oid, Visit> = HashMap::new();
+    let mut workers: HashMap<pg_sys::Oid, Worker> = HashMap::new();
     let mut last = Instant::now();
     let mut is_urgent = false;
     let mut queue: VecDeque<pg_sys::Oid> = VecDeque::new();
-    // No visit could start since the last round began.
+    // True if no worker could be started since the last round began.
     let mut is_stalled = false;
-    // The latch is also set when a visit begins or ends.
+    // The latch is also set when a worker starts or exits.
     while BackgroundWorker::wait_latch(Some(if is_urgent || !queue.is_empty() {
-        left(last).min(PAUSE / 10)
+        until_next_round(last).min(BACKOFF / 10)
     } else {
-        left(last)
+        until_next_round(last)
     })) {
-        follow_settings();
+        reload_config();
         let urgent = shmem::urgent();
-        for (_, calm) in visits.iter_mut().filter(|(database, _)| !urgent.contains(database)) {
-            calm.pause = PAUSE;
+        for (_, worker) in workers.iter_mut().filter(|(database, _)| !urgent.contains(database)) {
+            worker.pause = BACKOFF;
         }
         is_urgent = !urgent.is_empty();
-        let is_time = left(last).is_zero();
+        let is_time = until_next_round(last).is_zero();
         if is_time {
             last = Instant::now();
         }
@@ -90,15 +91,15 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
             continue;
         }
         let databases = BackgroundWorker::transaction(databases);
-        shmem::keep(&databases);
+        shmem::retain_databases(&databases);
         queue.retain(|database| databases.contains(database));
         if is_time && !queue.is_empty() && is_stalled {
-            pgrx::warning!("coldfront: no process is left for a drain; raise max_worker_processes");
+            pgrx::warning!("coldfront: could not start a drain worker; increase max_worker_processes");
         }
         for database in databases {
-            let is_due = match visits.get(&database) {
-                Some(visit) if visit.is_there() => false,
-                Some(visit) if !is_time => urgent.contains(&database) && visit.began.elapsed() >= visit.pause,
+            let is_due = match workers.get(&database) {
+                Some(worker) if worker.is_running() => false,
+                Some(worker) if !is_time => urgent.contains(&database) && worker.began.elapsed() >= worker.pause,
                 _ => is_time || urgent.contains(&database),
             };
             if is_due && !queue.contains(&database) {
@@ -107,42 +108,42 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         }
         is_stalled |= is_time;
         while let Some(&database) = queue.front()
-            && let Some(process) = visit(database)
+            && let Some(process) = start_worker(database)
         {
             queue.pop_front();
             is_stalled = false;
-            let pause = visits.get(&database).map_or(PAUSE, |last| (last.pause * 2).min(PAUSE_MAX));
-            visits.insert(database, Visit { process, began: Instant::now(), pause });
+            let pause = workers.get(&database).map_or(BACKOFF, |last| (last.pause * 2).min(BACKOFF_MAX));
+            workers.insert(database, Worker { process, began: Instant::now(), pause });
         }
     }
 }
 
-fn follow_settings() {
+fn reload_config() {
     if BackgroundWorker::sighup_received() {
-        // SAFETY: the standard reaction to SIGHUP of a background worker.
+        // SAFETY: this runs in the worker's main loop, outside any transaction or signal handler.
         unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
     }
 }
 
-fn visit(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
+fn start_worker(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
     BackgroundWorkerBuilder::new("coldfront drain")
         .set_library("coldfront")
         .set_function("coldfront_drain_main")
         .set_type("coldfront drain")
         .enable_spi_access()
         .set_argument(Some(pg_sys::Datum::from(database)))
-        // SAFETY: a plain read.
+        // SAFETY: `MyProcPid` is constant after process start.
         .set_notify_pid(unsafe { pg_sys::MyProcPid })
         .load_dynamic()
         .ok()
 }
 
-/// Time until the next visits.
-fn left(last: Instant) -> Duration {
+/// Returns the time until the next periodic round.
+fn until_next_round(last: Instant) -> Duration {
     gucs::drain_every().unwrap_or(IDLE).saturating_sub(last.elapsed())
 }
 
-/// Databases that take connections and are nobody's template.
+/// Lists the databases that accept connections and are not templates.
 fn databases() -> Vec<pg_sys::Oid> {
     let mut found = Vec::new();
     // SAFETY: the relation is open while it is read; the struct is the fixed part of its rows.
@@ -165,7 +166,7 @@ fn databases() -> Vec<pg_sys::Oid> {
     found
 }
 
-/// What became of the drains of a database.
+/// The outcome of draining a database, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Done,
@@ -174,7 +175,7 @@ enum Outcome {
     Failed,
 }
 
-/// Drains what has rows in one database, and stays a while if a COMMIT waits for that or has done so.
+/// Entry point of a worker. Drains one database, and lingers if a COMMIT is or was waiting for the lake.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
@@ -182,32 +183,32 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
     crate::worker::upkeep::run(false);
     loop {
-        follow_settings();
-        let had_waiters = shmem::is_wanted();
+        reload_config();
+        let had_waiters = shmem::has_waiters();
         let outcome = drain_all();
         BackgroundWorker::transaction(delta::forget_empty);
         report_metrics();
         let pause = match outcome {
-            Outcome::Done if had_waiters => STAY,
-            Outcome::InUse if shmem::is_wanted() => GIVE_WAY,
+            Outcome::Done if had_waiters => LINGER,
+            Outcome::InUse if shmem::has_waiters() => RETRY_DELAY,
             _ => return,
         };
         let began = Instant::now();
-        while outcome == Outcome::InUse || !shmem::is_wanted() {
-            if !BackgroundWorker::wait_latch(Some(LOOK)) {
+        while outcome == Outcome::InUse || !shmem::has_waiters() {
+            if !BackgroundWorker::wait_latch(Some(POLL_INTERVAL)) {
                 return;
             }
             if began.elapsed() >= pause {
                 break;
             }
         }
-        if !shmem::is_wanted() {
+        if !shmem::has_waiters() {
             return;
         }
     }
 }
 
-/// Drains all that has rows, or what somebody waits for where drains are switched off; returns the worst outcome.
+/// Drains all non-empty deltas, or only the urgent ones if periodic drains are disabled. Returns the worst outcome.
 fn drain_all() -> Outcome {
     let mut worst = Outcome::Done;
     for relation in BackgroundWorker::transaction(due) {
@@ -219,14 +220,14 @@ fn drain_all() -> Outcome {
         if gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta) {
             continue;
         }
-        // Whoever begins to wait from here on waits for the next drain.
+        // Requests made after this point are served by the next drain.
         let begun = shmem::begin(delta);
         let outcome = PgTryBuilder::new(|| {
             BackgroundWorker::transaction(|| drain(&relation, delta));
             Outcome::Done
         })
         .catch_others(|error| {
-            // SAFETY: the transaction that failed is this process's; nothing of it is used any more.
+            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
             unsafe { pg_sys::AbortCurrentTransaction() };
             report(&name, &begun, &error)
         })
@@ -236,25 +237,26 @@ fn drain_all() -> Outcome {
     worst
 }
 
-/// Without an engine there is nobody to tell, and a drain that fails for that has said so.
+/// Sends delta metrics to the engine. Errors are ignored, because failing drains already report an engine outage.
 fn report_metrics() {
-    let tell = || match BackgroundWorker::transaction(|| if is_installed() { delta::state() } else { Ok(None) })? {
-        Some(deltas) => BackgroundWorker::transaction(|| delta::tell(&deltas)),
-        None => Ok(()),
-    };
-    let told = PgTryBuilder::new(tell)
+    let send_metrics =
+        || match BackgroundWorker::transaction(|| if is_installed() { delta::collect_metrics() } else { Ok(None) })? {
+            Some(deltas) => BackgroundWorker::transaction(|| delta::send_metrics(&deltas)),
+            None => Ok(()),
+        };
+    let sent = PgTryBuilder::new(send_metrics)
         .catch_others(|_| {
-            // SAFETY: as in `drain_all`.
+            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
             unsafe { pg_sys::AbortCurrentTransaction() };
             Ok(())
         })
         .execute();
-    if let Err(error) = told {
-        pgrx::debug1!("coldfront: metrics of the write path wal are not shown: {error:?}");
+    if let Err(error) = sent {
+        pgrx::debug1!("coldfront: could not report delta metrics: {error:?}");
     }
 }
 
-/// Whether this database has what drains need: it is of 0.2.0, and an older extension may still be installed.
+/// Whether this database has the extension in version 0.2.0 or later, which introduced deltas.
 fn is_installed() -> bool {
     catalog::has_schema("coldfront_delta")
 }
@@ -271,15 +273,15 @@ fn due() -> Vec<String> {
     .unwrap_or_default()
 }
 
-/// None has the number zero.
+/// Returns the OID of a relation's delta, or `InvalidOid` if it has none.
 fn delta_of(relation: &str) -> pg_sys::Oid {
     let delta = Spi::get_one_with_args::<pg_sys::Oid>(include_str!("../../sql/query/delta_of.sql"), &[relation.into()]);
     delta.ok().flatten().unwrap_or_default()
 }
 
 fn drain(relation: &str, delta: pg_sys::Oid) {
-    let patience = shmem::patience(delta);
-    let done = Spi::run(&format!("SET LOCAL lock_timeout = {}", patience.as_millis()))
+    let lock_timeout = shmem::lock_timeout(delta);
+    let done = Spi::run(&format!("SET LOCAL lock_timeout = {}", lock_timeout.as_millis()))
         .and_then(|()| Spi::run_with_args("SELECT coldfront.drain($1::pg_catalog.regclass)", &[relation.into()]));
     if let Err(error) = done {
         pgrx::error!("{error}");
@@ -292,21 +294,20 @@ fn report(relation: &str, begun: &transaction::Drain, error: &CaughtError) -> Ou
     | CaughtError::RustPanic { ereport: report, .. }) = error;
     let code = report.sql_error_code();
     if code == pgrx::PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE {
-        pgrx::debug1!("coldfront: {relation} is in use and is drained later");
+        pgrx::debug1!("coldfront: postponing drain of {relation} because it is in use");
         return Outcome::InUse;
     }
     let detail = report.detail().map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
     let hint = report.hint().map(|hint| format!(". {hint}")).unwrap_or_default();
     let cause = format!("{relation} could not be drained: {}{detail}{hint}", report.message());
-    if shmem::fail(begun, &cause, may_pass(code)) {
+    if shmem::fail(begun, &cause, is_transient(code)) {
         pgrx::warning!("coldfront: {cause}");
     }
     Outcome::Failed
 }
 
-/// Whether an error is of a class that goes away without anybody's help: connections, conflicts, resources, interventions and
-/// systems that fail.
-fn may_pass(code: pgrx::PgSqlErrorCode) -> bool {
+/// Whether an error belongs to a SQLSTATE class that can resolve without intervention.
+fn is_transient(code: pgrx::PgSqlErrorCode) -> bool {
     [
         pgrx::PgSqlErrorCode::ERRCODE_CONNECTION_EXCEPTION,
         pgrx::PgSqlErrorCode::ERRCODE_TRANSACTION_ROLLBACK,
@@ -314,7 +315,7 @@ fn may_pass(code: pgrx::PgSqlErrorCode) -> bool {
         pgrx::PgSqlErrorCode::ERRCODE_OPERATOR_INTERVENTION,
         pgrx::PgSqlErrorCode::ERRCODE_SYSTEM_ERROR,
     ]
-    // The first two of five characters are in the lowest twelve bits.
+    // The class is the first two characters, which are stored in the lowest twelve bits.
     .iter()
     .any(|class| (*class as i32) & 0xfff == (code as i32) & 0xfff)
 }

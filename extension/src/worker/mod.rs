@@ -1,11 +1,9 @@
-//! Background workers. `drains` brings rows of the write path `wal` to the lake.
+//! Background workers: the drain launcher (`drains`) and the supervisor.
 //!
-//! The supervisor keeps the engine running, and the archiver and the compactor where
-//! `coldfront.supervise` names them.
+//! The supervisor runs the engine, the archiver and the compactor, as listed in `coldfront.supervise`.
 //!
-//! It starts each program, starts it again when it ends (at once, then ever later while it keeps failing), stops it with
-//! the server, and reaps it. It never connects to a database. If the supervisor itself is killed, they follow it,
-//! because the kernel signals them at the death of their parent.
+//! It restarts a program that exits, with exponential backoff, and stops and reaps the programs when the server shuts
+//! down. It never connects to a database. If the supervisor is killed, the kernel signals its children to exit too.
 
 mod commands;
 mod drains;
@@ -16,7 +14,7 @@ use std::time::Duration;
 
 use pgrx::bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime};
 
-/// Registers the worker. Runs once, while libraries are preloaded.
+/// Registers the workers. Runs once, while libraries are preloaded.
 pub fn init() {
     // pg_upgrade copies transaction counters and files on the assumption that nothing else writes.
     if crate::pg::config::is_binary_upgrade() {

@@ -1,5 +1,5 @@
-//! Main loop of the supervisor: starts the services that the settings want, restarts them when they end, and stops them
-//! with the server.
+//! The supervisor's main loop, which starts the enabled services, restarts them if they exit, and stops them at
+//! shutdown.
 
 use std::{
     io,
@@ -16,24 +16,25 @@ use pgrx::{
 use super::commands;
 use crate::gucs::{starts_engine, supervises};
 
-/// A service that lived this long is not failing to start.
+/// A service that has run this long has started successfully, which resets its backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(1);
 const BACK_OFF_MIN: Duration = Duration::from_millis(20);
 const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 /// How long a stopping service may take to roll back and clean up.
 const STOP_GRACE: Duration = Duration::from_secs(5);
-/// The loop wakes at least this often; signals and ended children wake it at once.
+/// Maximum sleep time of the loop. Signals, including SIGCHLD, wake it immediately.
 const TICK: Duration = Duration::from_secs(5);
 
 /// A program that the supervisor keeps running.
 struct Service {
     name: &'static str,
-    /// Whether the settings want it.
-    is_wanted: fn() -> bool,
-    /// How it is started.
+    /// Whether the settings enable the service.
+    is_enabled: fn() -> bool,
+    /// Builds the command that starts the service.
     command: fn() -> io::Result<Command>,
-    /// Whether it is started anew when the settings change its command. The engine has sessions to keep.
-    follows_settings: bool,
+    /// Whether to restart the service when a reload changes its command. The engine is not restarted, to keep its
+    /// sessions.
+    restarts_on_reload: bool,
     state: State,
     back_off: Duration,
 }
@@ -45,9 +46,9 @@ enum State {
         command: Box<Command>,
         since: Instant,
     },
-    /// Start it at this moment.
+    /// The service is due to start at this time.
     Waiting(Instant),
-    /// The settings do not want it.
+    /// The service is disabled.
     Off,
 }
 
@@ -59,25 +60,26 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
     );
     let mut services = [
         Service::new("engine", starts_engine, commands::engine, false),
-        Service::new("archiver", || maintains("archiver"), || commands::with_schedule("archiver"), true),
-        Service::new("compactor", || maintains("compactor"), || commands::with_schedule("compactor"), true),
+        Service::new("archiver", || runs_maintenance("archiver"), || commands::serve("archiver"), true),
+        Service::new("compactor", || runs_maintenance("compactor"), || commands::serve("compactor"), true),
     ];
     loop {
-        let nap = services.iter_mut().map(Service::attend).min().unwrap_or(TICK);
+        let nap = services.iter_mut().map(Service::reconcile).min().unwrap_or(TICK);
         if !BackgroundWorker::wait_latch(Some(nap.clamp(Duration::from_millis(1), TICK))) {
             break;
         }
         if BackgroundWorker::sighup_received() {
-            // SAFETY: the standard reaction to SIGHUP of a background worker.
+            // SAFETY: this runs in the worker's main loop, outside any transaction or signal handler.
             unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
         }
     }
-    // The engine goes last: the others use it.
+    // Stop the engine last, because the other programs use it.
     services.iter_mut().rev().for_each(Service::stop);
 }
 
-/// A standby has the settings of its primary, which is at work already. After a promotion its programs start within a tick.
-fn maintains(name: &str) -> bool {
+/// Whether a maintenance program should run. A standby inherits the settings of its primary, which already runs the
+/// programs, so it starts them only after promotion, within one tick.
+fn runs_maintenance(name: &str) -> bool {
     // SAFETY: reads shared memory, to which the worker is attached.
     supervises(name) && !unsafe { pg_sys::RecoveryInProgress() }
 }
@@ -85,29 +87,29 @@ fn maintains(name: &str) -> bool {
 impl Service {
     fn new(
         name: &'static str,
-        is_wanted: fn() -> bool,
+        is_enabled: fn() -> bool,
         command: fn() -> io::Result<Command>,
-        follows_settings: bool,
+        restarts_on_reload: bool,
     ) -> Self {
         let state = State::Waiting(Instant::now());
-        Self { name, is_wanted, command, follows_settings, state, back_off: BACK_OFF_MIN }
+        Self { name, is_enabled, command, restarts_on_reload, state, back_off: BACK_OFF_MIN }
     }
 
-    /// Brings the service into the state that is wanted; returns how long nothing is to be done.
-    fn attend(&mut self) -> Duration {
-        let wanted = (self.is_wanted)();
+    /// Starts or stops the service to match the settings. Returns the time until it needs attention again.
+    fn reconcile(&mut self) -> Duration {
+        let enabled = (self.is_enabled)();
         match &mut self.state {
-            State::Running { .. } if !wanted => {
+            State::Running { .. } if !enabled => {
                 self.stop();
                 self.state = State::Off;
             }
-            State::Running { command, .. } if self.follows_settings && differs(command, self.command) => {
+            State::Running { command, .. } if self.restarts_on_reload && differs(command, self.command) => {
                 self.stop();
                 self.state = State::Waiting(Instant::now());
             }
             State::Running { .. } => self.watch(),
-            State::Waiting(_) if !wanted => self.state = State::Off,
-            State::Off if wanted => self.state = State::Waiting(Instant::now()),
+            State::Waiting(_) if !enabled => self.state = State::Off,
+            State::Off if enabled => self.state = State::Waiting(Instant::now()),
             State::Waiting(_) | State::Off => {}
         }
         if matches!(self.state, State::Waiting(at) if Instant::now() >= at) {
@@ -119,18 +121,18 @@ impl Service {
         }
     }
 
-    /// Looks whether it still runs.
+    /// Schedules a restart if the process has exited.
     fn watch(&mut self) {
         let State::Running { child, since, .. } = &mut self.state else { return };
-        let lived = since.elapsed();
+        let uptime = since.elapsed();
         match child.try_wait() {
             Ok(None) => {}
             Ok(Some(status)) => {
-                if lived >= HEALTHY_AFTER {
+                if uptime >= HEALTHY_AFTER {
                     self.back_off = BACK_OFF_MIN;
                 }
                 pgrx::log!(
-                    "coldfront: the {} ended ({}); it starts again in {} ms",
+                    "coldfront: the {} exited ({}); restarting in {} ms",
                     self.name,
                     describe(status),
                     self.back_off.as_millis()
@@ -138,7 +140,7 @@ impl Service {
                 self.retry();
             }
             Err(error) => {
-                pgrx::warning!("coldfront: cannot watch the {}: {error}", self.name);
+                pgrx::warning!("coldfront: could not check the status of the {}: {error}", self.name);
                 self.retry();
             }
         }
@@ -156,34 +158,35 @@ impl Service {
                 self.state = State::Running { child, command, since: Instant::now() };
             }
             Err(error) => {
-                pgrx::warning!("coldfront: cannot start the {}: {error}", self.name);
+                pgrx::warning!("coldfront: could not start the {}: {error}", self.name);
                 self.retry();
             }
         }
     }
 
-    /// Asks it to stop, insists after a while, and reaps it.
+    /// Sends SIGTERM, then SIGKILL after the grace period, and reaps the process.
     fn stop(&mut self) {
         let State::Running { child, .. } = &mut self.state else { return };
         let pid = libc::pid_t::try_from(child.id()).unwrap_or(0);
-        // SAFETY: the child has not been reaped, so the number is still its.
+        // SAFETY: the child has not been reaped, so its PID cannot have been reused.
         unsafe { libc::kill(pid, libc::SIGTERM) };
         let deadline = Instant::now() + STOP_GRACE;
         while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
         if matches!(child.try_wait(), Ok(None)) {
-            pgrx::warning!("coldfront: the {} did not stop in time and is killed", self.name);
+            pgrx::warning!("coldfront: killing the {} because it did not stop in time", self.name);
             if let Err(error) = child.kill().and_then(|()| child.wait().map(drop)) {
-                pgrx::warning!("coldfront: the {} could not be reaped: {error}", self.name);
+                pgrx::warning!("coldfront: could not reap the {}: {error}", self.name);
             }
         }
     }
 }
 
-/// Whether a program would be started otherwise today.
-fn differs(started: &Command, today: fn() -> io::Result<Command>) -> bool {
-    today().is_ok_and(|today| !started.get_args().eq(today.get_args()) || !started.get_envs().eq(today.get_envs()))
+/// Whether the current settings produce a different command from the one that was started.
+fn differs(started: &Command, current: fn() -> io::Result<Command>) -> bool {
+    current()
+        .is_ok_and(|current| !started.get_args().eq(current.get_args()) || !started.get_envs().eq(current.get_envs()))
 }
 
 fn describe(status: ExitStatus) -> String {

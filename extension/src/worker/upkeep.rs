@@ -1,4 +1,5 @@
-//! Runs the statements of `coldfront._upkeep_tasks()`: in every database after a start or a promotion, and with each visit for drains.
+//! Runs the statements of `coldfront._upkeep_tasks()` in every database after a start or a promotion, and whenever a
+//! drain worker starts.
 
 use std::time::Duration;
 
