@@ -1,25 +1,25 @@
-//! Errors of the extension and their one way out as PostgreSQL ERRORs.
+//! The extension's error type, and its conversion to a PostgreSQL ERROR.
 //!
-//! Inside, functions return [`Error`]; only [`Error::raise`] turns one into `ereport`.
+//! Internal functions return [`Error`]; only [`Error::raise`] passes one to `ereport`.
 
 use coldfront_core::{frame::Failure, sqlstate};
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys::panic::ErrorReport};
 
 use crate::{gucs, pg::interrupts};
 
-/// Everything that can go wrong between a backend and the lake.
+/// An error in accessing the lake from a backend.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The engine answered with a failure.
+    /// The engine reported an error.
     #[error("{}", .0.message)]
     Engine(Failure),
-    /// The engine went away while it worked for this backend.
+    /// The connection to the engine was lost.
     #[error("coldfront: the engine was lost while it ran this statement")]
     EngineLost { cause: String },
     /// The engine could not be reached at all.
     #[error("coldfront: the engine is not running")]
     EngineUnavailable { socket: String, cause: String },
-    /// The statement asks for something that is not possible, found before anything was written.
+    /// The extension rejected the statement before anything was written.
     #[error("{message}")]
     Refused { sqlstate: &'static str, message: String, detail: Option<String>, hint: Option<String> },
 }
@@ -31,7 +31,7 @@ impl Error {
         Self::Refused { sqlstate, message: message.into(), detail: None, hint: Some(hint.into()) }
     }
 
-    /// A value that the lake cannot hold; `class` is the SQLSTATE.
+    /// Creates an error without detail or hint, such as for a value that the lake cannot store.
     pub fn value(sqlstate: &'static str, message: impl Into<String>) -> Self {
         Self::Refused { sqlstate, message: message.into(), detail: None, hint: None }
     }
@@ -59,21 +59,21 @@ impl Error {
     /// Reports the error; does not return.
     pub fn raise(self) -> ! {
         if [sqlstate::QUERY_CANCELED, sqlstate::IN_FAILED_SQL_TRANSACTION].contains(&self.sqlstate()) {
-            // PostgreSQL's own words for a cancel or a timeout are better. One that came when its request had just been
-            // answered may have failed the engine's transaction, which the next request is told.
+            // Prefer PostgreSQL's own message for a cancel or timeout. A cancel that arrived just after its request
+            // completed may have aborted the engine's transaction, which only the next request reports.
             interrupts::serve();
         }
         let (detail, hint) = match &self {
             Self::Engine(failure) => (failure.detail.clone(), failure.hint.clone()),
             Self::EngineLost { cause } => {
-                (Some(cause.clone()), Some("The engine restarts by itself; retry the transaction.".to_owned()))
+                (Some(cause.clone()), Some("The engine restarts automatically; retry the transaction.".to_owned()))
             }
             Self::EngineUnavailable { socket, cause } => (
                 Some(format!("Connecting to \"{socket}\" failed: {cause}.")),
                 Some(match gucs::starts_engine() {
                     true => "See the server log for why the engine does not start.".to_owned(),
                     false => "The server does not start the engine: coldfront.engine_autostart is off, or \
-                              coldfront.supervise does not name it. Start it, or change that."
+                              coldfront.supervise does not list it. Start the engine manually, or change these settings."
                         .to_owned(),
                 }),
             ),
@@ -103,7 +103,7 @@ impl<T> OrRaise<T> for Result<T> {
     }
 }
 
-/// Packs a five-character SQLSTATE the way `MAKE_SQLSTATE` does: six bits a character.
+/// Packs a five-character SQLSTATE as `MAKE_SQLSTATE` does, with six bits per character.
 fn code_of(state: &str) -> PgSqlErrorCode {
     let packed =
         state.bytes().take(5).enumerate().fold(0i32, |code, (i, b)| code | ((i32::from(b) - 0x30) & 0x3f) << (6 * i));

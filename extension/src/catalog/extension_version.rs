@@ -1,26 +1,26 @@
-//! Whether a database has the objects that this library works with: those are updated by `ALTER EXTENSION`, the library by
-//! whoever installs packages.
+//! Checks that the extension's SQL objects match the loaded library. They can differ because a package upgrade replaces
+//! the library, while only `ALTER EXTENSION` updates the objects.
 
 use coldfront_core::sqlstate;
 use pgrx::Spi;
 
 use crate::error::{Error, Result};
 
-/// The version of the objects, which is the library's own.
+/// The required extension version, which is that of the library.
 const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
-/// Refuses to work with objects of another version. Runs SQL.
+/// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {
     let query = "SELECT extversion FROM pg_catalog.pg_extension WHERE extname = 'coldfront'";
-    // Not `Spi::get_one`: that takes a transaction number, which a standby has none of.
+    // `Spi::get_one` would assign a transaction ID, which is impossible on a standby.
     let found = Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<String>());
     match found.ok().flatten() {
         Some(found) if found != NEEDED => Err(Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
             format!(
-                "coldfront: this database has the objects of version {found}, and the server the library of {NEEDED}"
+                "coldfront: this database has extension version {found}, but the server has loaded library version {NEEDED}"
             ),
-            "Run ALTER EXTENSION coldfront UPDATE; in this database.",
+            "Run ALTER EXTENSION coldfront UPDATE in this database.",
         )),
         _ => Ok(()),
     }

@@ -1,6 +1,6 @@
-//! Where the lake is, as this backend sees it: settings plus the secrets kept in `coldfront.storage_secret`.
+//! This backend's lake configuration, which consists of settings and the secrets in `coldfront.storage_secret`.
 //!
-//! The secrets are read as the bootstrap superuser inside one guarded call and go nowhere but to the engine.
+//! The secrets are read as the bootstrap superuser in a single guarded call, and are passed only to the engine.
 
 use std::cell::Cell;
 
@@ -26,13 +26,13 @@ thread_local! {
     static SECRETS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Whether settings or secrets may have changed since [`settled`].
+/// Whether settings or secrets may have changed since [`mark_in_use`].
 pub fn changed() -> bool {
     IN_USE.get() != (GENERATION.get(), fingerprint())
 }
 
-/// Remembers the present state as the one in use.
-pub fn settled() {
+/// Records the current configuration as the one that the engine session uses.
+pub fn mark_in_use() {
     SECRETS.set(catalog::relation_oid("coldfront", "storage_secret"));
     IN_USE.set((GENERATION.get(), fingerprint()));
 }
@@ -57,13 +57,13 @@ pub fn current() -> Result<Lake> {
         if lake.has_directory() {
             return Ok(lake);
         }
-        // Without credentials the engine would look for the store at its provider's own address.
+        // Without a secret, the engine would contact the cloud provider's default endpoint.
         return match stored.storage {
             Some(storage) => Ok(Lake { storage: Some(storage), ..lake }),
             None => Err(Error::refused(
                 sqlstate::UNDEFINED_OBJECT,
                 format!("coldfront: this database has no credentials for its warehouse {}", lake.warehouse),
-                "Give them with coldfront.set_storage_secret().",
+                "Set them with coldfront.set_storage_secret().",
             )),
         };
     }
@@ -75,7 +75,7 @@ pub fn current() -> Result<Lake> {
     })
 }
 
-/// Refuses to touch a lake that is configured by half.
+/// Fails if the lake is only partly configured.
 pub fn require_configured() -> Result<()> {
     if embedded::is_used() {
         return Ok(());
@@ -88,8 +88,8 @@ pub fn require_configured() -> Result<()> {
                 sqlstate::UNDEFINED_OBJECT,
                 format!("coldfront: no lake is configured: {name} is empty"),
                 format!(
-                    "Set {name} in postgresql.conf or with ALTER DATABASE … SET. Without an endpoint, coldfront.warehouse is a \
-                     directory with its full path, a place such as s3://bucket/lake, or empty."
+                    "Set {name} in postgresql.conf or with ALTER DATABASE … SET. Without an endpoint, coldfront.warehouse must be \
+                     an absolute path, a URL such as s3://bucket/lake, or empty."
                 ),
             ));
         }
@@ -127,7 +127,7 @@ fn read_secrets() -> Result<Stored> {
 fn unreadable(what: &str) -> Error {
     Error::Refused {
         sqlstate: sqlstate::INTERNAL,
-        message: "coldfront: the table coldfront.storage_secret could not be read".into(),
+        message: "coldfront: could not read coldfront.storage_secret".into(),
         detail: Some(what.to_owned()),
         hint: Some(
             "Set the secrets again with coldfront.set_storage_secret() and coldfront.set_catalog_secret().".into(),

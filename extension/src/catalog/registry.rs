@@ -1,4 +1,4 @@
-//! Look-ups in `coldfront.tiered_views`.
+//! Lookups in the registry, `coldfront.tiered_views`.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
@@ -22,7 +22,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The view that users name.
+    /// Returns the view that users query.
     pub fn view(&self) -> pg_sys::Oid {
         catalog::relation_oid(&self.schema, &self.table).into()
     }
@@ -32,7 +32,7 @@ impl Entry {
         catalog::relation_oid("coldfront_cold", &self.foreign_table).into()
     }
 
-    /// For messages.
+    /// Returns the qualified name for use in messages.
     pub fn relation(&self) -> String {
         format!("{}.{}", self.schema, self.table)
     }
@@ -47,7 +47,8 @@ pub fn exists() -> bool {
     oid().is_some()
 }
 
-/// The entry of a view, of a cold foreign table or of a hot table; `None` at once for everything else.
+/// Finds the entry for a view, a cold foreign table or a hot table. Other kinds of relation return `None` without a
+/// query.
 pub fn find(relation: pg_sys::Oid) -> Option<Entry> {
     let kind = catalog::relation_kind(relation);
     if !matches!(kind, b'v' | b'f' | b'p') || !exists() {
@@ -75,7 +76,7 @@ pub fn find(relation: pg_sys::Oid) -> Option<Entry> {
     .flatten()
 }
 
-/// The table that a reference of the registry names.
+/// Parses an Iceberg table reference in the form that the registry stores.
 pub fn parse_table_ref(table_ref: &str) -> TableRef {
     TableRef::parse(table_ref)
         .map_err(|e| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: {e}")))

@@ -1,8 +1,8 @@
-//! Which Iceberg table a relation has, by the uuid that Iceberg gives a table for life: `coldfront.tiered_views` remembers it,
-//! and the engine refuses another table of the same name, which other settings may lead to.
+//! Binds a relation to its Iceberg table by the table's permanent UUID. The registry stores it, and the engine rejects
+//! a different table of the same name, which a change of settings could otherwise expose.
 //!
-//! It is learnt at the end of the first transaction that writes to the table in the lake, mostly the one that makes it: until
-//! then a savepoint may be rolled back to, and the table be made again.
+//! The UUID is recorded at the end of the first transaction that writes to the Iceberg table, usually the one that
+//! creates it. Until then, a rollback to a savepoint could cause the table to be created again.
 
 use std::ffi::CStr;
 
@@ -18,12 +18,13 @@ use crate::pg::{
 const REFERENCE: i16 = 3;
 const UUID: &CStr = c"table_uuid";
 
-/// The uuid that a relation's table has; None where any table will do.
+/// Returns the expected UUID of a table, or `None` if any is accepted.
 pub fn uuid(table: &TableRef) -> Option<String> {
     entry(table).and_then(|entry| entry.value)
 }
 
-/// What the registry has of a table. There is no registry while the extension is made, and one of older objects has no uuids.
+/// Looks a table up in the registry. The registry is missing during CREATE EXTENSION, and has no UUIDs in older
+/// versions.
 fn entry(table: &TableRef) -> Option<Found> {
     let relation = registry::oid()?;
     let column = catalog::column_number(relation, UUID)?;

@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use super::{columns::registered, dispatch::Plan};
 use crate::pg::{catalog, compat, node, privilege, xact};
 
-/// Moves the decoupled tables that the user may analyze into a statement of their own. PostgreSQL warns of the others.
+/// Moves the decoupled tables that the user may analyze into a separate statement. PostgreSQL warns about the others.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a VacuumStmt.

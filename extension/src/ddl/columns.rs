@@ -1,5 +1,5 @@
-//! ALTER TABLE on a tiered relation: named by its view or by its hot table, it changes the hot table, and the cold tier
-//! and the view follow in the same statement. What they could not follow is refused.
+//! ALTER TABLE on a tiered table. Whether the statement names the view or the hot table, it runs on the hot table and
+//! is then propagated to the cold tier and the view. Changes that cannot be propagated are rejected.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
@@ -14,39 +14,39 @@ use crate::{
     txn,
 };
 
-/// What has to follow once the statement ran.
+/// A change to propagate after the statement has run.
 pub struct Mirror {
     entry: registry::Entry,
     change: Change,
 }
 
 enum Change {
-    /// Columns, their types and defaults, constraints.
+    /// Columns, types, defaults or constraints have changed.
     Columns,
-    /// Old and new name of a column.
+    /// A column was renamed from the first name to the second.
     Name(String, String),
-    /// The owner of this relation.
+    /// This relation has a new owner.
     Owner(pg_sys::Oid),
 }
 
-/// The registered relation that a name stands for, and whether the name is that of its view.
+/// Resolves a name to its registry entry. The flag is true if the name is that of the view.
 ///
 /// # Safety
 /// `range` is null or a valid RangeVar.
 pub(super) unsafe fn registered(range: *mut pg_sys::RangeVar) -> Option<(registry::Entry, bool)> {
-    // SAFETY: null or a RangeVar, by the callers.
+    // SAFETY: `range` is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
     let kind = catalog::relation_kind(relation);
     let entry = registry::find(relation).filter(|_| kind != b'f')?;
     Some((entry, kind == b'v'))
 }
 
-/// The same of a tiered relation.
+/// Like [`registered`], but only for tiered tables.
 ///
 /// # Safety
 /// As for [`registered`].
 pub(super) unsafe fn tiered(range: *mut pg_sys::RangeVar) -> Option<(registry::Entry, bool)> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `range` is null or a valid RangeVar.
     unsafe { registered(range) }.filter(|(entry, _)| entry.hot_table.is_some())
 }
 
@@ -59,7 +59,7 @@ pub unsafe fn before_alter(plan: &mut Plan) {
         let commands = node::members::<pg_sys::AlterTableCmd>((*original).cmds);
         let owner =
             |command: &*mut pg_sys::AlterTableCmd| (**command).subtype == pg_sys::AlterTableType::AT_ChangeOwner;
-        let concerns = commands.iter().any(|command| {
+        let affects_cold_tier = commands.iter().any(|command| {
             owner(command)
                 || refused(*command).is_some()
                 || matches!(
@@ -78,7 +78,7 @@ pub unsafe fn before_alter(plan: &mut Plan) {
                         | pg_sys::AlterTableType::AT_DropIdentity
                 )
         });
-        if !concerns {
+        if !affects_cold_tier {
             let needs_table = |command: &*mut pg_sys::AlterTableCmd| {
                 table_only::is_storage(*command) || (**command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint
             };
@@ -91,30 +91,30 @@ pub unsafe fn before_alter(plan: &mut Plan) {
             return;
         }
         if commands.iter().all(owner) {
-            // Also of a relation without a hot part.
+            // This applies to decoupled tables too.
             let relation = catalog::resolve((*original).relation);
             plan.mirror = registry::find(relation).map(|entry| Mirror { entry, change: Change::Owner(relation) });
             return;
         }
         let Some((entry, by_view)) = registered((*original).relation) else { return };
         let replacement = replaces(&commands).then_some(Refusal {
-            what: "change a column or constraint twice in one statement of",
-            because: "because its cold rows follow the outcome alone",
-            remedy: "Use two statements.",
+            what: "change a column or constraint twice in one statement on",
+            because: "because only the end result is applied to its cold rows",
+            hint: "Use two statements.",
         });
         if let Some(why) = replacement.or_else(|| commands.iter().find_map(|command| refused(*command))) {
             Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!("coldfront: cannot {} {}, {}", why.what, entry.relation(), why.because),
-                why.remedy,
+                why.hint,
             )
             .raise();
         }
         if commands.iter().any(owner) {
             Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
-                format!("coldfront: cannot change the owner of {} together with anything else", entry.relation()),
-                "Use a statement of its own.",
+                format!("coldfront: cannot change the owner of {} together with other changes", entry.relation()),
+                "Change the owner in a separate statement.",
             )
             .raise();
         }
@@ -130,17 +130,17 @@ pub unsafe fn before_alter(plan: &mut Plan) {
             (*alter).objtype = pg_sys::ObjectType::OBJECT_TABLE;
             plan.statement = statement;
         }
-        if !claim(&entry).or_raise() {
+        if !lock_for_ddl(&entry).or_raise() {
             return;
         }
-        let needs_room = commands.iter().any(|command| {
+        let conflicts_with_view = commands.iter().any(|command| {
             matches!(
                 (**command).subtype,
                 pg_sys::AlterTableType::AT_DropColumn | pg_sys::AlterTableType::AT_AlterColumnType
             )
         });
         let mirror = Mirror { entry, change: Change::Columns };
-        if needs_room {
+        if conflicts_with_view {
             mirror.set_view_aside();
         }
         plan.mirror = Some(mirror);
@@ -151,17 +151,18 @@ pub unsafe fn before_alter(plan: &mut Plan) {
 struct Refusal {
     what: &'static str,
     because: &'static str,
-    remedy: &'static str,
+    hint: &'static str,
 }
 
-/// Whether a column or constraint is dropped and one of the same name added, since only names are compared afterwards; or a
-/// column is added and gets another default, which cold rows would have.
+/// Whether a statement drops and re-adds a column or constraint of the same name, or adds a column and changes its
+/// default. Propagation sees only the end result, so it would miss the former and fill cold rows with the wrong default
+/// for the latter.
 ///
 /// # Safety
-/// Valid AlterTableCmds as the parser made them.
+/// `commands` are AlterTableCmds from a raw parse tree.
 unsafe fn replaces(commands: &[*mut pg_sys::AlterTableCmd]) -> bool {
     use pg_sys::AlterTableType as At;
-    // SAFETY: the definition is a ColumnDef or a Constraint by the subtype; names are null or strings.
+    // SAFETY: the subtype determines whether `def` is a ColumnDef or a Constraint. Names are null or C strings.
     unsafe {
         let named_by = |of: At::Type| {
             let drops = commands.iter().filter(move |command| (***command).subtype == of);
@@ -184,27 +185,27 @@ unsafe fn replaces(commands: &[*mut pg_sys::AlterTableCmd]) -> bool {
     }
 }
 
-/// What the cold tier cannot follow, by a look at the command alone.
+/// Returns the reason if the subcommand alone shows that it cannot be applied to the cold tier.
 ///
 /// # Safety
-/// `command` is a valid AlterTableCmd as the parser made it.
+/// `command` is an AlterTableCmd from a raw parse tree.
 unsafe fn refused(command: *mut pg_sys::AlterTableCmd) -> Option<Refusal> {
     use pg_sys::AlterTableType as At;
-    // SAFETY: the definition is a ColumnDef or a Constraint by the subtype.
+    // SAFETY: `def` is a ColumnDef for the subtype `AT_AlterColumnType`.
     unsafe {
         let subtype = (*command).subtype;
         if compat::sets_expression(subtype) {
             return Some(Refusal {
                 what: "change the expression of a generated column of",
-                because: "because its cold rows would keep what they have",
-                remedy: "Add a column with the wanted expression, or drop this one.",
+                because: "because its cold rows would keep their old values",
+                hint: "Add a column with the new expression, or drop this one.",
             });
         }
         if subtype == At::AT_EnableRowSecurity {
             return Some(Refusal {
-                what: "enable row security of",
+                what: "enable row security on",
                 because: "because it would not protect archived rows",
-                remedy: "Use a view with the condition, and grant privileges on that.",
+                hint: "Create a view that filters the rows, and grant privileges on the view instead.",
             });
         }
         if subtype == At::AT_AlterColumnType {
@@ -212,8 +213,8 @@ unsafe fn refused(command: *mut pg_sys::AlterTableCmd) -> Option<Refusal> {
             if !(*column).raw_default.is_null() && !is_cast_of(column, catalog::text((*command).name)) {
                 return Some(Refusal {
                     what: "compute the new values of a column of",
-                    because: "because its cold rows would keep what they have",
-                    remedy: "Add a column of the new type, fill it with UPDATE, and drop the old column.",
+                    because: "because its cold rows would keep their old values",
+                    hint: "Add a column of the new type, fill it with UPDATE, and drop the old column.",
                 });
             }
         }
@@ -221,9 +222,9 @@ unsafe fn refused(command: *mut pg_sys::AlterTableCmd) -> Option<Refusal> {
     }
 }
 
-/// Whether USING says no more than a change of type does by itself: `column::type`.
+/// Whether the USING clause is just the cast `column::type`, which the type change implies anyway.
 unsafe fn is_cast_of(column: *mut pg_sys::ColumnDef, name: String) -> bool {
-    // SAFETY: casts follow tag checks; the parser made the nodes.
+    // SAFETY: `column` is part of a raw parse tree, and casts follow tag checks.
     unsafe {
         let Some(cast) = node::cast::<pg_sys::TypeCast, _>((*column).raw_default, pg_sys::NodeTag::T_TypeCast) else {
             return false;
@@ -238,12 +239,12 @@ unsafe fn is_cast_of(column: *mut pg_sys::ColumnDef, name: String) -> bool {
     }
 }
 
-/// RENAME COLUMN; false for every other rename.
+/// Handles RENAME COLUMN on a tiered table. Returns false for any other rename.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a RenameStmt.
 pub unsafe fn before_rename(plan: &mut Plan) -> bool {
-    // SAFETY: as in `before_alter`.
+    // SAFETY: the statement is a RenameStmt. Only a copy is modified, because the original may be cached.
     unsafe {
         let original = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
         if (*original).renameType != pg_sys::ObjectType::OBJECT_COLUMN {
@@ -257,7 +258,7 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
             (*rename).relationType = pg_sys::ObjectType::OBJECT_TABLE;
             plan.statement = statement;
         }
-        if !claim(&entry).or_raise() {
+        if !lock_for_ddl(&entry).or_raise() {
             return true;
         }
         let change = Change::Name(catalog::text((*original).subname), catalog::text((*original).newname));
@@ -266,7 +267,7 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
     }
 }
 
-/// The hot table in place of the view that `view` names, with whatever else the statement says of it.
+/// Returns a copy of `view` that names the hot table instead.
 ///
 /// # Safety
 /// `view` is a valid RangeVar.
@@ -280,10 +281,10 @@ pub(super) unsafe fn hot_name(entry: &registry::Entry, view: *mut pg_sys::RangeV
     }
 }
 
-/// Takes the write claim; false without it where the statement is about to be refused, since the user does not own the table.
-/// As for a writer of cold rows the locks of the relation come first, those of this statement: who has written to it may go on
-/// writing, and ends before.
-pub(super) fn claim(entry: &registry::Entry) -> Result<bool> {
+/// Locks the table for DDL. Returns false, without locking, if the user is not the owner and PostgreSQL is about to
+/// reject the statement. Relation locks are taken before the write lock, in the same order as writers take them, so
+/// that transactions that have already written to the table can finish.
+pub(super) fn lock_for_ddl(entry: &registry::Entry) -> Result<bool> {
     let relation = |schema, name| pg_sys::Oid::from(catalog::relation_oid(schema, name));
     let view = relation(&entry.schema, &entry.table);
     let hot = entry.hot_table.as_deref().map(|name| relation(&entry.schema, name));
@@ -300,7 +301,8 @@ pub(super) fn claim(entry: &registry::Entry) -> Result<bool> {
 }
 
 impl Mirror {
-    /// PostgreSQL does not drop or retype a column that a view reads.
+    /// Removes the view's dependency on the columns, because PostgreSQL cannot drop or retype a column that a view
+    /// uses.
     fn set_view_aside(&self) {
         let names = [self.entry.schema.as_str().into(), self.entry.table.as_str().into()];
         let query = include_str!("../../sql/query/tier_view_aside.sql");
@@ -310,14 +312,11 @@ impl Mirror {
     }
 
     fn failed(&self, error: &pgrx::spi::Error) -> Error {
-        Error::value(
-            "XX000",
-            format!("coldfront: the cold tier of {} could not follow: {error}", self.entry.relation()),
-        )
+        Error::value("XX000", format!("coldfront: could not alter the cold tier of {}: {error}", self.entry.relation()))
     }
 
-    /// Brings the cold tier and the view up to the hot table.
-    pub fn follow(&self) {
+    /// Updates the cold tier and the view to match the hot table.
+    pub fn propagate(&self) {
         let Self { entry, change } = self;
         let (schema, table) = (entry.schema.as_str(), entry.table.as_str());
         let mirror = || match change {
@@ -337,20 +336,20 @@ impl Mirror {
         let outcome = guard::while_suspended(|| privilege::as_bootstrap_superuser(mirror));
         if let Some(fill) = outcome.map_err(|e| self.failed(&e)).or_raise() {
             stale_snapshot::refuse_stale_snapshot(entry.cold()).or_raise();
-            // By whoever gave the hot rows their values, and with all guards up: it evaluates what users wrote.
+            // This evaluates user expressions, so it runs with the guards enabled, as the user who filled the hot rows.
             session::with(|s| s.txn.bypass_delta(TableRef::parse(&entry.iceberg_table).ok()));
             Spi::run(&fill).map_err(|e| self.failed(&e)).or_raise();
             session::with(|s| s.txn.bypass_delta(None));
         }
         if matches!(change, Change::Columns) {
             let hot = catalog::relation_oid(schema, entry.hot_table.as_deref().unwrap_or_default());
-            follow_constraints(entry, hot.into()).map_err(|e| self.failed(&e)).or_raise();
+            propagate_constraints(entry, hot.into()).map_err(|e| self.failed(&e)).or_raise();
         }
     }
 }
 
-/// Gives the cold tier the constraints of the table `of`. They come last, when cold rows have the values of new columns.
-pub(super) fn follow_constraints(
+/// Copies the constraints of the table `of` to the cold tier. This must run after new columns have been filled.
+pub(super) fn propagate_constraints(
     entry: &registry::Entry,
     of: pg_sys::Oid,
 ) -> std::result::Result<(), pgrx::spi::Error> {

@@ -1,5 +1,5 @@
-//! Names of constraints that ALTER TABLE leaves to PostgreSQL. It would make them from the name of the hot table; they are chosen
-//! here, in its way, from that of the relation.
+//! Chooses names for the unnamed constraints in ALTER TABLE. It follows PostgreSQL's rules, but starts from the name of
+//! the tiered table, where PostgreSQL would use that of the hot table.
 
 use std::{
     ffi::{c_char, c_void},
@@ -25,10 +25,10 @@ unsafe extern "C-unwind" {
 }
 
 /// # Safety
-/// `statement` is an AlterTableStmt of its own, as the parser made it.
+/// `statement` is a private copy of a raw AlterTableStmt.
 pub unsafe fn choose(statement: *mut pg_sys::AlterTableStmt, entry: &registry::Entry) {
     use pg_sys::AlterTableType as At;
-    // SAFETY: the definition is a ColumnDef or a Constraint by the subtype; names are palloc'd.
+    // SAFETY: the subtype determines whether `def` is a ColumnDef or a Constraint. Names are palloc'd.
     unsafe {
         let view = pg_sys::Oid::from(catalog::relation_oid(&entry.schema, &entry.table));
         let (schema, relation) = (pg_sys::get_rel_namespace(view), node::c_string(&entry.table));
@@ -67,10 +67,10 @@ pub unsafe fn choose(statement: *mut pg_sys::AlterTableStmt, entry: &registry::E
     }
 }
 
-/// The end of a constraint's name, and the columns in it as far as the constraint names them.
+/// Returns the suffix of a constraint's default name, and the columns that go into the name.
 unsafe fn parts(constraint: *mut pg_sys::Constraint) -> Option<(&'static std::ffi::CStr, Vec<String>)> {
     use pg_sys::ConstrType as Kind;
-    // SAFETY: a Constraint as the parser made it: its lists hold strings.
+    // SAFETY: `constraint` is part of a raw parse tree, so its column lists hold String nodes.
     unsafe {
         let names = |list| -> Vec<String> {
             node::members::<pg_sys::String>(list).into_iter().map(|name| catalog::text((*name).sval)).collect()
@@ -87,7 +87,7 @@ unsafe fn parts(constraint: *mut pg_sys::Constraint) -> Option<(&'static std::ff
                     .collect();
                 columns.sort();
                 columns.dedup();
-                // Several are too many for a name.
+                // PostgreSQL includes a column in the name only if there is exactly one.
                 Some((c"check", if columns.len() == 1 { columns } else { Vec::new() }))
             }
             Kind::CONSTR_FOREIGN => Some((c"fkey", names((*constraint).fk_attrs))),

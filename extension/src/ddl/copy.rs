@@ -1,6 +1,7 @@
-//! COPY with a registered view: FROM goes to its foreign table, TO becomes COPY of a query.
+//! COPY on a registered view. COPY FROM is redirected to the underlying tables, and COPY TO is rewritten to use a
+//! query.
 //!
-//! PostgreSQL copies neither into nor out of a view. The view's privileges are what counts, as for INSERT and SELECT.
+//! PostgreSQL does not support either on a plain view. Privileges are checked on the view, as for INSERT and SELECT.
 
 use std::ffi::{CString, c_char};
 
@@ -29,12 +30,12 @@ pub unsafe fn handle(plan: &mut Plan) {
             return;
         }
         if (*original).is_from {
-            // Before the tables beneath it. Whoever changed the columns meanwhile left another view of that name.
+            // Lock the view before its tables, and resolve its name again, because concurrent DDL may have replaced it.
             view = catalog::resolve_to_write((*original).relation);
         }
         let tiered = Tiered::of_view(view);
         if let (true, Some(tiered)) = ((*original).is_from, &tiered) {
-            require_insert(original, view, || given_columns(view, Some(tiered), None));
+            require_insert(original, view, || default_columns(view, Some(tiered), None));
             plan.rows = Some(CopyRows::new(original, tiered.clone()).or_raise());
             return;
         }
@@ -45,12 +46,12 @@ pub unsafe fn handle(plan: &mut Plan) {
         let statement = pg_sys::copyObjectImpl(plan.statement.cast()).cast::<pg_sys::PlannedStmt>();
         let copy = (*statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         if let (true, Some(entry)) = ((*copy).is_from, &entry) {
-            require_insert(copy, view, || given_columns(view, None, Some(entry)));
+            require_insert(copy, view, || default_columns(view, None, Some(entry)));
             (*copy).attlist = to_foreign_names((*copy).attlist, view, &entry.foreign_table);
             plan.copy_cold = Some(CopyCold { statement: copy, view, foreign_table: entry.cold() });
         } else {
             let columns = match names((*copy).attlist) {
-                listed if listed.is_empty() => given_columns(view, tiered.as_ref(), entry.as_ref()),
+                listed if listed.is_empty() => default_columns(view, tiered.as_ref(), entry.as_ref()),
                 listed => listed,
             };
             let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
@@ -64,8 +65,8 @@ pub unsafe fn handle(plan: &mut Plan) {
     }
 }
 
-/// Columns that COPY writes without being told: as for a table, those that are not generated.
-fn given_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&registry::Entry>) -> Vec<String> {
+/// Returns the columns of a COPY without a column list, which are all except generated columns.
+fn default_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&registry::Entry>) -> Vec<String> {
     let shown = catalog::column_names(view);
     let (relation, attributes) = match (tiered, entry) {
         (Some(tiered), _) => (tiered.hot.relation, tiered.hot.attributes.clone()),
@@ -76,13 +77,13 @@ fn given_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&regi
         }
         (None, None) => return shown,
     };
-    let is_given = |attribute| !catalog::is_generated(relation, attribute);
-    shown.into_iter().zip(attributes).filter_map(|(name, attribute)| is_given(attribute).then_some(name)).collect()
+    let is_copied = |attribute| !catalog::is_generated(relation, attribute);
+    shown.into_iter().zip(attributes).filter_map(|(name, attribute)| is_copied(attribute).then_some(name)).collect()
 }
 
 /// Checks the privileges that COPY FROM needs. `all_columns` are those of a COPY without a column list.
 unsafe fn require_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid, all_columns: impl FnOnce() -> Vec<String>) {
-    // SAFETY: catalogue look-ups; lists hold String nodes.
+    // SAFETY: `copy` is a CopyStmt whose column list holds String nodes, and the catalog lookups run in a transaction.
     unsafe {
         let user = privilege::current_user();
         let insert = pg_sys::ACL_INSERT as pg_sys::AclMode;
@@ -101,7 +102,7 @@ unsafe fn require_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid, all_col
     }
 }
 
-/// The user as whom rows are inserted into a tiered table: the view's owner, unless the caller is that already.
+/// Returns the view's owner if inserting into a tiered table requires switching to that user.
 pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid) -> Option<pg_sys::Oid> {
     // SAFETY: catalog lookups; `copy` is a CopyStmt.
     unsafe {
@@ -112,7 +113,7 @@ pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::
         if !(*copy).whereClause.is_null() {
             Error::refused(
                 "0A000",
-                format!("coldfront: COPY {name} FROM … WHERE is only for the owner of the relation"),
+                format!("coldfront: must be owner of table {name} to use COPY FROM with WHERE"),
                 "Copy into a temporary table and use INSERT … SELECT … WHERE.",
             )
             .raise();
@@ -126,7 +127,7 @@ pub(super) unsafe fn names(list: *mut pg_sys::List) -> Vec<String> {
     unsafe { PgList::<pg_sys::String>::from_pg(list).iter_ptr().map(|node| catalog::text((*node).sval)).collect() }
 }
 
-/// View columns may have been renamed; the foreign table's stand in the same order.
+/// Maps view column names to those of the foreign table by position, because view columns may have been renamed.
 unsafe fn to_foreign_names(list: *mut pg_sys::List, view: pg_sys::Oid, foreign_table: &str) -> *mut pg_sys::List {
     // SAFETY: the list holds String nodes; new ones are palloc'd beside the copied statement.
     unsafe {
@@ -141,11 +142,11 @@ unsafe fn to_foreign_names(list: *mut pg_sys::List, view: pg_sys::Oid, foreign_t
     }
 }
 
-/// Parses SQL text of one statement.
+/// Parses a single SQL statement.
 pub(super) unsafe fn parse(text: *const c_char) -> *mut pg_sys::RawStmt {
-    // SAFETY: a valid C string that was written here.
+    // SAFETY: `text` is a C string that the extension has built.
     unsafe {
         let list = pg_sys::raw_parser(text, pg_sys::RawParseMode::RAW_PARSE_DEFAULT);
-        PgList::<pg_sys::RawStmt>::from_pg(list).get_ptr(0).expect("one statement was written")
+        PgList::<pg_sys::RawStmt>::from_pg(list).get_ptr(0).expect("the text contains one statement")
     }
 }

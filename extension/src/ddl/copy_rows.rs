@@ -1,4 +1,5 @@
-//! COPY FROM into a tiered view: PostgreSQL's own reader makes the rows, and one INSERT takes each to its tier.
+//! COPY FROM into a tiered table. PostgreSQL's COPY code parses the rows, and a single INSERT routes them to their
+//! tiers.
 
 use coldfront_core::quote;
 use pgrx::pg_sys;
@@ -10,7 +11,7 @@ use crate::{
     tier::Tiered,
 };
 
-/// Name by which the INSERT reads the rows; it stands for nothing in the catalogue.
+/// Name of the ephemeral relation from which the INSERT reads the rows.
 const ROWS: &str = "coldfront copied rows";
 
 unsafe extern "C-unwind" {
@@ -22,7 +23,7 @@ unsafe extern "C-unwind" {
 pub struct CopyRows {
     statement: *mut pg_sys::CopyStmt,
     tiered: Tiered,
-    /// Whose privileges the INSERT uses; the caller's were checked.
+    /// The user that the INSERT runs as. The caller's privileges have already been checked.
     user: pg_sys::Oid,
 }
 
@@ -32,15 +33,15 @@ impl CopyRows {
     /// # Safety
     /// `statement` is a CopyStmt that copies into the view.
     pub unsafe fn new(statement: *mut pg_sys::CopyStmt, tiered: Tiered) -> Result<Self> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `statement` is a CopyStmt, whose options are DefElems.
         unsafe {
             let user = copy::user_for_insert(statement, tiered.view).unwrap_or_else(privilege::current_user);
             for option in node::members::<pg_sys::DefElem>((*statement).options) {
                 let name = catalog::text((*option).defname);
                 if matches!(name.as_str(), "freeze" | "on_error" | "log_verbosity" | "reject_limit") {
                     return Err(tiered.refused(
-                        &format!("the COPY option {} does not work", name.to_uppercase()),
-                        "Leave it out, or copy into a temporary table first.",
+                        &format!("the COPY option {} is not supported", name.to_uppercase()),
+                        "Omit the option, or copy into a temporary table first.",
                     ));
                 }
             }
@@ -48,9 +49,10 @@ impl CopyRows {
         }
     }
 
-    /// Runs it; returns the number of rows.
+    /// Runs the COPY and returns the number of rows.
     pub fn run(&self, query_string: *const std::ffi::c_char) -> u64 {
-        // SAFETY: the relation stays open and locked while it is read for; what is allocated belongs to the statement.
+        // SAFETY: the relation stays open and locked throughout, and allocations belong to the statement's memory
+        // context.
         unsafe {
             let hot = pg_sys::table_open(self.tiered.hot.relation, pg_sys::RowExclusiveLock as i32);
             let store = pg_sys::tuplestore_begin_heap(false, false, pg_sys::work_mem);
@@ -62,7 +64,7 @@ impl CopyRows {
         }
     }
 
-    /// Columns of the view that are stored as given, with the hot table's names.
+    /// Returns the name in the view and the name in the hot table of each column that is not generated.
     unsafe fn columns(&self, hot: pg_sys::Relation) -> Vec<(String, String)> {
         // SAFETY: the relation is open.
         unsafe {
@@ -78,9 +80,10 @@ impl CopyRows {
         }
     }
 
-    /// The hot table under the view's name, for messages.
-    unsafe fn by_its_name(&self, hot: pg_sys::Relation) -> pg_sys::Relation {
-        // SAFETY: a copy of what the relation is and of its row in pg_class, whose pointers stay valid while it is open.
+    /// Returns a copy of the hot table's descriptor that has the view's name, for error messages.
+    unsafe fn with_view_name(&self, hot: pg_sys::Relation) -> pg_sys::Relation {
+        // SAFETY: these are shallow copies of the relcache entry and its pg_class row, whose pointers are valid while
+        // it is open.
         unsafe {
             let relation = pg_sys::palloc0(size_of::<pg_sys::RelationData>()).cast::<pg_sys::RelationData>();
             std::ptr::copy_nonoverlapping(hot, relation, 1);
@@ -100,18 +103,18 @@ impl CopyRows {
         store: *mut pg_sys::Tuplestorestate,
         query_string: *const std::ffi::c_char,
     ) -> Result<()> {
-        // SAFETY: arrays have an entry for each attribute; the callback is removed before its argument goes.
+        // SAFETY: the arrays have an entry for each attribute, and the callback is removed before the reader is freed.
         unsafe {
             let parse = pg_sys::make_parsestate(std::ptr::null_mut());
             (*parse).p_sourcetext = query_string;
             let reader = pg_sys::BeginCopyFrom(
                 parse,
-                self.by_its_name(hot),
+                self.with_view_name(hot),
                 std::ptr::null_mut(),
                 (*self.statement).filename,
                 (*self.statement).is_program,
                 None,
-                self.listed(hot)?,
+                self.column_list(hot)?,
                 (*self.statement).options,
             );
             let estate = pg_sys::CreateExecutorState();
@@ -119,8 +122,8 @@ impl CopyRows {
             let row_memory = (*context).ecxt_per_tuple_memory;
             let natts = (*(*hot).rd_att).natts as usize;
             let (mut values, mut nulls) = (vec![pg_sys::Datum::from(0); natts], vec![true; natts]);
-            // An error is reported when it has left this function, and asks then where it was: what it asks lives as long as the
-            // statement, and is taken back by whoever handles the error.
+            // The callback is palloc'd because an error is reported only after it has unwound out of this function. In
+            // that case, the error handler restores the context stack.
             let before = pg_sys::error_context_stack;
             let callback = pg_sys::palloc0(size_of::<pg_sys::ErrorContextCallback>());
             let callback = callback.cast::<pg_sys::ErrorContextCallback>();
@@ -151,8 +154,8 @@ impl CopyRows {
         }
     }
 
-    /// The statement's column list, in the hot table's names.
-    unsafe fn listed(&self, hot: pg_sys::Relation) -> Result<*mut pg_sys::List> {
+    /// Returns the statement's column list, translated to the hot table's names.
+    unsafe fn column_list(&self, hot: pg_sys::Relation) -> Result<*mut pg_sys::List> {
         // SAFETY: the list holds String nodes.
         unsafe {
             let given = copy::names((*self.statement).attlist);
@@ -169,7 +172,7 @@ impl CopyRows {
         }
     }
 
-    /// Inserts what was read.
+    /// Inserts the rows of the tuplestore.
     unsafe fn insert(&self, hot: pg_sys::Relation, store: *mut pg_sys::Tuplestorestate) -> u64 {
         // SAFETY: the nodes belong to this statement; the named relation lives as long as the query that reads it.
         unsafe {
@@ -192,18 +195,15 @@ impl CopyRows {
             pg_sys::register_ENR(environment, self.named_rows(store));
             let queries = pg_sys::pg_analyze_and_rewrite_fixedparams(raw, sql, std::ptr::null(), 0, environment);
             let [query] = node::members::<pg_sys::Query>(queries)[..] else {
-                Error::value(
-                    "0A000",
-                    format!("coldfront: {} has rules, which COPY does not follow", self.tiered.name()),
-                )
-                .raise()
+                Error::value("0A000", format!("coldfront: cannot copy to {} because it has rules", self.tiered.name()))
+                    .raise()
             };
             let planned = pg_sys::pg_plan_query(query, sql, 0, std::ptr::null_mut());
             executor::run(planned, sql, environment)
         }
     }
 
-    /// The rows under a name that the INSERT reads them by.
+    /// Wraps the tuplestore in an ephemeral named relation.
     unsafe fn named_rows(&self, store: *mut pg_sys::Tuplestorestate) -> pg_sys::EphemeralNamedRelation {
         // SAFETY: zeroes are valid, and every field that is read is set.
         unsafe {

@@ -1,7 +1,8 @@
-//! ALTER TABLE, RENAME COLUMN and TRUNCATE on a relation whose rows all live in Iceberg, which to PostgreSQL is a view.
+//! ALTER TABLE, RENAME COLUMN and TRUNCATE on a decoupled table, which PostgreSQL sees as a view.
 //!
-//! ALTER TABLE runs on the relation's shape: an empty temporary table with its columns and constraints, so that it means what it
-//! means for any table. What became of that is done to the lake, the foreign table and the view (`sql/71_iceberg_columns.sql`).
+//! ALTER TABLE runs on the table's *shape*, an empty temporary table with the same columns and constraints, so that it
+//! has its usual semantics. The result is then applied to the Iceberg table, the foreign table and the view
+//! (`sql/71_iceberg_columns.sql`).
 
 use std::ffi::CStr;
 
@@ -9,7 +10,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    columns::{claim, follow_constraints, registered},
+    columns::{lock_for_ddl, propagate_constraints, registered},
     dispatch::Plan,
     guard,
 };
@@ -20,27 +21,27 @@ use crate::{
     pg::{catalog, locks, node, privilege},
 };
 
-/// What has to follow once the statement ran.
+/// Work that remains after the statement has run.
 pub enum Pending {
-    /// The shape has changed. `path` is where rows were written before.
+    /// The shape was altered. `path` is the table's write path before the statement.
     Columns { entry: registry::Entry, shape: pg_sys::Oid, path: &'static str },
-    /// A column of the view has another name.
+    /// A column of the view was renamed.
     Names(registry::Entry),
-    /// Relations lose their rows, and their sequences begin anew if `restart`.
+    /// These tables are to be truncated. `restart` is set for RESTART IDENTITY.
     Rows { entries: Vec<registry::Entry>, restart: bool },
 }
 
-/// Makes the relation's shape the table that the statement changes. Whoever does not own the relation is told so by PostgreSQL.
+/// Redirects the statement to the table's shape. If the user is not the owner, it is left for PostgreSQL to reject.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with an AlterTableStmt.
 pub(super) unsafe fn before_alter(plan: &mut Plan, entry: registry::Entry) {
-    if !claim(&entry).or_raise() {
+    if !lock_for_ddl(&entry).or_raise() {
         return;
     }
-    // SAFETY: the caller's promise.
-    if unsafe { adds_reference((*plan.statement).utilityStmt.cast()) } {
-        // The shape is a temporary table, of which PostgreSQL would say something else.
+    // SAFETY: the plan's utility statement is an AlterTableStmt.
+    if unsafe { adds_foreign_key((*plan.statement).utilityStmt.cast()) } {
+        // PostgreSQL's own error would be misleading, because the shape is a temporary table.
         let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), "a foreign key".into()];
         Spi::run_with_args(include_str!("../../sql/query/refuse_part.sql"), &arguments)
             .map_err(|e| failed(&entry, &e))
@@ -50,13 +51,13 @@ pub(super) unsafe fn before_alter(plan: &mut Plan, entry: registry::Entry) {
     unsafe {
         plan.statement = node::copy(plan.statement);
         let alter = (*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
-        (*alter).relation = make_shape(plan, entry);
+        (*alter).relation = create_shape(plan, entry);
         (*alter).objtype = pg_sys::ObjectType::OBJECT_TABLE;
     }
 }
 
 /// Creates the shape, arranges for its changes to be applied to the relation, and returns its name.
-fn make_shape(plan: &mut Plan, entry: registry::Entry) -> *mut pg_sys::RangeVar {
+fn create_shape(plan: &mut Plan, entry: registry::Entry) -> *mut pg_sys::RangeVar {
     let path = if delta::of(entry.cold()).is_some() { "wal" } else { "lake" };
     let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
     let query = include_str!("../../sql/query/make_shape.sql");
@@ -71,28 +72,29 @@ fn make_shape(plan: &mut Plan, entry: registry::Entry) -> *mut pg_sys::RangeVar 
     unsafe { pg_sys::makeRangeVar(node::c_string("pg_temp"), node::c_string(&catalog::schema_and_name(shape).1), -1) }
 }
 
-/// Whether a statement adds a foreign key, by itself or with a column that is not there yet.
-unsafe fn adds_reference(statement: *mut pg_sys::AlterTableStmt) -> bool {
+/// Whether a statement adds a foreign key, as a table constraint or on a new column.
+unsafe fn adds_foreign_key(statement: *mut pg_sys::AlterTableStmt) -> bool {
     use pg_sys::AlterTableType as At;
-    // SAFETY: the definition is a ColumnDef or a Constraint by the subtype.
+    // SAFETY: the subtype determines whether `def` is a ColumnDef or a Constraint.
     unsafe {
-        let is_reference =
+        let is_foreign_key =
             |constraint: *mut pg_sys::Constraint| (*constraint).contype == pg_sys::ConstrType::CONSTR_FOREIGN;
         let relation = catalog::resolve((*statement).relation);
         node::members::<pg_sys::AlterTableCmd>((*statement).cmds).into_iter().any(|command| match (*command).subtype {
-            At::AT_AddConstraint => is_reference((*command).def.cast()),
+            At::AT_AddConstraint => is_foreign_key((*command).def.cast()),
             At::AT_AddColumn => {
                 let column = (*command).def.cast::<pg_sys::ColumnDef>();
-                let is_there = || catalog::column_number(relation, CStr::from_ptr((*column).colname)).is_some();
-                node::members((*column).constraints).into_iter().any(is_reference)
-                    && !((*command).missing_ok && is_there())
+                let exists = || catalog::column_number(relation, CStr::from_ptr((*column).colname)).is_some();
+                node::members((*column).constraints).into_iter().any(is_foreign_key)
+                    && !((*command).missing_ok && exists())
             }
             _ => false,
         })
     }
 }
 
-/// RENAME COLUMN, which runs on the view, and RENAME CONSTRAINT, which runs on the shape; false for every other rename.
+/// Handles RENAME COLUMN, which runs on the view, and RENAME CONSTRAINT, which runs on the shape. Returns false for any
+/// other rename.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a RenameStmt.
@@ -103,25 +105,25 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
         if (*rename).renameType == pg_sys::ObjectType::OBJECT_TABCONSTRAINT
             && let Some((entry, _)) = registered((*rename).relation)
             && entry.hot_table.is_none()
-            && claim(&entry).or_raise()
+            && lock_for_ddl(&entry).or_raise()
         {
             plan.statement = node::copy(plan.statement);
             let rename = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
-            (*rename).relation = make_shape(plan, entry);
+            (*rename).relation = create_shape(plan, entry);
             return true;
         }
         if (*rename).renameType != pg_sys::ObjectType::OBJECT_COLUMN {
             return false;
         }
         let Some((entry, _)) = registered((*rename).relation) else { return false };
-        if claim(&entry).or_raise() {
+        if lock_for_ddl(&entry).or_raise() {
             plan.shape = Some(Pending::Names(entry));
         }
         true
     }
 }
 
-/// TRUNCATE: cold relations lose their rows here, and the others by the statement.
+/// Removes decoupled tables from a TRUNCATE, to be truncated after PostgreSQL has processed the remaining tables.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a TruncateStmt.
@@ -162,9 +164,9 @@ pub unsafe fn before_truncate(plan: &mut Plan) {
 }
 
 impl Pending {
-    pub fn follow(&self) {
+    pub fn propagate(&self) {
         match self {
-            Self::Columns { entry, shape, path } => follow_shape(entry, *shape, path),
+            Self::Columns { entry, shape, path } => propagate_shape(entry, *shape, path),
             Self::Names(entry) => {
                 let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
                 as_superuser(entry, include_str!("../../sql/query/mirror_names.sql"), &names);
@@ -182,7 +184,7 @@ impl Pending {
     }
 }
 
-fn follow_shape(entry: &registry::Entry, shape: pg_sys::Oid, path: &str) {
+fn propagate_shape(entry: &registry::Entry, shape: pg_sys::Oid, path: &str) {
     let (schema, table) = (entry.schema.as_str(), entry.table.as_str());
     let query = include_str!("../../sql/query/mirror_shape.sql");
     let arguments = [schema.into(), table.into(), shape.into()];
@@ -191,10 +193,10 @@ fn follow_shape(entry: &registry::Entry, shape: pg_sys::Oid, path: &str) {
         guard::while_suspended(|| privilege::as_bootstrap_superuser(mirror)).map_err(|e| failed(entry, &e)).or_raise();
     if let Some(fill) = fill {
         stale_snapshot::refuse_stale_snapshot(entry.cold()).or_raise();
-        // By whoever changes the relation, and with all guards up: it evaluates what users wrote.
+        // This evaluates user expressions, so it runs as the current user and with the guards enabled.
         Spi::run(&fill).map_err(|e| failed(entry, &e)).or_raise();
     }
-    follow_constraints(entry, shape).map_err(|e| failed(entry, &e)).or_raise();
+    propagate_constraints(entry, shape).map_err(|e| failed(entry, &e)).or_raise();
     let arguments = [schema.into(), table.into(), shape.into(), path.into()];
     as_superuser(entry, include_str!("../../sql/query/end_shape.sql"), &arguments);
 }
@@ -206,5 +208,5 @@ fn as_superuser(entry: &registry::Entry, query: &str, arguments: &[pgrx::datum::
 }
 
 fn failed(entry: &registry::Entry, error: &pgrx::spi::Error) -> Error {
-    Error::value(sqlstate::INTERNAL, format!("coldfront: {} could not be changed: {error}", entry.relation()))
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not alter table {}: {error}", entry.relation()))
 }

@@ -15,9 +15,9 @@ use crate::{
     watermark,
 };
 
-/// What a handler wants done with the statement.
+/// The actions that the handlers have chosen for a statement.
 pub struct Plan {
-    /// The statement to run, possibly another one.
+    /// The statement to run, which may be a modified copy.
     pub statement: *mut pg_sys::PlannedStmt,
     /// An ANALYZE of foreign tables to run afterwards.
     pub analyze: Option<*mut pg_sys::VacuumStmt>,
@@ -29,30 +29,30 @@ pub struct Plan {
     pub copy_cold: Option<CopyCold>,
     /// A COPY into a tiered table that is run here, in place of the statement.
     pub rows: Option<CopyRows>,
-    /// Changes of columns to follow up once it ran.
+    /// Changes to propagate to the cold tier afterwards.
     pub mirror: Option<columns::Mirror>,
-    /// Changes of a relation whose rows all live in Iceberg, to follow up once it ran.
+    /// Changes to apply to a decoupled table afterwards.
     pub shape: Option<decoupled::Pending>,
-    /// There is nothing left to run of the statement itself.
+    /// The statement itself must not be run, because the handlers do all of its work.
     pub is_done: bool,
-    /// Renames to follow up once it ran.
+    /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
-    /// A table that becomes one with its rows in Iceberg once it was made.
+    /// A new table to convert to a decoupled table afterwards.
     pub becomes_iceberg: Option<using_iceberg::Pending>,
-    /// Relations whose rows all live in Iceberg, to be dropped.
+    /// Decoupled tables to drop.
     pub drops: using_iceberg::Drops,
-    /// It may change how new the state has to be that the session sees.
+    /// The statement sets `coldfront.min_watermark`.
     sets_watermark: bool,
-    /// It may leave a transaction behind that cannot commit.
+    /// The statement is a DO or CALL, which can catch an error that leaves the transaction unable to commit.
     is_block: bool,
-    /// A snapshot was made for it.
+    /// A snapshot was pushed for the statement and must be popped.
     has_snapshot: bool,
 }
 
-/// Asks the handlers; null where none of them has anything to do with the statement.
+/// Runs the handlers. Returns null if the statement needs no special handling.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut Plan {
-    // SAFETY: a valid PlannedStmt.
+    // SAFETY: the utility hook passes a valid PlannedStmt.
     let plan = unsafe { prepare(statement) };
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
@@ -74,14 +74,14 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
 /// Runs a COPY in place of the statement.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn run_rows(plan: *mut Plan, query_string: *const std::ffi::c_char) -> u64 {
-    // SAFETY: `before` made the plan, in a context that outlives the statement.
+    // SAFETY: `before` allocated the plan in a context that outlives the statement.
     unsafe { (*plan).rows.as_ref().map_or(0, |rows| rows.run(query_string)) }
 }
 
-/// What follows a statement that ran. (COMMIT and the like in a procedure may have freed the plan of a block.)
+/// Completes a statement that has run. Note that COMMIT or ROLLBACK inside a DO or CALL may have freed its plan.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
-    // SAFETY: `before` made the plan, in a context that outlives the statement.
+    // SAFETY: `before` allocated the plan in a context that outlives the statement.
     unsafe {
         if (*plan).has_snapshot {
             pg_sys::PopActiveSnapshot();
@@ -94,29 +94,29 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         }
         like::drop_sources(&(*plan).like_sources);
         if let Some(mirror) = &(*plan).mirror {
-            mirror.follow();
+            mirror.propagate();
         }
         if let Some(shape) = &(*plan).shape {
-            shape.follow();
+            shape.propagate();
         }
         if let Some(renamed) = &(*plan).renamed {
-            rename::follow(renamed);
+            rename::propagate(renamed);
         }
         if let Some(pending) = &(*plan).becomes_iceberg {
-            using_iceberg::follow(pending);
+            using_iceberg::convert(pending);
         }
         using_iceberg::drop(&(*plan).drops);
         if (*plan).sets_watermark && watermark::is_wanted() {
             watermark::reach_wanted().or_raise();
         }
         if (*plan).is_block {
-            // A block that caught an error may have left a transaction that cannot commit: say so where it happened.
+            // If the block caught an error that prevents the commit, report that now rather than at COMMIT.
             session::with(|s| s.refuse_doomed()).or_raise();
         }
     }
 }
 
-/// Asks the handlers. Each looks at the statement's tag first.
+/// Calls the handlers for the statement's node type.
 unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     let mut plan = Plan {
         statement,
@@ -148,7 +148,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             plan.sets_watermark = !name.is_null() && CStr::from_ptr(name) == c"coldfront.min_watermark";
         } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt, _>(node, pg_sys::NodeTag::T_TransactionStmt) {
             use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
-            // The transaction may keep the snapshot of its first query.
+            // Wait now, because the transaction may keep the snapshot of its first query.
             if watermark::is_wanted() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {
                 watermark::reach_wanted().or_raise();
             }

@@ -1,4 +1,4 @@
-//! Refuses what would lose a cold relation or part it from its Iceberg table.
+//! Rejects DDL that would lose a cold table or make it inconsistent with its Iceberg table.
 
 use std::cell::Cell;
 
@@ -13,41 +13,41 @@ use crate::{
 };
 
 thread_local! {
-    /// The extension changes registered relations itself.
+    /// Set while the extension itself alters registered relations.
     static IS_SUSPENDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether the guards rest.
+/// Whether the guards are suspended.
 pub fn is_suspended() -> bool {
     IS_SUSPENDED.get()
 }
 
-/// Restores the previous state, also by unwinding.
-struct Rest(bool);
+/// Restores the previous state when dropped, including during unwinding.
+struct Suspension(bool);
 
-impl Drop for Rest {
+impl Drop for Suspension {
     fn drop(&mut self) {
         IS_SUSPENDED.set(self.0);
     }
 }
 
-/// Runs `f`, which knows what it does to registered relations, without guards and followers.
+/// Runs `f` with DDL guards and propagation disabled. `f` must keep registered relations consistent itself.
 pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
-    let _rest = Rest(IS_SUSPENDED.replace(true));
+    let _suspension = Suspension(IS_SUSPENDED.replace(true));
     f()
 }
 
-/// Raises for a drop of a registered relation, however it comes about (also CASCADE and DROP OWNED).
+/// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
     if xact::may_work() && !is_suspended() && !is_internal(argument) {
         refuse_drop(relation);
         delta::refuse_drop(relation);
-        forget_lifecycle(relation);
+        delete_lifecycle(relation);
     }
 }
 
-/// Drops that are part of another operation, such as the end of a temporary table.
+/// Whether a drop is part of another operation, such as the cleanup of temporary tables.
 fn is_internal(argument: *mut std::ffi::c_void) -> bool {
     // SAFETY: for OAT_DROP the argument is null or an ObjectAccessDrop.
     unsafe {
@@ -64,7 +64,7 @@ fn refuse_drop(relation: pg_sys::Oid) {
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {}, because its rows live in Iceberg", entry.relation()),
             format!(
-                "Use SELECT coldfront.drop_iceberg_table('{}', '{}', p_purge), with p_purge saying whether the stored objects go too.",
+                "Use SELECT coldfront.drop_iceberg_table('{}', '{}', p_purge), where p_purge specifies whether to delete the files too.",
                 entry.schema, entry.table
             ),
         )
@@ -72,7 +72,7 @@ fn refuse_drop(relation: pg_sys::Oid) {
     }
 }
 
-/// DROP TABLE of the table behind a tiered relation. PostgreSQL would find the view first, and recommend CASCADE.
+/// Rejects DROP TABLE on a hot table. Otherwise PostgreSQL would report the dependent view and recommend CASCADE.
 ///
 /// # Safety
 /// `statement` is a DropStmt.
@@ -92,8 +92,8 @@ pub unsafe fn refuse_drop_of_hot_table(statement: *mut pg_sys::DropStmt) {
     }
 }
 
-/// A partitioned table that is not tiered takes its lifecycle with it, or every pass would miss it.
-fn forget_lifecycle(relation: pg_sys::Oid) {
+/// Deletes the lifecycle of a dropped partitioned table, which every archiver pass would otherwise report as missing.
+fn delete_lifecycle(relation: pg_sys::Oid) {
     if catalog::relation_kind(relation) != b'p' || !registry::exists() {
         return;
     }
@@ -102,12 +102,12 @@ fn forget_lifecycle(relation: pg_sys::Oid) {
     let names = [schema.into(), table.into()];
     privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names))
         .map_err(|e| {
-            Error::value("XX000", format!("coldfront: the lifecycle could not be removed with its table: {e}"))
+            Error::value("XX000", format!("coldfront: could not remove the lifecycle of the dropped table: {e}"))
         })
         .or_raise();
 }
 
-/// Changes of columns of a cold foreign table, which the Iceberg table would not follow.
+/// Rejects column changes made directly to a cold foreign table, because they would not reach the Iceberg table.
 ///
 /// # Safety
 /// `statement` is an AlterTableStmt.
@@ -134,32 +134,32 @@ pub unsafe fn refuse_alter(statement: *mut pg_sys::AlterTableStmt) {
     }
 }
 
-/// CREATE OR REPLACE VIEW over a registered view, unless it gives the view the query that it has to have: a dump may make a view
-/// of nothing first.
+/// Rejects CREATE OR REPLACE VIEW on a registered view, unless it sets the expected definition. That is allowed because
+/// a dump may create a dummy view first.
 ///
 /// # Safety
 /// `statement` is a ViewStmt.
 pub unsafe fn refuse_replace(statement: *mut pg_sys::ViewStmt) {
-    // SAFETY: view is a RangeVar, and query what the parser made of a SELECT.
+    // SAFETY: `view` is a RangeVar, and `query` is a raw SELECT.
     unsafe {
         if (*statement).replace
             && let Some(entry) = registry::find(catalog::resolve((*statement).view))
-            && !is_due((*statement).query, &entry)
+            && !is_expected_definition((*statement).query, &entry)
         {
             refuse_columns(&entry);
         }
     }
 }
 
-/// Whether a query that was parsed means what the relation's view has to be.
-unsafe fn is_due(query: *mut pg_sys::Node, entry: &registry::Entry) -> bool {
-    // SAFETY: the caller's promise; analysis changes what it gets, so it gets a copy of the statement's.
+/// Whether a raw query is equivalent to the expected definition of the table's view.
+unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &registry::Entry) -> bool {
+    // SAFETY: `query` is a raw parse tree. It is copied because parse analysis modifies its input.
     unsafe {
-        let reads_it = node::range_vars(query).into_iter().any(|range| {
+        let reads_foreign_table = node::range_vars(query).into_iter().any(|range| {
             catalog::text((*range).schemaname) == "coldfront_cold"
                 && catalog::text((*range).relname) == entry.foreign_table
         });
-        if !reads_it {
+        if !reads_foreign_table {
             return false;
         }
         let analyze = |parsed| {
@@ -170,45 +170,45 @@ unsafe fn is_due(query: *mut pg_sys::Node, entry: &registry::Entry) -> bool {
         let found = analyze(node::copy(query));
         let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
         privilege::as_bootstrap_superuser(|| {
-            let due = Spi::get_one_with_args::<String>(include_str!("../../sql/query/view_query.sql"), &names);
-            let Ok(Some(due)) = due else { return false };
-            let due = node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(node::c_string(&due)));
-            due.first().is_some_and(|due| pg_sys::equal(found.cast(), analyze((**due).stmt).cast()))
+            let expected = Spi::get_one_with_args::<String>(include_str!("../../sql/query/view_query.sql"), &names);
+            let Ok(Some(expected)) = expected else { return false };
+            let expected = node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(node::c_string(&expected)));
+            expected.first().is_some_and(|expected| pg_sys::equal(found.cast(), analyze((**expected).stmt).cast()))
         })
     }
 }
 
-/// Triggers, policies and rules on a tiered relation, which would act on hot rows only, or take the place of what routes
-/// its statements.
+/// Rejects triggers, policies and rules on a tiered table. They would apply only to hot rows, or override the routing
+/// of statements to the tiers.
 ///
 /// # Safety
 /// `range` is null or a RangeVar.
 pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `range` is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
     let entry = registry::find(relation).filter(|e| e.hot_table.is_some() && catalog::relation_kind(relation) != b'f');
     if let Some(entry) = entry {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
-                "coldfront: cannot create a {what} on {}, because it would not act on archived rows",
+                "coldfront: cannot create a {what} on {}, because it would not apply to archived rows",
                 entry.relation()
             ),
-            "Let the application do what it would do, or leave the table out of tiering.",
+            "Implement this logic in the application, or do not tier the table.",
         )
         .raise();
     }
 }
 
-/// The error for a change of columns.
+/// Raises the error for a column change that bypasses the Iceberg table.
 pub fn refuse_columns(entry: &registry::Entry) -> ! {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!(
-            "coldfront: cannot change the columns of {}, because its Iceberg table would not follow",
+            "coldfront: cannot change the columns of {}, because they would no longer match its Iceberg table",
             entry.relation()
         ),
-        format!("ALTER TABLE {} changes both.", entry.relation()),
+        format!("Use ALTER TABLE {} instead.", entry.relation()),
     )
     .raise()
 }

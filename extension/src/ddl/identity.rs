@@ -10,7 +10,7 @@ use crate::pg::{catalog, node};
 /// The comment that marks the sequence of an identity column.
 const MARK: &str = "Numbers an identity column.";
 
-/// Replaces the values that a statement gives for identity columns by their defaults, if it asks for that.
+/// Replaces the values supplied for identity columns with their defaults if the statement has OVERRIDING USER VALUE.
 ///
 /// # Safety
 /// `query` is a rewritten Query that the planner may modify.

@@ -1,6 +1,6 @@
-//! EXECUTE and COPY of a query: PostgreSQL takes their snapshot before the locks of what they read, while all other
-//! statements lock first. A snapshot from before a cutover that the statement then waited for would fit neither tier. So a
-//! tiered relation is locked here, and the statement gets a snapshot from afterwards.
+//! Takes locks early for EXECUTE and COPY of a query. Unlike other statements, these take their snapshot before they
+//! lock their tables. If one then waited for a cutover, its snapshot would match neither tier. Tiered tables are
+//! therefore locked here, and the statement gets a new snapshot.
 
 use pgrx::pg_sys;
 
@@ -9,8 +9,8 @@ use crate::{
     tier::Tiered,
 };
 
-/// Locks the tiered relations that the statement will read, and makes a snapshot from afterwards the active one; whether
-/// it did. The caller takes that snapshot off the stack once the statement ran.
+/// Locks the tiered tables that the statement will read, then pushes a new active snapshot. Returns whether it did, in
+/// which case the caller must pop the snapshot after the statement.
 ///
 /// # Safety
 /// `statement` is a utility statement that is about to run, with the snapshot it was given active.
@@ -18,19 +18,19 @@ pub unsafe fn lock_first(statement: *mut pg_sys::Node) -> bool {
     if xact::uses_transaction_snapshot() {
         return false;
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: `statement` is a valid utility statement.
     let tiered: Vec<_> = unsafe { read_by(statement) }.into_iter().filter_map(tiered).collect();
     for relation in &tiered {
         locks::relation_to_read(*relation);
     }
     if !tiered.is_empty() {
-        // SAFETY: inside a transaction; the stack copies a snapshot that is not its own.
+        // SAFETY: a transaction is in progress, and `PushActiveSnapshot` copies a static snapshot.
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
     }
     !tiered.is_empty()
 }
 
-/// The tiered relation that a relation is, or is a view of.
+/// Returns the relation itself if it is tiered, or the tiered table that it is a view on.
 fn tiered(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
     if catalog::relation_kind(relation) != b'v' {
         return None;
@@ -38,7 +38,8 @@ fn tiered(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
     Tiered::of_view(relation).or_else(|| Tiered::beneath_view(relation)).map(|tiered| tiered.view)
 }
 
-/// Relations that an EXECUTE or a COPY names, also inside EXPLAIN and CREATE TABLE AS; none of other statements, or of null.
+/// Lists the relations that an EXECUTE or COPY reads, even inside EXPLAIN or CREATE TABLE AS. The list is empty for
+/// other statements and for null.
 unsafe fn read_by(statement: *mut pg_sys::Node) -> Vec<pg_sys::Oid> {
     use pg_sys::NodeTag::{T_CopyStmt, T_CreateTableAsStmt, T_ExecuteStmt, T_ExplainStmt, T_Query};
     // SAFETY: tags are checked before the casts; EXPLAIN and CREATE TABLE AS hold an analysed query.
@@ -62,9 +63,9 @@ unsafe fn read_by(statement: *mut pg_sys::Node) -> Vec<pg_sys::Oid> {
     }
 }
 
-/// Relations of a prepared statement, views among them; none if there is no such statement.
+/// Lists the relations, including views, that a prepared statement depends on, if the statement exists.
 unsafe fn read_by_prepared(name: *const std::ffi::c_char) -> Vec<pg_sys::Oid> {
-    // SAFETY: a valid name; the list holds OIDs and belongs to the statement.
+    // SAFETY: `name` is a C string, and `relationOids` is an OID list owned by the prepared statement.
     unsafe {
         let Some(prepared) = pg_sys::FetchPreparedStatement(name, false).as_ref() else { return Vec::new() };
         pgrx::PgList::<pg_sys::Oid>::from_pg((*prepared.plansource).relationOids).iter_oid().collect()

@@ -1,6 +1,6 @@
-//! Utility statements on cold relations: one hook, a list of handlers, and the guard against dropping.
+//! Handlers for utility statements on cold tables, and guards against unsafe DDL.
 //!
-//! Everything here starts with look-ups that need no SQL, so a statement that touches no cold relation costs nothing.
+//! Each handler starts with lookups that need no SQL, so statements on other tables are not slowed down.
 
 mod analyze;
 mod columns;

@@ -1,5 +1,5 @@
-//! RENAME and SET SCHEMA of a registered view or of a table with a lifecycle, and RENAME of its schema: the registry follows
-//! in the same transaction.
+//! Updates the registry, in the same transaction, when a registered view or a table with a lifecycle is renamed or
+//! moved to another schema, or when its schema is renamed.
 
 use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
@@ -11,13 +11,13 @@ use crate::{
     pg::{catalog, privilege},
 };
 
-/// What gets another name once the statement has run.
+/// The object that a statement is renaming.
 pub enum Pending {
-    /// A relation, as it was registered before.
+    /// A registered relation, with its registry entry from before the rename.
     Relation { relation: pg_sys::Oid, entry: registry::Entry },
     /// A partitioned table that is not tiered, but may have a lifecycle.
     Partitioned { relation: pg_sys::Oid, schema: String, table: String },
-    /// A schema with whatever is registered in it.
+    /// A schema, which may contain registered relations.
     Schema { old: String, new: String },
 }
 
@@ -46,9 +46,10 @@ pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Opti
     unsafe { pending((*statement).relation) }
 }
 
-/// The registered relation behind a name. Its foreign table may not be renamed: name and columns tie registry and lake.
+/// Looks up the relation being renamed. Renaming a foreign table or its columns is rejected, because those names link
+/// the registry to the lake.
 unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
-    // SAFETY: null or a RangeVar, by the callers.
+    // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
     let Some(entry) = registry::find(relation) else {
         if catalog::relation_kind(relation) != b'p' || !registry::exists() {
@@ -64,12 +65,12 @@ unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
 }
 
 /// Writes the new name into the registry.
-pub fn follow(pending: &Pending) {
+pub fn propagate(pending: &Pending) {
     let (statement, names, schema) = match pending {
         Pending::Relation { relation, entry } => {
             let (schema, name) = catalog::schema_and_name(*relation);
             if catalog::relation_kind(*relation) == b'p' {
-                follow_hot(entry, &schema, &name);
+                record_hot_name(entry, &schema, &name);
                 return;
             }
             if (schema.as_str(), name.as_str()) == (entry.schema.as_str(), entry.table.as_str()) {
@@ -95,33 +96,33 @@ pub fn follow(pending: &Pending) {
     guard::while_suspended(|| {
         privilege::as_bootstrap_superuser(|| {
             Spi::run_with_args(statement, &arguments)?;
-            // What foreign tables are called in messages.
+            // Update the names that messages use for the foreign tables.
             match schema {
                 Some(schema) => Spi::run_with_args("SELECT coldfront._name_cold_tables($1)", &[schema.into()]),
                 None => Ok(()),
             }
         })
     })
-    .map_err(unfollowed)
+    .map_err(failed)
     .or_raise();
 }
 
-/// The hot table got another name; it stays in the schema of its view.
-fn follow_hot(entry: &registry::Entry, schema: &str, name: &str) {
+/// Records the new name of a hot table, which must stay in the schema of its view.
+fn record_hot_name(entry: &registry::Entry, schema: &str, name: &str) {
     if schema != entry.schema {
         Error::refused(
             "0A000",
-            format!("coldfront: the hot table of {} cannot be moved to another schema by itself", entry.relation()),
-            format!("Move the view: ALTER VIEW {} SET SCHEMA …; its hot table goes with it.", entry.relation()),
+            format!("coldfront: cannot move only the hot table of {} to another schema", entry.relation()),
+            format!("Use ALTER VIEW {} SET SCHEMA, which moves the hot table too.", entry.relation()),
         )
         .raise();
     }
     let names = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];
     let query = include_str!("../../sql/query/registry_rename_hot.sql");
-    privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)).map_err(unfollowed).or_raise();
+    privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)).map_err(failed).or_raise();
 }
 
-/// The hot table goes where its view went.
+/// Moves the hot table to the new schema of its view.
 fn move_hot(entry: &registry::Entry, hot: &str, schema: &str) {
     let statement = format!(
         "ALTER TABLE {}.{} SET SCHEMA {}",
@@ -129,9 +130,9 @@ fn move_hot(entry: &registry::Entry, hot: &str, schema: &str) {
         quote::ident(hot),
         quote::ident(schema)
     );
-    guard::while_suspended(|| Spi::run(&statement)).map_err(unfollowed).or_raise();
+    guard::while_suspended(|| Spi::run(&statement)).map_err(failed).or_raise();
 }
 
-fn unfollowed(error: pgrx::spi::Error) -> Error {
-    Error::value("XX000", format!("coldfront: the registry could not follow a rename: {error}"))
+fn failed(error: pgrx::spi::Error) -> Error {
+    Error::value("XX000", format!("coldfront: could not update the registry after a rename: {error}"))
 }

@@ -1,5 +1,5 @@
-//! Statements that PostgreSQL has for tables and not for views. Said of a tiered relation, they go to its hot table: an
-//! index, statistics, storage, VACUUM and ANALYZE. A comment stays with the view.
+//! Statements that PostgreSQL supports on tables but not on views. On a tiered table, those for indexes, statistics,
+//! storage, VACUUM and ANALYZE are redirected to the hot table. COMMENT ON TABLE applies to the view.
 
 use pgrx::{is_a, pg_sys};
 
@@ -24,12 +24,13 @@ pub unsafe fn redirect(plan: &mut Plan) {
     }
 }
 
-/// COMMENT ON TABLE of a registered relation.
+/// Rewrites COMMENT ON TABLE for a registered view to COMMENT ON VIEW.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a CommentStmt.
 pub unsafe fn comment(plan: &mut Plan) {
-    // SAFETY: a table is named by a list of strings; the rest as in `redirect`.
+    // SAFETY: for a table, `object` is a list of String nodes. Only a copy is modified, because the original may be
+    // cached.
     unsafe {
         let original = (*plan.statement).utilityStmt.cast::<pg_sys::CommentStmt>();
         if (*original).objtype != pg_sys::ObjectType::OBJECT_TABLE
@@ -44,16 +45,16 @@ pub unsafe fn comment(plan: &mut Plan) {
     }
 }
 
-/// The hot table of a tiered relation that is named by its view.
+/// Returns the name of the hot table if `range` names the view of a tiered table.
 unsafe fn hot(range: *mut pg_sys::RangeVar) -> Option<*mut pg_sys::RangeVar> {
-    // SAFETY: null or a RangeVar, by the callers.
+    // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     unsafe { tiered(range).and_then(|(entry, by_view)| by_view.then(|| hot_name(&entry, range))) }
 }
 
-/// Where a statement names the tables that it is about.
+/// Returns the fields of a statement that name its target tables.
 unsafe fn relations<'a>(statement: *mut pg_sys::Node) -> Vec<&'a mut *mut pg_sys::RangeVar> {
     use pg_sys::NodeTag as Tag;
-    // SAFETY: casts follow tag checks; the parser made the nodes.
+    // SAFETY: the statement is a raw parse tree, and casts follow tag checks.
     unsafe {
         if is_a(statement, Tag::T_IndexStmt) {
             vec![&mut (*statement.cast::<pg_sys::IndexStmt>()).relation]
@@ -63,7 +64,7 @@ unsafe fn relations<'a>(statement: *mut pg_sys::Node) -> Vec<&'a mut *mut pg_sys
             let vacuum = statement.cast::<pg_sys::VacuumStmt>();
             node::members::<pg_sys::VacuumRelation>((*vacuum).rels).into_iter().map(|of| &mut (*of).relation).collect()
         } else if is_a(statement, Tag::T_CreateStatsStmt) {
-            // The parser takes any item of FROM here; PostgreSQL refuses the others later.
+            // The grammar accepts any FROM item here. PostgreSQL later rejects those that are not tables.
             let list = (*statement.cast::<pg_sys::CreateStatsStmt>()).relations;
             let cells = if list.is_null() { 0 } else { (*list).length as usize };
             (0..cells)
@@ -86,7 +87,7 @@ unsafe fn relations<'a>(statement: *mut pg_sys::Node) -> Vec<&'a mut *mut pg_sys
 /// Whether a subcommand of ALTER TABLE sets only how a table is stored or analyzed.
 ///
 /// # Safety
-/// `command` is an AlterTableCmd as the parser made it.
+/// `command` is an AlterTableCmd from a raw parse tree.
 pub(super) unsafe fn is_storage(command: *mut pg_sys::AlterTableCmd) -> bool {
     use pg_sys::AlterTableType as At;
     const VIEW_OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_invoker"];

@@ -12,7 +12,7 @@ use crate::{
     pg::{interrupts, node, privilege, xact},
 };
 
-/// Values that are fetched at a time to be checked.
+/// Number of values fetched at a time during validation.
 const FETCH_ROWS: i64 = 1_000;
 
 /// A column of a cold table that holds values of a type.
@@ -47,7 +47,9 @@ pub unsafe fn refuse_renamed_value(statement: *mut pg_sys::AlterEnumStmt) {
         let table = entry.relation();
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: the value cannot be renamed, because the files of {table}.{name} have it by its name"),
+            format!(
+                "coldfront: cannot rename the enum value, because column {table}.{name} stores its label in Iceberg"
+            ),
             "Add the new name with ALTER TYPE … ADD VALUE, and UPDATE the rows.",
         )
         .raise();

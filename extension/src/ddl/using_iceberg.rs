@@ -1,6 +1,6 @@
-//! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, also with LIKE and AS: PostgreSQL makes an ordinary
-//! table, and `sql/46_using_iceberg.sql` makes of it a relation whose rows live in Iceberg. With `default_table_access_method =
-//! iceberg` that is what a plain CREATE TABLE makes, for programs that cannot write USING.
+//! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. PostgreSQL
+//! creates a heap table, which `sql/46_using_iceberg.sql` converts to a decoupled table. Applications that cannot emit
+//! USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`.
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
@@ -20,7 +20,7 @@ use crate::{
 const ICEBERG: &str = "iceberg";
 const PARTITION_BY: &str = "partition_by";
 
-/// A table that becomes such a relation once it is there.
+/// A table to convert after it has been created.
 pub struct Pending {
     relation: *mut pg_sys::RangeVar,
     partition_by: Option<String>,
@@ -30,7 +30,7 @@ pub struct Pending {
 #[derive(Default)]
 pub struct Drops {
     pub entries: Vec<registry::Entry>,
-    /// And what depends on them.
+    /// Whether to drop dependent objects too.
     cascade: bool,
 }
 
@@ -41,8 +41,8 @@ pub unsafe fn handle(plan: &mut Plan) {
     unsafe {
         let Some(original) = creation(plan.statement) else { return };
         let named = *method(original);
-        let asks = if named.is_null() { pg_sys::default_table_access_method } else { named };
-        if catalog::text(asks) != ICEBERG {
+        let requested = if named.is_null() { pg_sys::default_table_access_method } else { named };
+        if catalog::text(requested) != ICEBERG {
             return;
         }
         let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
@@ -66,9 +66,11 @@ pub unsafe fn handle(plan: &mut Plan) {
             };
         let partition_by = take_option(options);
         let schema = pg_sys::RangeVarGetCreationNamespace(relation);
-        let can_be = is_plain && (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
-        if named.is_null() && (!can_be || is_ours(relation)) {
-            // The default is for tables that can be made so. A partitioned one has no method, and its partitions are asked about.
+        let is_convertible =
+            is_plain && (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
+        if named.is_null() && (!is_convertible || is_internal(relation)) {
+            // The default applies only to tables that can be converted. A partitioned table has no access method, and
+            // each of its partitions is considered when it is created.
             let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
                 .is_some_and(|create| !(*create).partspec.is_null());
             if !is_parent {
@@ -82,14 +84,15 @@ pub unsafe fn handle(plan: &mut Plan) {
         if if_not_exists && catalog::resolve(relation) != pg_sys::InvalidOid {
             return;
         }
-        if !can_be {
+        if !is_convertible {
             Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(
-                    "coldfront: {} can only be an ordinary table with USING iceberg",
+                    "coldfront: {} must be an ordinary table to be created with USING iceberg",
                     catalog::text((*relation).relname)
                 ),
-                "Leave out TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. WITH (partition_by = '…') divides the files.",
+                "Omit TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. \
+                 To partition the Iceberg table, use WITH (partition_by = '…').",
             )
             .raise();
         }
@@ -112,13 +115,13 @@ unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::N
     }
 }
 
-/// Whether a table is one that the extension makes for itself.
-unsafe fn is_ours(relation: *mut pg_sys::RangeVar) -> bool {
-    // SAFETY: a RangeVar; its schema is null or a string.
+/// Whether a table is created in one of the extension's schemas.
+unsafe fn is_internal(relation: *mut pg_sys::RangeVar) -> bool {
+    // SAFETY: `relation` is a RangeVar, whose schema name is null or a C string.
     unsafe { !(*relation).schemaname.is_null() && catalog::text((*relation).schemaname).starts_with("coldfront") }
 }
 
-/// Where a statement that makes a table names its access method.
+/// Returns the access method field of a CREATE TABLE or CREATE TABLE AS.
 unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_char {
     // SAFETY: casts follow tag checks.
     unsafe {
@@ -142,7 +145,7 @@ unsafe fn take_option(options: &mut *mut pg_sys::List) -> Option<String> {
     }
 }
 
-/// DROP TABLE of such relations, which to PostgreSQL are views; other tables in the statement stay with it.
+/// Removes decoupled tables from a DROP TABLE, because PostgreSQL sees them as views. [`drop`] drops them afterwards.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a DropStmt.
@@ -160,8 +163,8 @@ pub unsafe fn before_drop(plan: &mut Plan) {
             if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
                 Error::refused(
                     "42809",
-                    format!("coldfront: {} is tiered, and DROP TABLE does not know of its cold rows", entry.relation()),
-                    "coldfront.drop_iceberg_table() gives them up and makes an ordinary table of it, which DROP TABLE removes.",
+                    format!("coldfront: cannot drop {} with DROP TABLE, because it is tiered", entry.relation()),
+                    "First call coldfront.drop_iceberg_table(), which discards the cold rows and leaves an ordinary table.",
                 )
                 .raise();
             }
@@ -183,8 +186,8 @@ pub unsafe fn before_drop(plan: &mut Plan) {
     }
 }
 
-/// Drops the relations with their Iceberg tables, for who owns them or their schema. The guards are up: what depends on a relation
-/// may be another one.
+/// Drops decoupled tables and their Iceberg tables. The user must own each table or its schema. The guards stay
+/// enabled, because CASCADE could reach another registered relation.
 pub fn drop(drops: &Drops) {
     for entry in &drops.entries {
         privilege::require_owner(catalog::relation_oid(&entry.schema, &entry.table).into());
@@ -192,34 +195,35 @@ pub fn drop(drops: &Drops) {
         let drop = || Spi::run_with_args("SELECT coldfront._drop_relation($1, $2, true, $3)", &arguments);
         privilege::as_bootstrap_superuser(drop)
             .map_err(|e| {
-                Error::value(sqlstate::INTERNAL, format!("coldfront: {} could not be dropped: {e}", entry.relation()))
+                Error::value(sqlstate::INTERNAL, format!("coldfront: could not drop table {}: {e}", entry.relation()))
             })
             .or_raise();
     }
 }
 
-/// Makes the table what it is to be. The lake takes the rights of an administrator, which its owner need not have.
-pub fn follow(pending: &Pending) {
-    // SAFETY: the statement that made the relation has run, and its tree is still there.
+/// Converts the new table to a decoupled table. Accessing the lake requires administrator privileges, which the owner
+/// need not have.
+pub fn convert(pending: &Pending) {
+    // SAFETY: the RangeVar belongs to the statement's memory context, which still exists.
     let relation = unsafe { catalog::resolve(pending.relation) };
     let terms = pending.partition_by.as_deref().map(terms);
-    let make = || {
+    let run = || {
         let prepare = "SELECT coldfront._refuse_for_iceberg(made, made::pg_catalog.text) FROM (SELECT $1::pg_catalog.regclass) AS r (made)";
         Spi::run_with_args(prepare, &[relation.into()])?;
         let sql = "SELECT coldfront._become_iceberg($1::pg_catalog.regclass, $2)";
-        let make = || Spi::get_one_with_args::<Vec<String>>(sql, &[relation.into(), terms.into()]);
-        let left = match privilege::administers() {
-            true => make(),
-            false => guard::while_suspended(|| privilege::as_bootstrap_superuser(make)),
+        let run = || Spi::get_one_with_args::<Vec<String>>(sql, &[relation.into(), terms.into()]);
+        let remaining = match privilege::administers() {
+            true => run(),
+            false => guard::while_suspended(|| privilege::as_bootstrap_superuser(run)),
         }?;
-        left.into_iter().flatten().try_for_each(|statement| Spi::run(&statement))
+        remaining.into_iter().flatten().try_for_each(|statement| Spi::run(&statement))
     };
-    make()
-        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: the table could not be made: {e}")))
+    run()
+        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not create the Iceberg table: {e}")))
         .or_raise();
 }
 
-/// Divides `month(ts), bucket(16, "A,b")` at the commas between the terms.
+/// Splits a list such as `month(ts), bucket(16, "A,b")` at its top-level commas.
 fn terms(text: &str) -> Vec<String> {
     let (mut depth, mut quoted, mut found) = (0, false, vec![String::new()]);
     for c in text.chars() {
@@ -233,7 +237,7 @@ fn terms(text: &str) -> Vec<String> {
             }
             _ => {}
         }
-        found.last_mut().expect("there is always one").push(c);
+        found.last_mut().expect("the list is never empty").push(c);
     }
     found.iter().map(|term| term.trim().to_owned()).filter(|term| !term.is_empty()).collect()
 }

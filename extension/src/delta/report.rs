@@ -27,7 +27,7 @@ pub fn collect_metrics() -> Result<Option<Deltas>> {
 pub fn send_metrics(deltas: &Deltas) -> Result<()> {
     // Do not wait for a restarting engine; it will receive the next report.
     session::ensure_connected_within(0)?;
-    session::with(|s| s.tell_deltas(deltas))
+    session::with(|s| s.report_deltas(deltas))
 }
 
 fn read() -> spi::Result<Vec<Delta>> {

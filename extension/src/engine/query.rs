@@ -11,12 +11,12 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Rows of a query, as text, in the state that the transaction writes to.
+/// Runs a query in the write transaction and returns its rows as text.
 pub fn rows_for_write(sql: &str) -> Result<Vec<Vec<String>>> {
     rows_as_text(sql, Scope::Write)
 }
 
-/// The same in the newest state.
+/// Runs a query on the latest committed state and returns its rows as text.
 pub fn rows_now(sql: &str) -> Result<Vec<Vec<String>>> {
     rows_as_text(sql, Scope::Read(0))
 }
@@ -26,13 +26,14 @@ fn rows_as_text(sql: &str, scope: Scope) -> Result<Vec<Vec<String>>> {
     Ok(rows.into_iter().map(|row| row.into_iter().map(text_rows::Value::text).collect()).collect())
 }
 
-/// Whether a statement only reads, by its first word.
+/// Whether a statement is read-only, judging by its first keyword.
 fn is_query(sql: &str) -> bool {
     let first = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
     ["SELECT", "FROM", "VALUES", "DESCRIBE", "SHOW", "SUMMARIZE"].iter().any(|word| word.eq_ignore_ascii_case(first))
 }
 
-/// Runs a statement and collects about `limit` rows as `convert` makes them; None for a query with types that are not known here.
+/// Runs a statement and collects about `limit` rows, converted by `convert`. Returns `None` if a query's result has
+/// unsupported types.
 pub fn collect<T>(
     sql: &str,
     scope: Scope,
@@ -48,7 +49,8 @@ pub fn collect<T>(
     Ok(is_known.then_some(out))
 }
 
-/// Runs a statement and hands its rows to `take`, as long as that wants more; false for a query with a schema that is not accepted.
+/// Runs a statement and passes each batch to `take` until it returns false. Returns false if `accepts` rejects a
+/// query's schema.
 pub fn read_batches(
     sql: &str,
     scope: Scope,
@@ -57,12 +59,12 @@ pub fn read_batches(
 ) -> Result<bool> {
     session::ensure_connected()?;
     let unreadable =
-        |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("The engine's rows could not be read: {e}.") };
+        |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("Could not decode the engine's rows: {e}.") };
     let mut decoder = StreamDecoder::new();
     let stream = session::with(|s| {
         s.refuse_doomed()?;
         s.txn.used = true;
-        // Snapshot 0 stands for "a fresh one".
+        // Callers pass snapshot 0 to request a new one.
         let scope = match scope {
             Scope::Read(_) => Scope::Read(s.new_snapshot()),
             Scope::Write => Scope::Write,
@@ -86,7 +88,7 @@ pub fn read_batches(
         if let Scope::Read(snapshot) = scope {
             s.release_snapshot(snapshot);
         } else if !is_query(sql) {
-            // Which tables it wrote to is the engine's knowledge.
+            // Only the engine knows which tables the statement wrote to.
             s.txn.raw_writes += 1;
             s.wrote(None);
         }

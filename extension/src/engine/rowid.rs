@@ -1,7 +1,8 @@
-//! Row identity: the file and the position in it, carried through the executor as a `ctid`.
+//! Row IDs, which encode a data file and a position in it, and pass through the executor as a `ctid`.
 //!
-//! A ctid has 48 bits. A row of the files has a zero, 19 bits for the file's number in this transaction, and 28 for the row's
-//! position in the file; the numbers mean nothing outside the transaction. A row of a delta has a one and its own ctid there.
+//! A ctid has 48 bits. For a row in a data file, the top bit is clear, 19 bits hold a file number that is valid only in
+//! the current transaction, and 28 bits hold the position. For a delta row, the top bit is set and the rest is its
+//! ctid.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -25,12 +26,12 @@ thread_local! {
     static FILES: RefCell<Files> = RefCell::new(Files::default());
 }
 
-/// Forgets all files, at the end of a transaction.
+/// Clears the file numbers at the end of a transaction.
 pub fn reset() {
     FILES.with_borrow_mut(|files| *files = Files::default());
 }
 
-/// Identities of the rows of a batch, from its file name and row number columns.
+/// Computes the row IDs of a batch from its file name and row number columns.
 pub fn of_batch(names: &ArrayRef, positions: &ArrayRef) -> Result<Vec<u64>> {
     let positions = positions.as_primitive::<Int64Type>();
     let names = names.as_string::<i32>();
@@ -70,12 +71,12 @@ fn number_of(name: &str) -> Result<u64> {
 fn too_large(what: String) -> Error {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
-        format!("coldfront: rows cannot be identified: {what}"),
+        format!("coldfront: cannot assign row IDs: {what}"),
         "Compact the table, or change it in smaller steps.",
     )
 }
 
-/// Calls `f` with the file name and the position behind an identity.
+/// Calls `f` with the file name and the position that a row ID encodes.
 pub fn resolve<T>(id: u64, f: impl FnOnce(&str, i64) -> T) -> T {
     FILES.with_borrow(|files| {
         let name = files.names.get((id >> POSITION_BITS) as usize).map_or("", String::as_str);
@@ -83,13 +84,13 @@ pub fn resolve<T>(id: u64, f: impl FnOnce(&str, i64) -> T) -> T {
     })
 }
 
-/// Where a row stands.
+/// Where a row is stored.
 pub enum RowLocation {
     File(String, i64),
     Delta(pg_sys::ItemPointerData),
 }
 
-/// The place behind an identity.
+/// Decodes a row ID.
 pub fn locate(id: u64) -> RowLocation {
     match id & IS_DELTA {
         0 => resolve(id, |name, position| RowLocation::File(name.to_owned(), position)),
@@ -97,13 +98,13 @@ pub fn locate(id: u64) -> RowLocation {
     }
 }
 
-/// Identity of a row of a delta. Its table has at most 2³¹ pages, which is 16 TiB.
+/// Returns the row ID of a delta row. This limits a delta to 2³¹ pages, or 16 TiB.
 pub fn of_delta(at: pg_sys::ItemPointerData) -> u64 {
-    // SAFETY: a ctid.
+    // SAFETY: the pointer refers to a local ctid.
     IS_DELTA | unsafe { from_item_pointer(&raw const at) }
 }
 
-/// Packs an identity into a ctid.
+/// Packs a row ID into a ctid.
 pub fn to_item_pointer(id: u64) -> pg_sys::ItemPointerData {
     pg_sys::ItemPointerData {
         ip_blkid: pg_sys::BlockIdData { bi_hi: (id >> 32) as u16, bi_lo: (id >> 16) as u16 },
@@ -111,12 +112,12 @@ pub fn to_item_pointer(id: u64) -> pg_sys::ItemPointerData {
     }
 }
 
-/// Unpacks an identity.
+/// Unpacks a row ID from a ctid.
 ///
 /// # Safety
 /// `pointer` points at a ctid.
 pub unsafe fn from_item_pointer(pointer: *const pg_sys::ItemPointerData) -> u64 {
-    // SAFETY: the caller's promise.
+    // SAFETY: `pointer` points to a valid `ItemPointerData`.
     let data = unsafe { *pointer };
     u64::from(data.ip_blkid.bi_hi) << 32 | u64::from(data.ip_blkid.bi_lo) << 16 | u64::from(data.ip_posid)
 }

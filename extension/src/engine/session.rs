@@ -29,14 +29,14 @@ use crate::{
 #[derive(Default)]
 pub struct Session {
     connection: Option<Connection>,
-    /// What the connection said hello with; a changed lake needs a new session.
+    /// The lake configuration sent in the handshake. A different configuration requires a new session.
     lake: Option<frame::Lake>,
     next_snapshot: u64,
     next_stream: u32,
     next_input: u64,
-    /// What reads of cold tables were served last.
+    /// The state in which each cold table was last read.
     pub served: Vec<Served>,
-    /// Tables at which the engine failed, since bounds of their texts are cut inside characters.
+    /// Tables on which a query failed because their string bounds are truncated in the middle of a character.
     cut_bounds: Vec<TableRef>,
     pub txn: Transaction,
 }
@@ -53,25 +53,25 @@ pub fn with<T>(f: impl FnOnce(&mut Session) -> T) -> T {
     SESSION.with(|session| f(&mut session.borrow_mut()))
 }
 
-/// [`with`] for the ends of transactions and executors. A FATAL error ends the process from inside a wait, with the
-/// session still in use and nothing unwound: then there is nothing left to do here, because the engine rolls back when
-/// the socket closes with the process, and the callback must not fail.
+/// Like [`with`], for transaction and executor cleanup, which must not fail. A FATAL error during a wait runs that
+/// cleanup without unwinding, so the session can still be borrowed. `f` is then skipped, which is safe because the
+/// engine rolls back when the socket closes.
 pub fn try_with<T>(f: impl FnOnce(&mut Session) -> T) -> Option<T> {
     SESSION.with(|session| session.try_borrow_mut().ok().map(|mut s| f(&mut s)))
 }
 
-/// Makes sure that a connection with the present lake configuration exists, and that the engine has what the transaction
-/// wrote. May run SQL (reads the secrets).
+/// Ensures that there is a connection with the current lake configuration, and that the engine has the transaction's
+/// writes. May run SQL to read the secrets.
 pub fn ensure_connected() -> Result<()> {
     ensure_connected_within(gucs::engine_wait_ms())?;
     with(Session::catch_up)
 }
 
-/// [`ensure_connected`], waiting at most so long for an engine that is starting.
+/// Connects if necessary, waiting at most `wait_ms` for an engine that is starting.
 pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
     let in_use = with(|s| s.txn.used);
     let fresh = with(|s| match &mut s.connection {
-        // An engine that ended while nothing depended on it is no reason to fail.
+        // If the engine exited while nothing depended on it, reconnect instead of failing.
         Some(connection) if !in_use => connection.is_alive(),
         Some(connection) => connection.is_healthy(),
         None => false,
@@ -81,7 +81,7 @@ pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
     }
     let lake = lake::current()?;
     if fresh && with(|s| s.lake.as_ref() == Some(&lake)) {
-        lake::settled();
+        lake::mark_in_use();
         return Ok(());
     }
     with(|s| {
@@ -102,7 +102,7 @@ pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
         s.connection = Some(connection);
         s.lake = Some(lake);
     });
-    lake::settled();
+    lake::mark_in_use();
     Ok(())
 }
 
@@ -121,8 +121,8 @@ pub fn exec(sql: &str, changes: &TableRef, write: Write) -> Result<u64> {
     })
 }
 
-/// Whether a query of one table has a row in the state that the catalog has now. The engine remembers for each state which
-/// ones have none.
+/// Whether a single-table query returns any row in the catalog's latest state. The engine caches empty results per
+/// state.
 pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
     with(|s| {
         s.refuse_doomed()?;
@@ -151,8 +151,8 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
     })
 }
 
-/// Creates a namespace. The catalog only knows it once the engine's transaction has committed, and an empty namespace
-/// does no harm, so it is committed at once, unless the transaction has written already and must stay open.
+/// Creates a namespace. The catalog sees it only after the engine's transaction commits. An empty namespace is
+/// harmless, so it is committed immediately unless the transaction has already written and must stay open.
 pub fn create_namespace(quoted: &str) -> Result<()> {
     ensure_connected()?;
     with(|s| {
@@ -170,19 +170,19 @@ pub fn create_namespace(quoted: &str) -> Result<()> {
 }
 
 impl Session {
-    /// The connection; [`ensure_connected`] came before.
+    /// Returns the connection. [`ensure_connected`] must have been called.
     pub fn connection(&mut self) -> Result<&mut Connection> {
         self.connection
             .as_mut()
             .ok_or_else(|| Error::EngineLost { cause: "There is no session with the engine.".into() })
     }
 
-    /// Runs a request on the write scope and keeps the books when it fails: the engine's transaction is gone then.
+    /// Runs a request in the write scope, and records a failure that aborts the engine's transaction.
     pub fn write_call<T>(&mut self, f: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         self.txn.used = true;
         let outcome = f(self.connection()?);
         match &outcome {
-            // The engine's transaction survives what its parser, binder and catalog refuse.
+            // Parser, binder and catalog errors do not abort the engine's transaction.
             Err(error) if BENIGN.contains(&error.sqlstate()) => {}
             Err(_) => self.write_failed(),
             Ok(_) => {}
@@ -190,20 +190,20 @@ impl Session {
         outcome
     }
 
-    /// Books a failure on the write scope.
+    /// Records a failure in the write scope.
     pub fn write_failed(&mut self) {
         self.txn.streaming = None;
         let healthy = self.connection.as_ref().is_some_and(Connection::is_healthy);
         if self.txn.writes > 0 {
             self.txn.doomed.get_or_insert(if healthy { Doom::Failed } else { Doom::Lost });
         } else if healthy {
-            // Nothing was written yet, so a fresh engine transaction loses nothing but the state it reads. It begins where the
-            // error is caught; otherwise there is none.
+            // Nothing has been written, so restarting the engine's transaction loses only its read state. The restart
+            // happens only if the error is caught.
             self.txn.doomed.get_or_insert(Doom::Failed);
         }
     }
 
-    /// In a transaction with one snapshot: what has been read is read in the same state by the engine's next transaction.
+    /// At REPEATABLE READ and SERIALIZABLE, makes the engine's next transaction read each table in the same state.
     fn keep_versions(&mut self) {
         let kept =
             self.txn.versions.iter().map(|(table, version)| {
@@ -250,7 +250,7 @@ impl Session {
         tables.iter().any(|table| self.cut_bounds.contains(table))
     }
 
-    /// Notes that one of the tables has them.
+    /// Records that at least one of these tables has truncated string bounds.
     pub fn note_cut_bounds(&mut self, tables: &[TableRef]) {
         self.cut_bounds.extend_from_slice(tables);
     }
@@ -270,7 +270,7 @@ impl Session {
         self.next_input
     }
 
-    /// Notes that no executor needs the snapshot any more; the engine hears of it with the next query.
+    /// Records that no executor needs the snapshot any more. The engine is informed with the next query.
     pub fn release_snapshot(&mut self, snapshot: u64) {
         if self.txn.used {
             self.txn.released.push(snapshot);
@@ -281,7 +281,7 @@ impl Session {
         std::mem::take(&mut self.txn.released)
     }
 
-    /// Size and head of a table; `fresh` means as the catalog has them now.
+    /// Returns a table's size and current snapshot. `fresh` bypasses cached metadata.
     pub fn table_stats(&mut self, table: &TableRef, fresh: bool) -> Result<frame::TableStats> {
         self.ask_stats(table, fresh, None)
     }
@@ -291,17 +291,17 @@ impl Session {
         Ok(self.snapshot_stats(table, snapshot)?.has)
     }
 
-    /// Whether the catalog knows a snapshot of a table, and its number, or that of a later one if it has expired.
+    /// Returns whether a snapshot exists, and its sequence number, or that of a later snapshot if it has expired.
     pub fn snapshot_stats(&mut self, table: &TableRef, snapshot: i64) -> Result<frame::TableStats> {
         self.ask_stats(table, true, Some(snapshot))
     }
 
-    /// The state of a table that the session's last read was served.
+    /// Returns the state in which the session last read a table.
     pub fn served_version(&self, table: &TableRef) -> Option<Version> {
         self.served.iter().find(|served| served.table == *table).map(|served| served.version)
     }
 
-    /// Number of the state of a table that the session's last read saw at least.
+    /// Returns a lower bound on the sequence number of the state in which the session last read a table.
     pub fn served_sequence(&mut self, table: &TableRef) -> Result<i64> {
         Ok(self.request_stats(table, frame::Stats { served: true, ..frame::Stats::default() })?.sequence)
     }
@@ -324,13 +324,13 @@ impl Session {
         self.request_stats(table, frame::Stats { fresh, has, ..frame::Stats::default() })
     }
 
-    /// Size and head of a table of the embedded lake, in the state of a metadata file.
-    pub fn stats_at(&mut self, table: &TableRef, place: String, has: Option<i64>) -> Result<frame::TableStats> {
-        self.request_stats(table, frame::Stats { metadata: Some(place), has, ..frame::Stats::default() })
+    /// Returns the size and current snapshot of a table in the embedded lake, as of a given metadata file.
+    pub fn stats_at(&mut self, table: &TableRef, location: String, has: Option<i64>) -> Result<frame::TableStats> {
+        self.request_stats(table, frame::Stats { metadata: Some(location), has, ..frame::Stats::default() })
     }
 
-    /// What the engine shows of relations on the write path `wal`.
-    pub fn tell_deltas(&mut self, deltas: &frame::Deltas) -> Result<()> {
+    /// Sends the state of the deltas, which the engine exports as metrics.
+    pub fn report_deltas(&mut self, deltas: &frame::Deltas) -> Result<()> {
         self.connection()?.call(Kind::Deltas, Kind::Done, deltas, Interrupts::Serve)?;
         Ok(())
     }
@@ -342,7 +342,7 @@ impl Session {
         decode(&answer)
     }
 
-    /// In a transaction with one snapshot: remembers in which state a table is read first.
+    /// At REPEATABLE READ and SERIALIZABLE, records the state in which a table is first read.
     pub fn note_head(&mut self, table: &TableRef, version: Version) -> Result<()> {
         let known = self.txn.heads.iter().position(|(known, _)| known == table);
         let head = match (version, known) {
@@ -358,8 +358,8 @@ impl Session {
         Ok(())
     }
 
-    /// Before the first write to a table that the transaction has read already: another writer must not have come
-    /// between, because the engine would apply this transaction's old view to the new state.
+    /// Fails if another writer has committed since this transaction read the table. Call this before the first write,
+    /// or the engine would apply changes based on the old state to the new one.
     pub fn check_head(&mut self, table: &TableRef) -> Result<()> {
         let Some(read) = self.txn.head_of(table) else { return Ok(()) };
         if self.table_stats(table, true)?.snapshot == read {
@@ -434,7 +434,7 @@ impl Session {
         }
     }
 
-    /// Forgets a connection that cannot be used. Writes in it are lost, and so is the one snapshot of a transaction.
+    /// Discards an unusable connection. This loses the transaction's writes and, above READ COMMITTED, its snapshot.
     fn drop_connection(&mut self) {
         let held = self.txn.writes > 0 || (self.txn.used && xact::uses_transaction_snapshot());
         if self.connection.take().is_some() && held {

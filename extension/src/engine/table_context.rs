@@ -1,5 +1,5 @@
-//! Tells the engine what PostgreSQL alone knows of the tables that a request is about: which Iceberg table each relation has,
-//! and in the embedded lake where it is.
+//! Sends the engine what only PostgreSQL knows about the tables of a request: the UUID of each Iceberg table and, in
+//! the embedded lake, the location of its metadata.
 
 use std::cell::Cell;
 
@@ -20,34 +20,40 @@ use crate::{
 };
 
 impl Session {
-    /// Before a statement: the engine reads the state that the statement's snapshot sees. A write begins with the newest one,
-    /// which is the same by then, or the statement fails.
+    /// Makes the engine read the state that the statement's snapshot sees. A write starts from the latest state, which
+    /// must be the same by then, or the statement fails.
     pub fn send_context(&mut self, scope: Scope, sql: &str) -> Result<()> {
         let is_newest = scope == Scope::Write && !xact::uses_transaction_snapshot();
-        self.tell(&lake_names::tables(sql), if is_newest { newest } else { seen })
+        self.send_table_context(&lake_names::tables(sql), if is_newest { newest } else { seen })
     }
 
-    /// Before a question about tables as they are now, whatever the transaction sees; and before a commit, which is checked
-    /// against that.
+    /// Makes the engine use the latest state, regardless of the transaction's snapshot. Commits are validated against
+    /// it.
     pub fn send_latest_context(&mut self, tables: &[TableRef]) -> Result<()> {
-        self.tell(tables, newest)
+        self.send_table_context(tables, newest)
     }
 
-    fn tell(&mut self, tables: &[TableRef], place: fn(&TableRef) -> Result<Option<String>>) -> Result<()> {
-        let mut told = TableContext { refresh_heads: take_refresh(), ..TableContext::default() };
+    fn send_table_context(
+        &mut self,
+        tables: &[TableRef],
+        location: fn(&TableRef) -> Result<Option<String>>,
+    ) -> Result<()> {
+        let mut context = TableContext { refresh_heads: take_refresh(), ..TableContext::default() };
         for table in tables {
             if embedded::is_used() {
-                told.places.extend(place(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
+                context
+                    .places
+                    .extend(location(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
             }
-            told.bound.push(Bound { table: table.clone(), uuid: table_uuid::uuid(table) });
+            context.bound.push(Bound { table: table.clone(), uuid: table_uuid::uuid(table) });
         }
-        self.connection()?.tell(Kind::TableContext, &told)
+        self.connection()?.tell(Kind::TableContext, &context)
     }
 
-    /// Size and head of a table as the running statement sees it.
+    /// Returns a table's size and current snapshot as the running statement sees them.
     pub fn seen_stats(&mut self, table: &TableRef) -> Result<TableStats> {
         match embedded::is_used().then(|| seen(table)).transpose()?.flatten() {
-            Some(place) => self.stats_at(table, place, None),
+            Some(location) => self.stats_at(table, location, None),
             None => self.table_stats(table, true),
         }
     }

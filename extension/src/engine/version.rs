@@ -5,7 +5,7 @@ use coldfront_core::ident::TableRef;
 /// A state of a cold table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// The newest one.
+    /// The latest state.
     Head,
     /// An Iceberg snapshot.
     At(i64),
@@ -14,13 +14,13 @@ pub enum Version {
 }
 
 impl Version {
-    /// The state with this Iceberg snapshot as its newest, or with none.
+    /// Returns the state for an Iceberg snapshot ID, where `None` means that the table has no snapshot.
     pub fn of_snapshot(snapshot: Option<i64>) -> Self {
         snapshot.map_or(Self::Empty, Self::At)
     }
 }
 
-/// What a read of a cold table was served.
+/// The state in which a cold table was read.
 #[derive(Debug, Clone)]
 pub struct Served {
     pub table: TableRef,

@@ -1,4 +1,4 @@
-//! The writer's side: its claims, the wait for its turn, and the end of its transaction.
+//! The writer's side of the protocol: making a claim, waiting until it is granted, and releasing it.
 
 use std::{
     cell::RefCell,
@@ -10,7 +10,7 @@ use coldfront_core::{ident::TableRef, quote, sqlstate};
 use pgrx::Spi;
 
 use super::{
-    decisions::{ClaimState, Standing},
+    decisions::{ClaimState, ClaimStatus},
     is_enabled,
     ledger::unreadable,
     loopback,
@@ -21,44 +21,45 @@ use crate::{
     pg::{config, interrupts, privilege},
 };
 
-/// How often a waiting writer asks again: whoever owes it an ack may have missed the first time, and has to give a sign of life.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Longest pause between two looks at the acks.
-const LOOK_MAX_MS: i64 = 20;
+/// How often a waiting writer resends its claim. A peer may have missed it, and the reply also serves as a heartbeat.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum interval between polls for acknowledgements.
+const POLL_MAX_MS: i64 = 20;
 
 /// A claim of this transaction.
 struct Claim {
     table: TableRef,
     ticket: i64,
-    has_turn: bool,
-    /// Why this server has not followed a change of the relation.
-    trouble: Option<String>,
+    is_granted: bool,
+    /// The error that kept this server from applying a replicated definition of the table.
+    apply_error: Option<String>,
 }
 
 thread_local! {
-    /// Claims of the transaction, the oldest first.
+    /// The transaction's claims, oldest first.
     static CLAIMS: RefCell<Vec<Claim>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Waits for this transaction's turn at a table among the writers of all servers. It has the table's lock on this one.
+/// Waits for the mesh-wide write lock of a table. The caller already holds the local write lock.
 pub fn claim(table: &TableRef) -> Result<()> {
-    if !is_enabled()? || CLAIMS.with_borrow(|claims| claims.iter().any(|claim| claim.table == *table && claim.has_turn))
+    if !is_enabled()?
+        || CLAIMS.with_borrow(|claims| claims.iter().any(|claim| claim.table == *table && claim.is_granted))
     {
         return Ok(());
     }
     let literal = quote::literal(&table.to_string());
     loop {
-        // One whose wait was cancelled inside an EXCEPTION block goes on with the ticket that it had.
+        // If an earlier wait was cancelled inside an EXCEPTION block, reuse its ticket.
         let known =
             CLAIMS.with_borrow(|claims| claims.iter().find(|claim| claim.table == *table).map(|claim| claim.ticket));
         let ticket = match known {
             Some(ticket) => ticket,
             None => take_ticket(table, &literal)?,
         };
-        if let Some(standing) = wait(table, &literal, ticket)? {
+        if let Some(status) = wait(table, &literal, ticket)? {
             CLAIMS.with_borrow_mut(|claims| {
                 if let Some(claim) = claims.iter_mut().find(|claim| claim.ticket == ticket) {
-                    (claim.has_turn, claim.trouble) = (true, standing.trouble);
+                    (claim.is_granted, claim.apply_error) = (true, status.apply_error);
                 }
             });
             return Ok(());
@@ -71,63 +72,66 @@ pub fn claim(table: &TableRef) -> Result<()> {
 fn take_ticket(table: &TableRef, literal: &str) -> Result<i64> {
     let first = CLAIMS.with_borrow(|claims| claims.first().map_or(0, |claim| claim.ticket));
     let ticket = number(&format!("SELECT coldfront._insert_claim({literal}, {first}, {})", std::process::id()))?;
-    CLAIMS
-        .with_borrow_mut(|claims| claims.push(Claim { table: table.clone(), ticket, has_turn: false, trouble: None }));
+    CLAIMS.with_borrow_mut(|claims| {
+        claims.push(Claim { table: table.clone(), ticket, is_granted: false, apply_error: None })
+    });
     Ok(ticket)
 }
 
-/// None if others went past the claim meanwhile.
-fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<Standing>> {
+/// Waits until the claim is granted. Returns `None` if other servers have overtaken it.
+fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<ClaimStatus>> {
     let mut detector = FailureDetector::default();
-    let (mut asked, mut behind_since, mut pause_ms) = (Instant::now(), None, 1);
-    let (mut silent, mut is_in_circle) = (String::new(), false);
+    let (mut sent_at, mut behind_since, mut pause_ms) = (Instant::now(), None, 1);
+    let (mut silent, mut is_in_cycle) = (String::new(), false);
     loop {
-        let standing = loopback::value(&format!("SELECT coldfront._claim_turn({literal}, {ticket}, '{{{silent}}}')"))?;
-        let standing: Standing = serde_json::from_str(&standing.unwrap_or_default()).map_err(|e| Error::Refused {
+        let status = loopback::value(&format!("SELECT coldfront._claim_turn({literal}, {ticket}, '{{{silent}}}')"))?;
+        let status: ClaimStatus = serde_json::from_str(&status.unwrap_or_default()).map_err(|e| Error::Refused {
             sqlstate: sqlstate::INTERNAL,
-            message: format!("coldfront: where the claim on {table} stands could not be read"),
+            message: format!("coldfront: could not read the status of the claim on {table}"),
             detail: Some(e.to_string()),
             hint: None,
         })?;
-        match standing.place {
-            ClaimState::Served => return Ok(Some(standing)),
+        match status.state {
+            ClaimState::Granted => return Ok(Some(status)),
             ClaimState::Lost => return Ok(None),
             ClaimState::Waiting => {}
         }
         let now = Instant::now();
-        let signs: Vec<_> = standing.signs.iter().filter_map(|(node, sign)| Some((Node::new(*node)?, *sign))).collect();
-        let found = detector.silent(&signs, now, gucs::peer_alive_window());
+        let heartbeats: Vec<_> =
+            status.heartbeats.iter().filter_map(|(node, heartbeat)| Some((Node::new(*node)?, *heartbeat))).collect();
+        let found = detector.silent(&heartbeats, now, gucs::peer_alive_window());
         let found = found.iter().map(|node| node.number().to_string()).collect::<Vec<_>>().join(",");
-        let has_news = found != silent;
+        let has_changed = found != silent;
         silent = found;
-        behind_since = standing.is_behind.then(|| behind_since.unwrap_or(now));
+        behind_since = status.is_behind.then(|| behind_since.unwrap_or(now));
         if behind_since.is_some_and(|since| config::lock_timeout().is_some_and(|limit| now - since >= limit)) {
             return Err(Error::value("55P03", "canceling statement due to lock timeout"));
         }
-        if now - asked >= ASK_AGAIN {
-            asked = now;
-            // A claim that is gone may still be known here: a circle that lasts is one.
-            let was_in_circle = is_in_circle;
-            is_in_circle = number(&format!("SELECT coldfront._ask_again({ticket})::int"))? != 0;
-            if is_in_circle && was_in_circle {
+        if now - sent_at >= RESEND_INTERVAL {
+            sent_at = now;
+            // A released claim may still be visible here, so only a cycle that is seen twice is a deadlock.
+            let was_in_cycle = is_in_cycle;
+            is_in_cycle = number(&format!("SELECT coldfront._ask_again({ticket})::int"))? != 0;
+            if is_in_cycle && was_in_cycle {
                 return Err(deadlock(table));
             }
         }
-        if !has_news {
+        if !has_changed {
             interrupts::wait_for_claim(pause_ms);
         }
         interrupts::serve();
-        pause_ms = (pause_ms * 3 / 2 + 1).min(LOOK_MAX_MS);
+        pause_ms = (pause_ms * 3 / 2 + 1).min(POLL_MAX_MS);
     }
 }
 
-/// Whoever has the table's turn knows of all changes to its relation, as their news precede the acks. Refuses if this server
-/// could not follow one: a statement would miss new columns and constraints.
+/// Fails if this server could not apply a replicated definition of the table, because a statement would then miss new
+/// columns and constraints. The holder of the write lock has received all definitions, since they precede the
+/// acknowledgements.
 pub fn assert_definition_applied(table: &TableRef, relation: &str) -> Result<()> {
-    let trouble = CLAIMS.with_borrow(|claims| {
-        claims.iter().find(|claim| claim.table == *table).and_then(|claim| claim.trouble.clone())
+    let apply_error = CLAIMS.with_borrow(|claims| {
+        claims.iter().find(|claim| claim.table == *table).and_then(|claim| claim.apply_error.clone())
     });
-    let Some(trouble) = trouble else { return Ok(()) };
+    let Some(apply_error) = apply_error else { return Ok(()) };
     let is_behind = privilege::as_bootstrap_superuser(|| {
         Spi::get_one_with_args::<bool>("SELECT coldfront._is_behind_news($1)", &[table.to_string().into()])
     });
@@ -136,9 +140,11 @@ pub fn assert_definition_applied(table: &TableRef, relation: &str) -> Result<()>
     }
     Err(Error::Refused {
         sqlstate: sqlstate::SERIALIZATION_FAILURE,
-        message: format!("coldfront: {relation} was changed on another server, and this one has not followed yet"),
-        detail: Some(trouble),
-        hint: Some("Retry the transaction. If it goes on, SELECT * FROM coldfront.check().".into()),
+        message: format!(
+            "coldfront: {relation} was changed on another server, and this server has not applied the change yet"
+        ),
+        detail: Some(apply_error),
+        hint: Some("Retry the transaction. If the error persists, run SELECT * FROM coldfront.check().".into()),
     })
 }
 
@@ -150,12 +156,14 @@ fn deadlock(table: &TableRef) -> Error {
     Error::Refused {
         sqlstate: "40P01",
         message: "deadlock detected".into(),
-        detail: Some(format!("The transaction waits for its turn at {table}, and another server's for this one.")),
+        detail: Some(format!(
+            "This transaction waits for the write lock on {table}, and a transaction on another server waits for this one."
+        )),
         hint: Some("Write the tables in the same order in all transactions. Retry the transaction.".into()),
     }
 }
 
-/// Before the lake commits: refuses if this server was taken for dead meanwhile, and others went on.
+/// Fails if other servers have declared this one dead and overtaken its claims. Call this before the lake commits.
 pub fn assert_claims() -> Result<()> {
     let claims: Vec<_> =
         CLAIMS.with_borrow(|claims| claims.iter().map(|claim| (claim.table.clone(), claim.ticket)).collect());
@@ -164,9 +172,12 @@ pub fn assert_claims() -> Result<()> {
         if number(&format!("SELECT coldfront._has_turn({literal}, {ticket})::int"))? == 0 {
             return Err(Error::Refused {
                 sqlstate: sqlstate::SERIALIZATION_FAILURE,
-                message: format!("coldfront: this transaction lost its turn at {}.{}", table.namespace, table.name),
+                message: format!(
+                    "coldfront: this transaction lost its write lock on {}.{}",
+                    table.namespace, table.name
+                ),
                 detail: Some(
-                    "Another server heard nothing of this one for coldfront.peer_alive_window_ms, and went on.".into(),
+                    "Another server received no heartbeat from this one within coldfront.peer_alive_window_ms.".into(),
                 ),
                 hint: Some("Retry the transaction.".into()),
             });
@@ -179,8 +190,8 @@ pub fn has_claims() -> bool {
     CLAIMS.with_borrow(|claims| !claims.is_empty())
 }
 
-/// The transaction has ended, and its locks on this server are still held. Cannot fail: what is left is removed by whoever
-/// comes next.
+/// Releases the claims after the transaction has ended, while its local locks are still held. Cannot fail: the next
+/// writer removes any claim that is left behind.
 pub fn release() {
     let claims = CLAIMS.take();
     if claims.is_empty() {

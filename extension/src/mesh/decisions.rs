@@ -1,4 +1,5 @@
-//! Functions that run on the loopback: each asks the crate for one decision and writes its changes.
+//! Functions that run on the loopback connection. Each gets one decision from `coldfront-bakery` and stores its
+//! changes.
 
 use std::{
     collections::BTreeSet,
@@ -18,27 +19,27 @@ use crate::{
     pg::{locks, xact},
 };
 
-/// Where a claim stands, as the waiting backend hears it.
+/// The status of a claim, as reported to the waiting backend.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Standing {
-    pub place: ClaimState,
-    /// The last sign of life of each peer that owes an ack.
-    pub signs: Vec<(i32, i64)>,
-    /// Whether a claim is known that comes first.
+pub struct ClaimStatus {
+    pub state: ClaimState,
+    /// The latest heartbeat of each peer that has not acknowledged the claim.
+    pub heartbeats: Vec<(i32, i64)>,
+    /// Whether a claim with an earlier ticket is known.
     pub is_behind: bool,
-    /// Why this server has not followed a change of the relation.
-    pub trouble: Option<String>,
+    /// The error that kept this server from applying a replicated definition of the table.
+    pub apply_error: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimState {
-    Served,
+    Granted,
     Waiting,
     Lost,
 }
 
-/// Keeps other decisions of this database out until the transaction ends.
-fn alone() {
+/// Blocks other decisions in this database until the transaction ends.
+fn lock_decisions() {
     locks::advisory_xact(locks::key_of(&format!("decisions of {}", xact::database_name())));
 }
 
@@ -67,21 +68,21 @@ fn new_ticket() -> Result<Ticket> {
 
 fn insert_claim(table: &str, owner: &Owner) -> Result<Ticket> {
     let me = me()?;
-    alone();
+    lock_decisions();
     let ticket = new_ticket()?;
     ledger::write(me, table, &bakery::claim(me, &ledger::read(table)?, ticket), owner)?;
     Ok(ticket)
 }
 
-/// A number above all that this server has seen of any server.
+/// Returns a ticket higher than any that this server has seen.
 #[pg_extern]
 fn _new_ticket() -> i64 {
-    alone();
+    lock_decisions();
     new_ticket().or_raise().number()
 }
 
-/// A writer with the table's lock on this server claims the table. `transaction` is the first ticket of its transaction, zero
-/// for none.
+/// Claims a table for a writer that holds its local write lock. `transaction` is the first ticket of the writer's
+/// transaction, or zero if it has none yet.
 #[pg_extern]
 fn _insert_claim(table_ref: &str, transaction: i64, pid: i32) -> i64 {
     let transaction = (transaction != 0).then(|| Ticket::of_number(transaction));
@@ -90,33 +91,34 @@ fn _insert_claim(table_ref: &str, transaction: i64, pid: i32) -> i64 {
 
 fn answer_claim(table: &str, ticket: Ticket) -> Result<()> {
     let me = me()?;
-    alone();
-    // Before the answer: no later claim of this server may come before the one that is answered.
+    lock_decisions();
+    // Do this before replying, so that no later local claim can get a lower ticket than the one being answered.
     raise_highest(ticket)?;
     let ledger = ledger::read(table)?;
     let has_owner = ledger.claims_of(me).next().is_some() && !locks::try_advisory_xact(locks::key_of(table));
     ledger::write(me, table, &bakery::answer(me, &ledger, ticket, has_owner), &Owner { transaction: None, pid: 0 })
 }
 
-/// A claim of another server has arrived, or asks again.
+/// Handles a new or resent claim from another server.
 #[pg_extern]
 fn _answer_claim(table_ref: &str, ticket: i64) {
     answer_claim(table_ref, Ticket::of_number(ticket)).or_raise();
 }
 
-/// Transactions have ended, or wait no longer.
+/// Releases a claim whose transaction has ended or stopped waiting.
 #[pg_extern]
 fn _release_claim(table_ref: &str, ticket: i64) {
     let release = || {
         let me = me()?;
-        alone();
+        lock_decisions();
         let changes = bakery::release(me, &ledger::read(table_ref)?, Ticket::of_number(ticket));
         ledger::write(me, table_ref, &changes, &Owner { transaction: None, pid: 0 })
     };
     release().or_raise();
 }
 
-/// The peers that hear of this server's claims: number, last sign of life, and whether it is known to be gone.
+/// Lists the peers that receive this server's claims: node number, latest heartbeat, and whether it is known to be
+/// down.
 fn peers() -> Result<Vec<(Node, i64, bool)>> {
     let read = || {
         Spi::connect(|client| {
@@ -132,16 +134,16 @@ fn peers() -> Result<Vec<(Node, i64, bool)>> {
     read().map_err(|e| unreadable(&e))
 }
 
-fn claim_turn(table: &str, ticket: Ticket, silent: &[i32]) -> Result<Standing> {
+fn claim_status(table: &str, ticket: Ticket, silent: &[i32]) -> Result<ClaimStatus> {
     let me = me()?;
     let known = peers()?;
     let peers: BTreeSet<Node> = known.iter().map(|(node, ..)| *node).collect();
     let gone = known.iter().filter(|(node, _, is_gone)| *is_gone || silent.contains(&node.number()));
     let gone: BTreeSet<Node> = gone.map(|(node, ..)| *node).collect();
-    let mut ledger = ledger::glance(table)?;
+    let mut ledger = ledger::read_snapshot(table)?;
     let mut turn = bakery::turn(me, &ledger, ticket, &peers, &gone);
     if matches!(&turn, Turn::Yours(changes) if !changes.is_empty()) {
-        alone();
+        lock_decisions();
         ledger = ledger::read(table)?;
         turn = bakery::turn(me, &ledger, ticket, &peers, &gone);
         if let Turn::Yours(changes) = &turn {
@@ -149,18 +151,20 @@ fn claim_turn(table: &str, ticket: Ticket, silent: &[i32]) -> Result<Standing> {
             remember_silent(known.iter().filter(|(node, ..)| silent.contains(&node.number())))?;
         }
     }
-    let (place, owing) = match turn {
-        Turn::Yours(_) => (ClaimState::Served, BTreeSet::new()),
+    let (state, owing) = match turn {
+        Turn::Yours(_) => (ClaimState::Granted, BTreeSet::new()),
         Turn::Wait(owing) => (ClaimState::Waiting, owing),
         Turn::Lost => (ClaimState::Lost, BTreeSet::new()),
     };
-    let signs = known.iter().filter(|(node, ..)| owing.contains(node)).map(|(node, sign, _)| (node.number(), *sign));
-    let trouble = if place == ClaimState::Served { trouble(table)? } else { None };
-    Ok(Standing { place, signs: signs.collect(), is_behind: is_behind(&ledger, ticket), trouble })
+    let heartbeats =
+        known.iter().filter(|(node, ..)| owing.contains(node)).map(|(node, heartbeat, _)| (node.number(), *heartbeat));
+    let apply_error = if state == ClaimState::Granted { apply_error(table)? } else { None };
+    Ok(ClaimStatus { state, heartbeats: heartbeats.collect(), is_behind: is_behind(&ledger, ticket), apply_error })
 }
 
-/// No more than this may be asked here: whoever claims may have locked the relation.
-fn trouble(table: &str) -> Result<Option<String>> {
+/// Returns the table's recorded apply error. This must not touch the relation itself, which the claimant may have
+/// locked.
+fn apply_error(table: &str) -> Result<Option<String>> {
     let query = "SELECT max(trouble) FROM coldfront.mesh_relations WHERE iceberg_table = $1";
     Spi::get_one_with_args(query, &[table.into()]).map_err(|e| unreadable(&e))
 }
@@ -169,23 +173,23 @@ fn is_behind(ledger: &Ledger, ticket: Ticket) -> bool {
     ledger.claims.iter().any(|other| *other < ticket)
 }
 
-/// Others need not find out again that a peer does not answer: not before it gives another sign.
+/// Marks unresponsive peers as down until their next heartbeat, so that other writers need not wait for them again.
 fn remember_silent<'a>(peers: impl Iterator<Item = &'a (Node, i64, bool)>) -> Result<()> {
-    for (node, sign, _) in peers {
+    for (node, heartbeat, _) in peers {
         let statement = include_str!("../../sql/query/remember_silent.sql");
-        Spi::run_with_args(statement, &[node.number().into(), (*sign).into()]).map_err(|e| unreadable(&e))?;
+        Spi::run_with_args(statement, &[node.number().into(), (*heartbeat).into()]).map_err(|e| unreadable(&e))?;
     }
     Ok(())
 }
 
-/// Where a claim stands, as JSON; `silent` are peers that have given no sign of life for too long.
+/// Returns the status of a claim as JSON. `silent` lists the peers whose heartbeats have timed out.
 #[pg_extern]
 fn _claim_turn(table_ref: &str, ticket: i64, silent: Vec<i32>) -> String {
-    let standing = claim_turn(table_ref, Ticket::of_number(ticket), &silent).or_raise();
-    serde_json::to_string(&standing).unwrap_or_default()
+    let status = claim_status(table_ref, Ticket::of_number(ticket), &silent).or_raise();
+    serde_json::to_string(&status).unwrap_or_default()
 }
 
-fn ask_again(ticket: Ticket) -> Result<bool> {
+fn resend_claim(ticket: Ticket) -> Result<bool> {
     let ask = include_str!("../../sql/query/ask_again.sql");
     Spi::run_with_args(ask, &[ticket.number().into(), me()?.number().into()]).map_err(|e| unreadable(&e))?;
     let read = || {
@@ -219,20 +223,20 @@ fn ask_again(ticket: Ticket) -> Result<bool> {
     Ok(own.is_some_and(|own| bakery::must_give_way(&claims, own)))
 }
 
-/// A writer that waits asks its peers again, and tells them whom it holds up meanwhile. Returns whether it is the one to give way
-/// in a deadlock.
+/// Resends a waiting writer's claim, along with the transactions that it blocks. Returns whether the writer is the
+/// victim of a deadlock.
 #[pg_extern]
 fn _ask_again(ticket: i64) -> bool {
-    ask_again(Ticket::of_number(ticket)).or_raise()
+    resend_claim(Ticket::of_number(ticket)).or_raise()
 }
 
-/// Whether nobody has gone past a claim that had its turn.
+/// Whether a granted claim is still valid, meaning that no other claim has overtaken it.
 #[pg_extern]
 fn _has_turn(table_ref: &str, ticket: i64) -> bool {
-    bakery::has_turn(&ledger::glance(table_ref).or_raise(), Ticket::of_number(ticket))
+    bakery::has_turn(&ledger::read_snapshot(table_ref).or_raise(), Ticket::of_number(ticket))
 }
 
-/// The server that gave a ticket out.
+/// Returns the node that issued a ticket.
 #[pg_extern(immutable, parallel_safe)]
 fn _node_of(ticket: i64) -> i32 {
     Ticket::of_number(ticket).node().map_or(0, Node::number)

@@ -1,25 +1,25 @@
-//! The tables `claims`, `claim_acks` and `deferred_acks` as the crate's ledger, and its changes as rows.
+//! Maps between the ledger of `coldfront-bakery` and the tables `claims`, `claim_acks` and `deferred_acks`.
 
 use coldfront_bakery::{Change, Ledger, Node, Ticket};
 use pgrx::spi::{self, Spi, SpiClient};
 
 use crate::error::{Error, Result};
 
-/// What a server says of a claim that it makes.
+/// The transaction and backend that a claim belongs to.
 pub struct Owner {
-    /// First ticket of the transaction; None if this is it.
+    /// The transaction's first ticket, or `None` if this claim is its first.
     pub transaction: Option<Ticket>,
     pub pid: i32,
 }
 
 const READ: &str = include_str!("../../sql/query/ledger.sql");
 
-/// As the statement's snapshot has it, without becoming a writing transaction.
-pub fn glance(table: &str) -> Result<Ledger> {
+/// Reads the ledger with the statement's snapshot, without assigning a transaction ID.
+pub fn read_snapshot(table: &str) -> Result<Ledger> {
     Spi::connect(|client| collect(client.select(READ, None, &[table.into()])?)).map_err(|e| unreadable(&e))
 }
 
-/// As it is now, whatever the statement waited for.
+/// Reads the ledger with a new snapshot, which includes whatever committed while the statement waited.
 pub fn read(table: &str) -> Result<Ledger> {
     Spi::connect_mut(|client| collect(client.update(READ, None, &[table.into()])?)).map_err(|e| unreadable(&e))
 }
@@ -42,7 +42,7 @@ fn collect(rows: spi::SpiTupleTable) -> spi::Result<Ledger> {
     Ok(ledger)
 }
 
-/// Writes the changes that a decision of server `me` makes.
+/// Stores the changes that result from a decision of node `me`.
 pub fn write(me: Node, table: &str, changes: &[Change], owner: &Owner) -> Result<()> {
     Spi::connect_mut(|client| changes.iter().try_for_each(|change| write_one(client, me, table, *change, owner)))
         .map_err(|e| unreadable(&e))
@@ -62,7 +62,7 @@ fn write_one(client: &mut SpiClient, me: Node, table: &str, change: Change, owne
         }
         Change::Withdraw(ticket) => {
             run("DELETE FROM coldfront.claims WHERE iceberg_table = $1 AND ticket = $2 AND node = $3", ticket)?;
-            // Old ones too: an ack may arrive when its claim is gone.
+            // Delete older acknowledgements too, because one can arrive after its claim was withdrawn.
             run(include_str!("../../sql/query/claim_acks_over.sql"), ticket)
         }
         Change::Ack(ticket) => {
@@ -86,7 +86,7 @@ fn write_one(client: &mut SpiClient, me: Node, table: &str, change: Change, owne
 pub fn unreadable(cause: &spi::Error) -> Error {
     Error::Refused {
         sqlstate: coldfront_core::sqlstate::INTERNAL,
-        message: "coldfront: the claims of this server could not be read or written".into(),
+        message: "coldfront: could not read or write the claims of this server".into(),
         detail: Some(cause.to_string()),
         hint: Some("The library and the extension's SQL may be of different versions.".into()),
     }

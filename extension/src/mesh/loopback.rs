@@ -1,4 +1,4 @@
-//! This backend's connection to its own server, kept from one transaction to the next: what runs there is committed at once.
+//! The backend's connection to its own server, on which statements commit immediately. It is kept across transactions.
 
 use std::cell::RefCell;
 
@@ -14,14 +14,14 @@ thread_local! {
     static LOOPBACK: RefCell<Option<Remote>> = const { RefCell::new(None) };
 }
 
-/// Makes the session independent of what its database and role have set, and says which server it has reached.
+/// Overrides per-database and per-role settings, and returns the identity of the server that was reached.
 const OPEN: &str = include_str!("../../sql/query/loopback_open.sql");
 
 /// The first column of the first row of a query.
 pub fn value(sql: &str) -> Result<Option<String>> {
     LOOPBACK.with_borrow_mut(|loopback| {
         let mut outcome = rows(loopback, sql);
-        // Its session may have ended since the last use. All that runs here may run twice.
+        // The session may have ended since its last use. All statements sent here are safe to repeat.
         if matches!(&outcome, Err(failure) if failure.is_connection_lost) {
             *loopback = None;
             outcome = rows(loopback, sql);
@@ -31,10 +31,10 @@ pub fn value(sql: &str) -> Result<Option<String>> {
     })
 }
 
-/// Runs a statement without a result while a transaction ends: on an open connection, and without failing.
+/// Runs a command during transaction cleanup. It never opens a connection and never fails.
 pub fn post(sql: &str) {
     LOOPBACK.with(|loopback| {
-        // It is in use where a FATAL error ends the process from inside a wait.
+        // The connection is still borrowed if a FATAL error interrupted a wait on it.
         let Ok(mut loopback) = loopback.try_borrow_mut() else { return };
         if let Some(remote) = loopback.as_mut()
             && remote.command_at_end(sql).is_err()
@@ -54,22 +54,22 @@ fn rows(loopback: &mut Option<Remote>, sql: &str) -> std::result::Result<Vec<Vec
 fn open() -> std::result::Result<Remote, Failure> {
     let mut remote = Remote::connect(&gucs::loopback_dsn(), "coldfront_loopback")?;
     let reached = remote.rows(OPEN, 1)?.pop().and_then(|mut row| row.pop().flatten()).unwrap_or_default();
-    // SAFETY: plain reads of the process's state.
+    // SAFETY: both variables are constant once the backend has connected to its database.
     let (started, database) = unsafe { (pg_sys::PgStartTime, pg_sys::MyDatabaseId.to_u32()) };
     match reached == format!("{started} {database}") {
         true => Ok(remote),
-        false => Err(Failure::of("It leads to another server or database, or not through a Unix socket.")),
+        false => Err(Failure::of("The connection reached another server or database, or does not use a Unix socket.")),
     }
 }
 
 fn explain(failure: &Failure) -> Error {
     Error::Refused {
         sqlstate: "08001",
-        message: "coldfront: this server's connection to itself failed, by which writers take their turn".into(),
+        message: "coldfront: loopback connection for write locks failed".into(),
         detail: Some(failure.message.clone()),
         hint: Some(
-            "coldfront.loopback_dsn must lead to this database through a Unix socket, as a superuser; each session that \
-             writes to cold tables needs one more of max_connections."
+            "coldfront.loopback_dsn must connect to this database as a superuser over a Unix socket. Each session that \
+             writes to cold tables uses an extra connection, which counts toward max_connections."
                 .into(),
         ),
     }

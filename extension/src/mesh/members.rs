@@ -1,4 +1,4 @@
-//! Other servers, as `coldfront.mesh_join` and its kin reach them.
+//! Runs statements on other servers for `coldfront.mesh_join` and related functions.
 
 use pgrx::pg_extern;
 
@@ -7,12 +7,14 @@ use crate::{
     pg::remote::{Failure, Remote},
 };
 
-fn ask(dsn: &str, sql: &str) -> Result<Option<String>> {
+fn query(dsn: &str, sql: &str) -> Result<Option<String>> {
     let explain = |failure: Failure| Error::Refused {
         sqlstate: "08001",
-        message: "coldfront: another server could not be asked".into(),
+        message: "coldfront: could not query another server".into(),
         detail: Some(failure.message),
-        hint: Some("The connection string must lead to a database with coldfront, as a superuser.".into()),
+        hint: Some(
+            "The connection string must specify a superuser and a database in which coldfront is installed.".into(),
+        ),
     };
     let rows = Remote::connect(dsn, "coldfront_mesh").and_then(|mut remote| remote.rows(sql, 1)).map_err(explain)?;
     Ok(rows.into_iter().next().and_then(|row| row.into_iter().next().flatten()))
@@ -21,5 +23,5 @@ fn ask(dsn: &str, sql: &str) -> Result<Option<String>> {
 /// Runs a statement on a server, and returns the first column of its first row.
 #[pg_extern]
 fn _remote(dsn: &str, sql: &str) -> Option<String> {
-    ask(dsn, sql).or_raise()
+    query(dsn, sql).or_raise()
 }

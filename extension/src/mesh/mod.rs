@@ -1,8 +1,8 @@
-//! Several servers write the same cold tables: a writer waits for its turn among those of all servers.
+//! Distributed write locks for servers that write to the same cold tables.
 //!
-//! Who comes first is decided in the crate `coldfront-bakery`; `docs/internals/bakery.md` tells how. Here is what the decisions need of
-//! PostgreSQL. All of them are taken on this server's [`loopback`], a connection to itself, so that they are committed at once,
-//! whatever becomes of the writer's transaction.
+//! The crate `coldfront-bakery` decides the order of writers, as described in `docs/internals/bakery.md`. This module
+//! connects it to PostgreSQL. Every decision runs on a [`loopback`] connection, so that it commits immediately,
+//! whatever happens to the writer's transaction.
 
 mod claims;
 mod decisions;
@@ -20,9 +20,9 @@ use crate::{
 
 pub use claims::{assert_claims, assert_definition_applied, claim, has_claims, release};
 
-/// Whether writers of this server wait for those of others. A server on its own has no publication of claims.
+/// Whether this server is part of a mesh, which is the case if it has the publication for claims.
 pub fn is_enabled() -> Result<bool> {
-    // SAFETY: a look-up in the system caches with a valid C string, in a transaction.
+    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
     let is_member = unsafe { pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) != pg_sys::InvalidOid };
     if is_member {
         let missing = match (gucs::node(), gucs::loopback_dsn().is_empty()) {
@@ -34,25 +34,25 @@ pub fn is_enabled() -> Result<bool> {
             return Err(Error::refused(
                 "55000",
                 format!("coldfront: this server shares its cold tables with others, but {setting} is not set"),
-                format!("Set {setting} in postgresql.conf, or leave the others with coldfront.mesh_leave()."),
+                format!("Set {setting} in postgresql.conf, or leave the mesh with coldfront.mesh_leave()."),
             ));
         }
     }
     Ok(is_member)
 }
 
-/// This server's number among the others.
+/// Returns this server's node number.
 fn me() -> Result<Node> {
     gucs::node().ok_or_else(|| {
         Error::refused(
             "55000",
             "coldfront: coldfront.node is not set",
-            "Give each server a number of its own, 1 to 1023.",
+            "Give each server a unique number between 1 and 1023.",
         )
     })
 }
 
-/// This server's number, zero for none.
+/// Returns this server's node number, or zero if it has none.
 #[pg_extern]
 fn _node() -> i32 {
     gucs::node().map_or(0, Node::number)

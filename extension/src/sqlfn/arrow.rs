@@ -1,7 +1,7 @@
-//! Rows of a cursor as Arrow, which is what the archiver exports from: a tuple is deformed once, here, and nothing of it
-//! becomes text or a message of its own.
+//! Fetches rows from a cursor in Arrow format, for the archiver's export. Each tuple is deformed once, and is neither
+//! converted to text nor sent as a separate protocol message.
 //!
-//! The cursor is an ordinary one, so its snapshot, its locks and its memory are PostgreSQL's business.
+//! The cursor is an ordinary one, so PostgreSQL manages its snapshot, locks and memory.
 
 use std::{ffi::CString, sync::Arc};
 
@@ -17,15 +17,15 @@ use crate::{
     pg::{catalog, io},
 };
 
-/// Most rows after which the size of the batch is looked at: a cursor can be stopped between two fetches only.
-const ROWS_AT_ONCE: usize = 128;
-/// Rows after which others may have the processor.
-const ROWS_OF_A_TURN: usize = 64;
+/// Maximum number of rows per fetch. The batch size can be checked only between fetches.
+const FETCH_ROWS_MAX: usize = 128;
+/// Number of rows between opportunities to yield the CPU.
+const ROWS_PER_YIELD: usize = 64;
 /// An error identifies a row by this many of its leading values, skipping those longer than this.
 const SHOWN_VALUES_MAX: usize = 8;
 const SHOWN_VALUE_MAX_BYTES: usize = 64;
 
-/// The next rows of a cursor, as an Arrow IPC stream with one batch of about `max_bytes`; NULL at its end.
+/// Returns a cursor's next rows as an Arrow IPC stream with one batch of about `max_bytes`, or NULL at the end.
 #[pg_extern]
 fn _fetch_arrow(cursor: &str, max_bytes: i32) -> Option<Vec<u8>> {
     let name = CString::new(cursor).unwrap_or_default();
@@ -34,16 +34,16 @@ fn _fetch_arrow(cursor: &str, max_bytes: i32) -> Option<Vec<u8>> {
     if portal.is_null() {
         Error::value("34000", format!("cursor \"{cursor}\" does not exist")).raise();
     }
-    let wanted = usize::try_from(max_bytes).unwrap_or(0);
-    if wanted == 0 {
-        Error::value(sqlstate::INVALID_PARAMETER, format!("a batch of {max_bytes} bytes has no rows")).raise();
+    let target_bytes = usize::try_from(max_bytes).unwrap_or(0);
+    if target_bytes == 0 {
+        Error::value(sqlstate::INVALID_PARAMETER, format!("batch size must be positive, not {max_bytes}")).raise();
     }
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
     let mut receiver = Receiver::new();
-    while receiver.bytes < wanted {
-        // One row at first, then as many as seem to fit: rows may be large.
-        let fitting = (wanted - receiver.bytes) / (receiver.bytes / receiver.rows.max(1)).max(1);
-        let count = if receiver.rows == 0 { 1 } else { fitting.clamp(1, ROWS_AT_ONCE) };
+    while receiver.bytes < target_bytes {
+        // Rows may be large, so fetch one first and then estimate how many more will fit.
+        let fitting = (target_bytes - receiver.bytes) / (receiver.bytes / receiver.rows.max(1)).max(1);
+        let count = if receiver.rows == 0 { 1 } else { fitting.clamp(1, FETCH_ROWS_MAX) };
         // SAFETY: the portal exists, and the receiver outlives the call. PostgreSQL checks that the portal returns rows.
         let fetched = unsafe {
             let destination = (&raw mut *receiver).cast::<pg_sys::DestReceiver>();
@@ -57,7 +57,7 @@ fn _fetch_arrow(cursor: &str, max_bytes: i32) -> Option<Vec<u8>> {
     receiver.finish().or_raise()
 }
 
-/// Where the cursor's rows go. PostgreSQL sees the first field and calls back with its address.
+/// A `DestReceiver` that builds Arrow columns. PostgreSQL passes the address of the first field to the callbacks.
 #[repr(C)]
 struct Receiver {
     callbacks: pg_sys::DestReceiver,
@@ -65,8 +65,8 @@ struct Receiver {
     fields: Vec<Field>,
     rows: usize,
     bytes: usize,
-    turns: CpuYield,
-    /// For what values are detoasted into; emptied after each row.
+    cpu_yield: CpuYield,
+    /// Holds detoasted values, and is reset after each row.
     row_memory: PgMemoryContexts,
 }
 
@@ -86,20 +86,20 @@ impl Receiver {
             fields: Vec::new(),
             rows: 0,
             bytes: 0,
-            turns: CpuYield::begin(),
+            cpu_yield: CpuYield::begin(),
             row_memory,
         })
     }
 
-    /// Takes the cursor's columns.
+    /// Creates a builder for each of the cursor's columns.
     ///
     /// # Safety
     /// `row` is a valid tuple descriptor.
     unsafe fn describe(&mut self, row: pg_sys::TupleDesc) -> Result<()> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `row` is a valid tuple descriptor, and every index is below `natts`.
         let attributes = unsafe { (0..(*row).natts).map(|at| crate::pg::compat::attribute(row, at)) };
         for attribute in attributes {
-            // SAFETY: an attribute of a valid descriptor.
+            // SAFETY: the attribute belongs to a valid descriptor.
             let (type_oid, typmod, name) = unsafe {
                 ((*attribute).atttypid, (*attribute).atttypmod, catalog::text((*attribute).attname.data.as_ptr()))
             };
@@ -128,8 +128,8 @@ impl Receiver {
             self.bytes += convert::row::append(&mut self.columns, values).map_err(|error| with_row(error, slot))?;
         }
         self.rows += 1;
-        if self.rows.is_multiple_of(ROWS_OF_A_TURN) {
-            self.turns.offer();
+        if self.rows.is_multiple_of(ROWS_PER_YIELD) {
+            self.cpu_yield.offer();
         }
         Ok(())
     }
@@ -147,12 +147,12 @@ impl Receiver {
             writer.into_inner()
         });
         encoded.map(Some).map_err(|error: ArrowError| {
-            Error::value(sqlstate::INTERNAL, format!("coldfront: rows could not be encoded: {error}"))
+            Error::value(sqlstate::INTERNAL, format!("coldfront: could not encode rows as Arrow: {error}"))
         })
     }
 }
 
-/// Adds the row's leading values to an error, because whoever reads the archiver's log did not write the row and has to find it.
+/// Adds the row's leading values to an error, so that an operator can find the row from the archiver's log.
 ///
 /// # Safety
 /// The slot holds a row with all attributes deformed.
@@ -179,18 +179,18 @@ unsafe fn with_row(mut error: Error, slot: *mut pg_sys::TupleTableSlot) -> Error
 /// Called before the first row of each fetch.
 #[pg_guard]
 unsafe extern "C-unwind" fn start(this: *mut pg_sys::DestReceiver, _operation: i32, row: pg_sys::TupleDesc) {
-    // SAFETY: PostgreSQL passes what it was given, whose first field this is.
+    // SAFETY: `this` points to the first field of the `repr(C)` `Receiver` that was passed to the fetch.
     let receiver = unsafe { &mut *this.cast::<Receiver>() };
     if receiver.columns.is_empty() {
-        // SAFETY: the cursor's descriptor.
+        // SAFETY: PostgreSQL passes the cursor's tuple descriptor.
         unsafe { receiver.describe(row) }.or_raise();
     }
 }
 
 #[pg_guard]
 unsafe extern "C-unwind" fn receive(slot: *mut pg_sys::TupleTableSlot, this: *mut pg_sys::DestReceiver) -> bool {
-    // SAFETY: as in `start`; the slot has the described type. The context that was current is current again, also where an
-    // error is raised, as the caller's handler restores it.
+    // SAFETY: `this` points to the first field of a `Receiver`, and the slot has the described row type. The previous
+    // memory context is restored here or, after an error, by the caller's handler.
     unsafe {
         let receiver = &mut *this.cast::<Receiver>();
         let memory = receiver.row_memory.value();

@@ -1,4 +1,4 @@
-//! What `coldfront.check()` asks that SQL cannot find out.
+//! Helper functions for `coldfront.check()` that cannot be written in SQL.
 
 use std::{ffi::CString, mem::MaybeUninit, os::unix::ffi::OsStrExt, path::Path};
 
@@ -25,19 +25,20 @@ fn _unlimit_wait() {
     timeout::unlimit();
 }
 
-/// Bytes that the server's user may still write to the disk of a path, and the size of that disk. A relative path starts at
-/// the data directory.
+/// Returns the available and the total bytes of the file system that contains a path. A relative path is resolved
+/// against the data directory.
 #[pg_extern]
 fn _disk_space(path: &str) -> Vec<i64> {
     disk_space(path).or_raise()
 }
 
 fn disk_space(path: &str) -> Result<Vec<i64>> {
-    let unusable =
-        |cause: String| Error::value("58030", format!("coldfront: cannot look at the disk of {path}: {cause}"));
+    let unusable = |cause: String| {
+        Error::value("58030", format!("coldfront: could not determine the free space in {path}: {cause}"))
+    };
     let text = CString::new(path).map_err(|e| unusable(e.to_string()))?;
     let mut found = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: a NUL-terminated path, and room for the answer, which is there when the call succeeds.
+    // SAFETY: the path is a C string, and `statvfs` initializes the struct if it succeeds.
     let found = unsafe {
         if libc::statvfs(text.as_ptr(), found.as_mut_ptr()) != 0 {
             return Err(unusable(std::io::Error::last_os_error().to_string()));
@@ -48,11 +49,11 @@ fn disk_space(path: &str) -> Result<Vec<i64>> {
     Ok(vec![bytes(found.f_bavail), bytes(found.f_blocks)])
 }
 
-/// Whether the server's user may write a directory, or make it where it is missing.
+/// Whether the server's operating system user can write to a directory, or create it if it is missing.
 #[pg_extern]
 fn _may_write(directory: &str) -> bool {
-    let Some(there) = Path::new(directory).ancestors().find(|path| path.exists()) else { return false };
-    let Ok(text) = CString::new(there.as_os_str().as_bytes()) else { return false };
-    // SAFETY: a NUL-terminated path.
+    let Some(existing) = Path::new(directory).ancestors().find(|path| path.exists()) else { return false };
+    let Ok(text) = CString::new(existing.as_os_str().as_bytes()) else { return false };
+    // SAFETY: the path is a C string that outlives the call.
     unsafe { libc::access(text.as_ptr(), libc::W_OK | libc::X_OK) == 0 }
 }

@@ -26,7 +26,7 @@ fn _has_rows(delta: pg_sys::Oid) -> bool {
     read::has(delta, |_| true)
 }
 
-/// What waits in a delta, since when, and how many drains took how long since the server started.
+/// Returns the size and age of a delta's contents, and the number and total duration of drains since server start.
 #[pg_extern]
 fn _delta_status(
     delta: pg_sys::Oid,
@@ -41,14 +41,14 @@ fn _delta_status(
     ),
 > {
     let (amount, counters) = (read::amount(delta), shmem::counters(delta));
-    // Rows from before the server started are at least as old.
+    // For rows that predate the server start, the start time gives a lower bound on their age.
     let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(shmem::server_start));
     let since = since.and_then(|at| TimestampWithTimeZone::try_from(at).ok());
     let seconds = counters.drain_us as f64 / 1e6;
     TableIterator::once((amount.rows as i64, amount.bytes as i64, since, counters.drains, seconds))
 }
 
-/// Drains of a delta that have failed since the last one that worked, or since the server started.
+/// Reports the drain failures of a delta since its last successful drain or since server start.
 #[pg_extern]
 fn _failing_drains(
     delta: pg_sys::Oid,
@@ -74,6 +74,6 @@ fn _forget_drains(table_ref: &str) {
 
 #[pg_extern]
 fn _forget_plans(foreign_table: pg_sys::Oid) {
-    // SAFETY: takes any identifier of a relation; the message goes out with the transaction.
+    // SAFETY: the function looks the OID up itself, and only queues an invalidation for the current transaction.
     unsafe { pg_sys::CacheInvalidateRelcacheByRelid(foreign_table) };
 }

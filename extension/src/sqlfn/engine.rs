@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Rows of a `coldfront.raw_query` that its notice shows.
+/// Maximum number of rows in the notice of `coldfront.raw_query`.
 const RAW_ROWS_SHOWN: usize = 1_000;
 
 #[pg_extern]
@@ -74,13 +74,13 @@ fn _changes_are_unseen(table_ref: &str) {
     session::with(|s| s.txn.mark_unseen(table));
 }
 
-/// Whether a statement changes rows or what the table consists of, by its first word.
+/// Classifies a statement as DML or DDL by its first keyword.
 fn kind_of(sql: &str) -> Write {
     let first = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     if matches!(first.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows }
 }
 
-/// Drops a table in the lake once the transaction has committed; false if the lake does not have it any more.
+/// Drops an Iceberg table after the transaction commits. Returns false if the table no longer exists.
 #[pg_extern]
 fn _drop_lake_table(table_ref: &str, purge: bool) -> bool {
     let table = parse_table_ref(table_ref);
@@ -98,7 +98,7 @@ fn _drops_lake_table(table_ref: &str) -> bool {
     session::with(|s| s.txn.has_dropped(&parse_table_ref(table_ref)))
 }
 
-/// A table that only the lake knows is a puzzle to someone who looks in PostgreSQL.
+/// Explains a duplicate table error, which is confusing if the table exists only in the lake.
 fn explain_existing(error: Error, table: &TableRef) -> Error {
     if error.sqlstate() != sqlstate::DUPLICATE_TABLE {
         return error.on_relation(&table.to_string());
@@ -106,11 +106,12 @@ fn explain_existing(error: Error, table: &TableRef) -> Error {
     Error::refused(
         sqlstate::DUPLICATE_TABLE,
         format!("coldfront: the lake already has a table {table}"),
-        "Another database or an earlier installation made it. Choose another name or schema; drop it in the catalog only if nobody needs its rows.",
+        "Another database or an earlier installation created it. Choose a different name or schema, \
+         or drop the table in the catalog if its rows are no longer needed.",
     )
 }
 
-/// The directory of the lake whose catalog is a table of this database; NULL where the lake is another one.
+/// Returns the warehouse location of the embedded lake, or NULL if a REST catalog is used.
 #[pg_extern]
 fn _embedded_warehouse() -> Option<String> {
     embedded::is_used().then(embedded::warehouse)
@@ -126,7 +127,7 @@ fn _create_namespace(namespace: &str) {
     session::create_namespace(&quote::ident(namespace)).or_raise();
 }
 
-/// Id of a table's current snapshot as the catalog has it now; NULL for an empty table.
+/// Fetches the ID of a table's current snapshot from the catalog. Returns NULL for an empty table.
 #[pg_extern]
 fn _lake_head(table_ref: &str) -> Option<i64> {
     lake::require_configured().or_raise();
@@ -134,21 +135,21 @@ fn _lake_head(table_ref: &str) -> Option<i64> {
     session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise().snapshot
 }
 
-/// Why the engine cannot write to a table that another program made; NULL if it can.
+/// Returns why the engine cannot write to a table that another program created, or NULL if it can.
 #[pg_extern]
 fn _lake_obstacle(table_ref: &str) -> Option<String> {
     lake::require_configured().or_raise();
     session::ensure_connected().or_raise();
     let table = session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise();
     match table.format {
-        1 => Some("has format version 1, which knows no deletes".to_owned()),
+        1 => Some("has format version 1, which does not support row-level deletes".to_owned()),
         3.. => Some("has a format version above 2".to_owned()),
-        _ if table.sorted => Some("has a sort order, which its writers have to keep".to_owned()),
+        _ if table.sorted => Some("has a sort order, which writers must maintain".to_owned()),
         _ => table.why_not_writable,
     }
 }
 
-/// Columns of a table that another program made, by which the engine would leave out files that have the rows.
+/// Lists the columns of an externally created table on which the engine would wrongly prune files.
 #[pg_extern]
 fn _lake_misplaced(table_ref: &str) -> Vec<String> {
     lake::require_configured().or_raise();
@@ -171,7 +172,7 @@ fn ensure_attached() {
     if collect(sql, Scope::Read(0), 1, text_rows::rows).or_raise().is_none_or(|rows| rows.is_empty()) {
         Error::refused(
             sqlstate::UNDEFINED_OBJECT,
-            "coldfront: the Iceberg catalog could not be attached",
+            "coldfront: could not attach the Iceberg catalog",
             "Check coldfront.warehouse and coldfront.lakekeeper_endpoint.",
         )
         .raise();
@@ -181,9 +182,9 @@ fn ensure_attached() {
         sqlstate::UNDEFINED_TABLE | sqlstate::UNDEFINED_SCHEMA => Ok(()),
         _ => Err(error),
     };
-    // Whether the catalog answers: DuckDB remembers what is missing, and asks no more.
+    // Check that the catalog responds. DuckDB cannot do that, because it caches failed lookups.
     session::with(|s| s.table_stats(&nothing, true)).map(|_| ()).or_else(unless_missing).or_raise();
-    // Whether there is such a warehouse: some catalogs accept any until DuckDB looks something up in it.
+    // Check that the warehouse exists. Some catalogs accept any name until the first lookup in it.
     let sql = format!("SELECT 1 FROM {nothing}");
     collect(&sql, Scope::Read(0), 1, text_rows::rows).map(|_| ()).or_else(unless_missing).or_raise();
 }
@@ -207,14 +208,14 @@ fn raw_query(sql: &str) {
 
 #[pg_extern]
 fn query(sql: &str) -> SetOfIterator<'static, AnyElement> {
-    // A transaction with one snapshot reads the state that it also writes to.
+    // At REPEATABLE READ and SERIALIZABLE, a transaction reads the same state that it writes to.
     let in_transaction = xact::uses_transaction_snapshot() || session::with(|s| s.txn.write_count() > 0);
     let scope = if in_transaction { Scope::Write } else { Scope::Read(0) };
     let plain = format!("SELECT * FROM ({sql}) AS q");
     let rows = match collect(&plain, scope, usize::MAX, text_rows::objects) {
         Ok(Some(rows)) => rows,
         Err(error) if scope == Scope::Write || error.sqlstate() != sqlstate::FEATURE_NOT_SUPPORTED => error.raise(),
-        // The engine knows JSON of every type, if not always exactly.
+        // The engine can convert every type to JSON, though not always exactly.
         _ => {
             let wrapped = format!("SELECT CAST(to_json(q) AS VARCHAR) FROM ({sql}) AS q");
             let texts = collect(&wrapped, scope, usize::MAX, text_rows::rows).or_raise().unwrap_or_default();

@@ -11,13 +11,13 @@ use crate::{
     fdw,
 };
 
-/// Calling convention of the handler, which PostgreSQL asks for by this name.
+/// Declares the handler's calling convention, like `PG_FUNCTION_INFO_V1`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_fdw_handler() -> &'static pg_sys::Pg_finfo_record {
     &crate::sqlfn::VERSION_1
 }
 
-/// `fdw_handler`: its result is the pointer itself, which no safe return type of the SQL layer expresses.
+/// The FDW handler. It returns a raw pointer, which no safe pgrx return type can express.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_fdw_handler(_info: pg_sys::FunctionCallInfo) -> Datum {
@@ -29,13 +29,14 @@ pub extern "C" fn pg_finfo_coldfront_iceberg_method() -> &'static pg_sys::Pg_fin
     &crate::sqlfn::VERSION_1
 }
 
-/// Handler of the access method `iceberg`, which is a name only: CREATE TABLE never gets here with it.
+/// Handler of the access method `iceberg`, which is only a placeholder. CREATE TABLE is intercepted before it gets
+/// here.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_iceberg_method(_info: pg_sys::FunctionCallInfo) -> Datum {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
-        "coldfront: a table that is there cannot be moved to Iceberg by its access method",
+        "coldfront: cannot change the access method of an existing table to iceberg",
         "Use CREATE TABLE … USING iceberg AS SELECT …, with coldfront in shared_preload_libraries.",
     )
     .raise()

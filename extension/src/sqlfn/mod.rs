@@ -1,4 +1,4 @@
-//! Functions that the SQL files bind by name; what they mean to users is said there.
+//! Implementations of SQL functions. The SQL files declare them and document them for users.
 
 mod arrow;
 mod check;
@@ -13,5 +13,5 @@ mod unguarded;
 mod upkeep;
 mod watermark;
 
-/// The calling convention that functions without a safe form tell PostgreSQL.
+/// The version-1 calling convention record, for functions that cannot use `#[pg_extern]`.
 static VERSION_1: pgrx::pg_sys::Pg_finfo_record = pgrx::pg_sys::Pg_finfo_record { api_version: 1 };

@@ -1,5 +1,5 @@
-//! Foreign keys of cold rows, for `sql/72_tier_references.sql`: each row that is written to the foreign table of a tiered relation
-//! needs its parents, which are looked for and locked as PostgreSQL does it for hot rows.
+//! Enforces foreign keys on cold rows, for `sql/72_tier_references.sql`. For each row written to the foreign table of a
+//! tiered table, the referenced rows are looked up and locked, as PostgreSQL does for hot rows.
 
 use std::{cell::RefCell, num::NonZeroUsize, rc::Rc};
 
@@ -15,24 +15,24 @@ use crate::{
 };
 
 /// A foreign key of a foreign table.
-struct Reference {
+struct ForeignKey {
     constraint: String,
     relation: String,
     parent: String,
-    /// Places, types and names of the columns.
+    /// Attribute number, type and name of each key column.
     columns: Vec<(NonZeroUsize, pg_sys::Oid, String)>,
     find: OwnedPreparedStatement,
 }
 
-/// Those of the table that was written to last, good as long as no relation changes.
-struct Known {
+/// The foreign keys of the most recently written table. The entry is valid until any relation changes.
+struct CacheEntry {
     table: pg_sys::Oid,
     changes: u64,
-    references: Rc<Vec<Reference>>,
+    references: Rc<Vec<ForeignKey>>,
 }
 
 thread_local! {
-    static KNOWN: RefCell<Option<Known>> = const { RefCell::new(None) };
+    static CACHE: RefCell<Option<CacheEntry>> = const { RefCell::new(None) };
 }
 
 /// Calling convention of the trigger function.
@@ -49,7 +49,7 @@ pub unsafe extern "C-unwind" fn coldfront_need_parents(info: pg_sys::FunctionCal
     unsafe {
         let data = (*info).context.cast::<pg_sys::TriggerData>();
         if data.is_null() || !is_a(data.cast(), pg_sys::NodeTag::T_TriggerData) {
-            Error::value(sqlstate::INTERNAL, "coldfront: this function is for triggers").raise();
+            Error::value(sqlstate::INTERNAL, "coldfront: function was not called by trigger manager").raise();
         }
         let row = if (*data).tg_newtuple.is_null() { (*data).tg_trigtuple } else { (*data).tg_newtuple };
         let table = PgRelation::from_pg((*data).tg_relation);
@@ -60,25 +60,25 @@ pub unsafe extern "C-unwind" fn coldfront_need_parents(info: pg_sys::FunctionCal
     pg_sys::Datum::null()
 }
 
-fn references(table: &PgRelation) -> std::result::Result<Rc<Vec<Reference>>, pgrx::spi::Error> {
+fn references(table: &PgRelation) -> std::result::Result<Rc<Vec<ForeignKey>>, pgrx::spi::Error> {
     let changes = inval::changes();
-    let known = KNOWN.with_borrow(|known| {
-        let known = known.as_ref().filter(|known| known.table == table.oid() && known.changes == changes)?;
-        Some(known.references.clone())
+    let cached = CACHE.with_borrow(|cached| {
+        let cached = cached.as_ref().filter(|cached| cached.table == table.oid() && cached.changes == changes)?;
+        Some(cached.references.clone())
     });
-    if let Some(references) = known {
+    if let Some(references) = cached {
         return Ok(references);
     }
     let references = Rc::new(privilege::as_bootstrap_superuser(|| look_up(table))?);
-    let known = Known { table: table.oid(), changes, references: references.clone() };
-    KNOWN.set(Some(known));
+    let cached = CacheEntry { table: table.oid(), changes, references: references.clone() };
+    CACHE.set(Some(cached));
     Ok(references)
 }
 
-fn look_up(table: &PgRelation) -> std::result::Result<Vec<Reference>, pgrx::spi::Error> {
-    let shape = table.tuple_desc();
-    let place = |name: &str| {
-        let (at, attribute) = shape.iter().enumerate().find(|(_, a)| !a.attisdropped && a.name() == name)?;
+fn look_up(table: &PgRelation) -> std::result::Result<Vec<ForeignKey>, pgrx::spi::Error> {
+    let descriptor = table.tuple_desc();
+    let find_attribute = |name: &str| {
+        let (at, attribute) = descriptor.iter().enumerate().find(|(_, a)| !a.attisdropped && a.name() == name)?;
         Some((NonZeroUsize::new(at + 1)?, attribute.atttypid))
     };
     Spi::connect_mut(|client| {
@@ -88,38 +88,38 @@ fn look_up(table: &PgRelation) -> std::result::Result<Vec<Reference>, pgrx::spi:
         for row in client.select(query, None, &[table.oid().into()])? {
             let text = |at| Ok::<_, pgrx::spi::Error>(row.get::<String>(at)?.unwrap_or_default());
             let names: Vec<String> = row.get(4)?.unwrap_or_default();
-            let places: Vec<_> = names.iter().filter_map(|name| place(name)).collect();
-            let types: Vec<pg_sys::PgOid> = places.iter().map(|(_, oid)| (*oid).into()).collect();
-            found.push((text(1)?, text(2)?, text(3)?, names, places, types, text(5)?));
+            let attributes: Vec<_> = names.iter().filter_map(|name| find_attribute(name)).collect();
+            let types: Vec<pg_sys::PgOid> = attributes.iter().map(|(_, oid)| (*oid).into()).collect();
+            found.push((text(1)?, text(2)?, text(3)?, names, attributes, types, text(5)?));
         }
-        let prepared = found.into_iter().map(|(constraint, relation, parent, names, places, types, query)| {
+        let prepared = found.into_iter().map(|(constraint, relation, parent, names, attributes, types, query)| {
             let find = client.prepare_mut(query.as_str(), &types)?.keep();
-            let columns = places.into_iter().zip(names).map(|((at, kind), name)| (at, kind, name)).collect();
-            Ok(Reference { constraint, relation, parent, columns, find })
+            let columns = attributes.into_iter().zip(names).map(|((at, kind), name)| (at, kind, name)).collect();
+            Ok(ForeignKey { constraint, relation, parent, columns, find })
         });
         prepared.collect()
     })
 }
 
-impl Reference {
-    /// Refuses a row without a parent. One with a NULL in its key needs none.
+impl ForeignKey {
+    /// Fails if the referenced row does not exist. A key that contains a NULL is not checked.
     ///
     /// # Safety
-    /// The row has this shape.
-    unsafe fn check(&self, row: pg_sys::HeapTuple, shape: pg_sys::TupleDesc) -> Result<()> {
+    /// `descriptor` describes `row`.
+    unsafe fn check(&self, row: pg_sys::HeapTuple, descriptor: pg_sys::TupleDesc) -> Result<()> {
         // SAFETY: the datums are those of columns of these types, and live as long as the row.
         let values: Option<Vec<DatumWithOid>> = unsafe {
             let value = |(at, kind, _): &(NonZeroUsize, pg_sys::Oid, String)| {
-                let datum = heap_getattr_raw(row, *at, shape)?;
+                let datum = heap_getattr_raw(row, *at, descriptor)?;
                 Some(DatumWithOid::new(AnyElement::from_polymorphic_datum(datum, false, *kind)?, *kind))
             };
             self.columns.iter().map(value).collect()
         };
         let Some(values) = values else { return Ok(()) };
-        let there = privilege::as_bootstrap_superuser(|| {
+        let exists = privilege::as_bootstrap_superuser(|| {
             Spi::connect_mut(|client| client.update(&self.find, Some(1), &values).map(|rows| !rows.is_empty()))
         });
-        if there.map_err(failed)? {
+        if exists.map_err(failed)? {
             return Ok(());
         }
         let names: Vec<_> = self.columns.iter().map(|(_, _, name)| name.as_str()).collect();
@@ -136,7 +136,7 @@ impl Reference {
 }
 
 fn failed(error: pgrx::spi::Error) -> Error {
-    Error::value(sqlstate::INTERNAL, format!("coldfront: a foreign key could not be checked: {error}"))
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not check foreign key: {error}"))
 }
 
 /// Runs a statement as the owner of `relation` and returns the first value of its first row.

@@ -1,5 +1,5 @@
-//! The hash of a row, by which the copy of a partition in Iceberg is compared with the heap: of all values as one stream, so
-//! that rows with the same values in other combinations differ. A value counts as the lake stores it.
+//! Row hashes for comparing a heap partition with its copy in Iceberg. A row's values are hashed as one stream, so that
+//! swapping values between rows changes the result. Each value is first normalized to the form that the lake stores.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -15,52 +15,53 @@ use crate::{
     pg::{compat, io},
 };
 
-/// Rows after which others may have the processor.
-const ROWS_AT_ONCE: u32 = 64;
+/// Number of rows between opportunities to yield the CPU.
+const ROWS_PER_YIELD: u32 = 64;
 
-/// Calling convention of the function, which PostgreSQL asks for by this name.
+/// Declares the function's calling convention, like `PG_FUNCTION_INFO_V1`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pg_finfo_coldfront_row_hash() -> &'static pg_sys::Pg_finfo_record {
     &crate::sqlfn::VERSION_1
 }
 
-/// `coldfront._row_hash(record)`, which is strict. Records of any type have no safe form in the SQL layer.
+/// Implements the strict function `coldfront._row_hash(record)`. pgrx has no safe type for arbitrary records.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_row_hash(info: pg_sys::FunctionCallInfo) -> Datum {
-    // SAFETY: PostgreSQL passes one record that is not NULL, and the caller's state, which nobody else touches; what is
-    // kept in it lives in its memory context.
+    // SAFETY: the only argument is a non-null record. `fn_extra` is private to this function and is allocated in
+    // `fn_mcxt`.
     unsafe {
         let row = pg_sys::pg_detoast_datum((*info).args.as_slice(1)[0].value.cast_mut_ptr());
         let row = row.cast::<pg_sys::HeapTupleHeaderData>();
         let function = (*info).flinfo;
-        let is_known = (*function).fn_extra.cast::<Rows>().as_ref().is_some_and(|rows| rows.is_of(row));
+        let is_known = (*function).fn_extra.cast::<RowHasher>().as_ref().is_some_and(|rows| rows.has_type_of(row));
         if !is_known {
-            let rows = Rows::describe(row, (*function).fn_mcxt).or_raise();
+            let rows = RowHasher::describe(row, (*function).fn_mcxt).or_raise();
             (*function).fn_extra = PgMemoryContexts::For((*function).fn_mcxt).leak_and_drop_on_delete(rows).cast();
         }
-        let rows = &mut *(*function).fn_extra.cast::<Rows>();
+        let rows = &mut *(*function).fn_extra.cast::<RowHasher>();
         Datum::from(rows.hash(row) as i64)
     }
 }
 
-/// Rows of one type.
-struct Rows {
+/// State for hashing rows of one type.
+struct RowHasher {
     descriptor: pg_sys::TupleDesc,
     type_id: pg_sys::Oid,
     typmod: i32,
     columns: Vec<ColumnType>,
     values: Vec<Datum>,
     nulls: Vec<bool>,
-    turns: CpuYield,
+    cpu_yield: CpuYield,
     hashed: u32,
 }
 
-impl Rows {
+impl RowHasher {
     /// # Safety
-    /// `row` is a record; the memory context outlives this.
+    /// `row` is a composite datum, and `memory` outlives the result.
     unsafe fn describe(row: *const pg_sys::HeapTupleHeaderData, memory: pg_sys::MemoryContext) -> Result<Self> {
-        // SAFETY: a record names its type, of which the copy lives in `memory`; attributes are those of the descriptor.
+        // SAFETY: a composite datum carries its type. The descriptor is copied into `memory`, and every index is below
+        // `natts`.
         unsafe {
             let (type_id, typmod) = type_of(row);
             let before = pg_sys::MemoryContextSwitchTo(memory);
@@ -71,19 +72,19 @@ impl Rows {
                 let attribute = compat::attribute(descriptor, at);
                 let ty = convert::column_type((*attribute).atttypid, (*attribute).atttypmod);
                 columns.push(ty.map_err(|why| {
-                    let message = format!("coldfront: value {} of a row cannot be hashed: {why}", at + 1);
+                    let message = format!("coldfront: cannot hash column {} of a row: {why}", at + 1);
                     Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, why.hint())
                 })?);
             }
             let (values, nulls) = (vec![Datum::null(); columns.len()], vec![true; columns.len()]);
-            Ok(Self { descriptor, type_id, typmod, columns, values, nulls, turns: CpuYield::begin(), hashed: 0 })
+            Ok(Self { descriptor, type_id, typmod, columns, values, nulls, cpu_yield: CpuYield::begin(), hashed: 0 })
         }
     }
 
     /// # Safety
     /// `row` is a record.
-    unsafe fn is_of(&self, row: *const pg_sys::HeapTupleHeaderData) -> bool {
-        // SAFETY: the caller's promise.
+    unsafe fn has_type_of(&self, row: *const pg_sys::HeapTupleHeaderData) -> bool {
+        // SAFETY: `row` is a composite datum.
         (self.type_id, self.typmod) == unsafe { type_of(row) }
     }
 
@@ -91,11 +92,12 @@ impl Rows {
     /// `row` is a record of the described type.
     unsafe fn hash(&mut self, row: *mut pg_sys::HeapTupleHeaderData) -> u64 {
         self.hashed = self.hashed.wrapping_add(1);
-        if self.hashed.is_multiple_of(ROWS_AT_ONCE) {
-            self.turns.offer();
+        if self.hashed.is_multiple_of(ROWS_PER_YIELD) {
+            self.cpu_yield.offer();
         }
         let mut hasher = DefaultHasher::new();
-        // SAFETY: the tuple has the descriptor's columns, as many as there is room for; each value has its column's type.
+        // SAFETY: the tuple matches the descriptor, the arrays have an entry for each column, and each value has its
+        // column's type.
         unsafe {
             let mut tuple = pg_sys::HeapTupleData {
                 t_len: pgrx::varlena::varsize_any(row.cast()) as u32,
@@ -118,11 +120,11 @@ impl Rows {
 /// # Safety
 /// `row` is a record.
 unsafe fn type_of(row: *const pg_sys::HeapTupleHeaderData) -> (pg_sys::Oid, i32) {
-    // SAFETY: a tuple that is a datum has these fields.
+    // SAFETY: the header of a composite datum uses the `t_datum` member of the union.
     unsafe { ((*row).t_choice.t_datum.datum_typeid, (*row).t_choice.t_datum.datum_typmod) }
 }
 
-/// Adds a value, so that no two sequences of values make the same stream.
+/// Hashes a value, encoded so that different sequences of values never produce the same byte stream.
 ///
 /// # Safety
 /// `value` is a valid value of the type.
@@ -131,7 +133,7 @@ unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
         hasher.write_usize(bytes.len());
         hasher.write(bytes);
     };
-    // SAFETY: the caller's promise; each arm reads what the type is stored as.
+    // SAFETY: `value` is a datum of type `ty`, and each arm reads that type's representation.
     unsafe {
         match ty {
             ColumnType::Bool => hasher.write_u8(u8::from(value.value() & 0xff != 0)),
@@ -144,7 +146,7 @@ unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
             ColumnType::Float8 => hasher.write_u64(double(f64::from_bits(value.value() as u64))),
             ColumnType::Numeric { scale, .. } => {
                 let number = io::with_varlena(value, |body| coldfront_core::numeric::decode(body, scale as u8));
-                // What is no decimal of this scale cannot be stored either.
+                // A value that is not a decimal of this scale cannot be stored in the lake, so any hash will do.
                 match number {
                     Ok(number) => hasher.write_i128(number),
                     Err(_) => io::with_varlena(value, bytes),
@@ -174,12 +176,13 @@ unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
     }
 }
 
-/// Bits of a value, of which the lake keeps neither the sign of zero nor the kind of NaN.
+/// Returns a float's bits with zero and NaN normalized, because the lake keeps neither the sign of zero nor NaN
+/// payloads.
 fn real(value: f32) -> u32 {
     if value.is_nan() { f32::NAN.to_bits() } else { (value + 0.0).to_bits() }
 }
 
-/// As [`real`].
+/// Like [`real`], for double precision.
 fn double(value: f64) -> u64 {
     if value.is_nan() { f64::NAN.to_bits() } else { (value + 0.0).to_bits() }
 }

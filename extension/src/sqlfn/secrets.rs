@@ -1,4 +1,4 @@
-//! SQL functions behind the setters of credentials.
+//! Helpers for the SQL functions that set credentials.
 
 use coldfront_core::{address, sqlstate};
 use pgrx::{Spi, pg_extern, pg_sys};
@@ -8,7 +8,7 @@ use crate::{
     pg::{catalog, privilege},
 };
 
-/// Refuses what is no URL of an HTTP service or, where `may_be_host`, no host of one.
+/// Raises an error unless `url` is an HTTP or HTTPS URL or, if `may_be_host` is set, a host name.
 #[pg_extern]
 fn _check_url(what: &str, url: &str, may_be_host: bool, hint: &str) {
     let checked = if may_be_host { address::endpoint(url) } else { address::http_url(url) };

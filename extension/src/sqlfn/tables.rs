@@ -13,27 +13,27 @@ use crate::{
 
 /// A declared type, resolved.
 struct Resolved {
-    /// As PostgreSQL spells it.
+    /// The type name as PostgreSQL formats it.
     declared: String,
     ty: ColumnType,
     /// Dimensions of a `vector(n)`.
     dimensions: Option<u32>,
 }
 
-/// A type's number and modifier.
+/// Parses a type name into its OID and typmod.
 fn parse(text: &str, c_text: &CStr) -> Result<(pg_sys::Oid, i32)> {
     PgTryBuilder::new(|| {
         let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
-        // SAFETY: a valid C string and valid out-pointers; raises for an unknown type.
+        // SAFETY: the C string and the output pointers are valid. An unknown type raises an error.
         unsafe { pg_sys::parseTypeString(c_text.as_ptr(), &raw mut type_oid, &raw mut typmod, std::ptr::null_mut()) };
         Ok((type_oid, typmod))
     })
-    // The parser's own error shows a statement that nobody wrote.
+    // The parser's own error would quote a statement that the user did not write.
     .catch_when(PgSqlErrorCode::ERRCODE_SYNTAX_ERROR, |_| {
         Err(Error::refused(
             "42601",
             format!("coldfront: \"{text}\" is not the name of a type"),
-            "What else there is to a column has keys of its own: not_null, default, generated.",
+            "Specify other column properties with the keys not_null, default and generated.",
         ))
     })
     .catch_when(PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT, |_| {
@@ -48,8 +48,8 @@ fn resolve(text: &str) -> Result<Resolved> {
         return Ok(Resolved { declared: "real[]".into(), ty: ColumnType::Float4Array, dimensions: dimensions? });
     }
     let c_text = CString::new(text)
-        .map_err(|_| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: a type name holds U+0000"))?;
-    // SAFETY: a valid C string and valid out-pointers; raises for an unknown type. The formatted name is palloc'd.
+        .map_err(|_| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: type name contains a NUL character"))?;
+    // SAFETY: `parse` returns the OID of an existing type, whose formatted name is a palloc'd C string.
     let (type_oid, typmod, declared) = unsafe {
         let (type_oid, typmod) = parse(text, &c_text)?;
         (
@@ -80,7 +80,7 @@ fn vector_dimensions(text: &str) -> Option<Result<Option<u32>>> {
         Ok(n) if (1..=16_000).contains(&n) => Ok(Some(n)),
         _ => Err(Error::value(
             sqlstate::INVALID_PARAMETER,
-            format!("coldfront: \"{inner}\" is not a number of dimensions"),
+            format!("coldfront: \"{inner}\" is not a valid number of dimensions"),
         )),
     })
 }
@@ -90,7 +90,7 @@ fn _iceberg_storage_type(declared: &str) -> String {
     resolve(declared).or_raise().ty.storage_type()
 }
 
-/// For each type its PostgreSQL spelling, its storage type and the dimensions of a vector; errors name the column.
+/// Returns each column's PostgreSQL type name, storage type and vector dimensions. Errors name the column.
 #[pg_extern]
 fn _column_types(
     names: Vec<String>,
@@ -128,7 +128,7 @@ fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>)
     let columns = typed(names, &types);
     for term in partition::left_out(&terms, &columns) {
         pgrx::warning!(
-            "coldfront: the table is not partitioned by {term}, because other programs would not find rows by buckets of a uuid"
+            "coldfront: the table is not partitioned by {term}, because other programs compute uuid buckets differently"
         );
     }
     partition::clause(&terms, &columns)
@@ -136,7 +136,7 @@ fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>)
         .or_raise()
 }
 
-/// Conditions on values without which the engine would put rows into wrong partitions.
+/// Returns CHECK conditions that exclude the values that the engine would assign to the wrong partition.
 #[pg_extern]
 fn _partition_checks(terms: Vec<String>, names: Vec<String>, types: Vec<String>) -> Vec<String> {
     partition::smallest_values(&terms, &typed(names, &types))

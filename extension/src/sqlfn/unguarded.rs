@@ -1,4 +1,4 @@
-//! Changes of registered relations by the extension's own SQL.
+//! Lets the extension's own SQL alter registered relations without triggering the DDL guards.
 
 use pgrx::{Spi, pg_extern};
 
@@ -10,6 +10,6 @@ use crate::{
 #[pg_extern]
 fn _unguarded(statement: &str) {
     guard::while_suspended(|| Spi::run(statement))
-        .map_err(|e| Error::value("XX000", format!("coldfront: a statement could not be run: {e}")))
+        .map_err(|e| Error::value("XX000", format!("coldfront: could not execute internal statement: {e}")))
         .or_raise();
 }

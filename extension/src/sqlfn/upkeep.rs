@@ -35,7 +35,7 @@ fn _await_relocation() {
     relocation::await_relocation();
 }
 
-/// Writes a part of a file of the default warehouse, unless the file already reaches to the end of that part.
+/// Writes one chunk of a file in the default warehouse, unless the file already extends to the end of that chunk.
 #[pg_extern]
 fn _complete_file(name: &str, offset: i64, content: &[u8]) {
     let failed = |error| format!("coldfront: could not restore file \"{name}\" of the warehouse: {error}");

@@ -23,8 +23,8 @@ fn watermark_covers(watermark: &str, other: &str) -> bool {
     if watermark.server != other.server || watermark.server != server() {
         Error::refused(
             sqlstate::INVALID_PARAMETER,
-            "coldfront: watermarks can be compared on the server that gave them and its standbys only",
-            "SET coldfront.min_watermark works on each server.",
+            "coldfront: watermarks can be compared only on the server that issued them and its standbys",
+            "Use SET coldfront.min_watermark, which works on any server.",
         )
         .raise();
     }
@@ -41,8 +41,8 @@ fn parse(text: &str) -> Result<Watermark> {
     text.parse().map_err(|why| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: \"{text}\" {why}")))
 }
 
-/// A relation's Iceberg table, and whether its rows go there at once. For whoever may read the relation.
-fn written_to(relation: pg_sys::Oid) -> (TableRef, bool) {
+/// Returns a relation's Iceberg table and whether all writes go directly to it. Requires the SELECT privilege.
+fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
     let Some(entry) = registry::find(relation) else {
         Error::refused(
             sqlstate::UNDEFINED_TABLE,
@@ -58,17 +58,18 @@ fn written_to(relation: pg_sys::Oid) -> (TableRef, bool) {
 
 #[pg_extern]
 fn head(relation: pg_sys::Oid) -> i64 {
-    how_far(relation, false)
+    current_position(relation, false)
 }
 
 #[pg_extern]
 fn head_from_catalog(relation: pg_sys::Oid) -> i64 {
-    how_far(relation, true)
+    current_position(relation, true)
 }
 
-/// `fresh` asks whoever knows best.
-fn how_far(relation: pg_sys::Oid, fresh: bool) -> i64 {
-    let (table, is_direct) = written_to(relation);
+/// Returns a table's current Iceberg sequence number, or the WAL position. With `fresh`, cached metadata is bypassed,
+/// and a standby includes WAL that it has received but not replayed.
+fn current_position(relation: pg_sys::Oid, fresh: bool) -> i64 {
+    let (table, is_direct) = write_target(relation);
     if is_direct && !embedded::is_used() {
         lake::require_configured().or_raise();
         session::ensure_connected().or_raise();
@@ -81,16 +82,16 @@ fn how_far(relation: pg_sys::Oid, fresh: bool) -> i64 {
     position as i64
 }
 
-/// What a standby has got from its primary.
+/// Returns the WAL position up to which a standby has received and flushed data.
 fn received() -> u64 {
     // SAFETY: reads the server's state; both out-pointers may be null.
     unsafe { pg_sys::GetWalRcvFlushRecPtr(std::ptr::null_mut(), std::ptr::null_mut()) }
 }
 
-/// The same of the state that the session read last; NULL if it has not read the relation.
+/// Like `head`, for the state that the session last read. Returns NULL if it has not read the relation.
 #[pg_extern]
 fn served_watermark(relation: pg_sys::Oid) -> Option<i64> {
-    let (table, is_direct) = written_to(relation);
+    let (table, is_direct) = write_target(relation);
     let served = session::with(|s| s.served.iter().find(|served| served.table == table).cloned())?;
     if !is_direct || embedded::is_used() {
         return Some(served.position as i64);

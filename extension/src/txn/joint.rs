@@ -1,15 +1,17 @@
-//! Commits of PostgreSQL that change the lake with them, and which state of the lake belongs to a snapshot of PostgreSQL.
+//! Tracks transactions that commit in both PostgreSQL and the lake, and maps a PostgreSQL snapshot to the matching
+//! state of the lake.
 //!
-//! The lake commits first. From then until PostgreSQL's commit is visible, and for every snapshot taken before, the newest
-//! state of the lake is too new: a row that moved to the other tier would be seen twice or not at all. So each transaction
-//! leaves a row in `coldfront.joint_commit` before the lake commits, with the Iceberg snapshot it builds on, and readers
-//! that do not see that transaction read this snapshot. A row in the making has to be found too, so it is looked for with
-//! PostgreSQL's dirty snapshot. Nothing else may write the table.
+//! The lake commits first. Its latest state is therefore too new for any snapshot that does not see PostgreSQL's
+//! commit: a row that moved between tiers would appear twice or not at all. So, before the lake commits, each
+//! transaction records its base Iceberg snapshot in `coldfront.joint_commit`, and readers that do not see the
+//! transaction read that snapshot. They use a dirty snapshot to find uncommitted records. Only this module may write to
+//! the table.
 //!
-//! A drain moves rows that PostgreSQL has to the lake. If PostgreSQL fails once the lake has committed, both have them. So a
-//! drain leaves a second row, which counts as committed at once, and deletes it in its transaction: only if that fails, the
-//! row stands. Every reader goes by it, until the next drain has settled what the lake has. A third row names the last drain, by
-//! which a copy of the database is known that others have drained since ([`crate::delta::ReadCheck`]).
+//! If PostgreSQL fails after the lake has committed a drain, the drained rows exist in both. A drain therefore inserts
+//! a second, frozen record and deletes it in its own transaction, so that the record survives only if the transaction
+//! fails. All readers honor it until the next drain has determined what the lake contains. A third record identifies
+//! the latest drain, which lets a copy of the database detect that another server has drained since
+//! ([`crate::delta::ReadCheck`]).
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{IntoDatum, pg_sys};
@@ -21,16 +23,16 @@ use crate::{
     pg::{catalog, index},
 };
 
-/// What a transaction does to a table that readers have to know of.
+/// A change to a table that affects which state readers must use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Rows that are read change; `before` is the snapshot without the changes, None for before the first.
+    /// Visible rows change. `before` is the preceding Iceberg snapshot, or `None` if the table had none.
     Rows { before: Option<i64> },
-    /// The same for rows that PostgreSQL has until then; `by` is the transaction.
+    /// Like `Rows`, for rows that move out of a delta. `by` is the drain's transaction ID.
     Drain { before: Option<i64>, by: i64 },
     /// The last drain that this database knows of.
     Drained { by: i64 },
-    /// The cutoff moves; `settled_by` is the transaction that a snapshot has to see to read the table nevertheless.
+    /// The cutoff moves. An older snapshot can still read the table if it sees the transaction `settled_by`.
     Cutoff { settled_by: i64 },
 }
 
@@ -43,27 +45,27 @@ const BEFORE: usize = 2;
 const SETTLED_BY: usize = 3;
 const COLUMNS: usize = 4;
 
-/// The ordinal of the row about the last drain, before all others.
+/// The ordinal of the record for the latest drain, which sorts before all others.
 const DRAINED: i64 = 0;
 
-/// A row of the table, and what PostgreSQL knows of it.
-struct Noted {
+/// A row of `coldfront.joint_commit`, with its xmin and ctid.
+struct Record {
     ordinal: i64,
     change: Change,
     xmin: pg_sys::TransactionId,
     at: pg_sys::ItemPointerData,
 }
 
-/// A drain of which PostgreSQL does not know whether the lake has it.
+/// A drain that may or may not have committed in the lake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenDrain {
-    /// The state of the lake from before it.
+    /// The Iceberg snapshot before the drain.
     before: Option<i64>,
-    /// Its transaction.
+    /// The drain's transaction ID.
     pub by: i64,
 }
 
-impl Noted {
+impl Record {
     fn open_drain(&self) -> Option<OpenDrain> {
         match self.change {
             Change::Drain { before, by } => Some(OpenDrain { before, by }),
@@ -71,12 +73,12 @@ impl Noted {
         }
     }
 
-    /// Whether a snapshot does not see the transaction that noted it, which is not the present one.
+    /// Whether the record was written by another transaction that the snapshot does not see.
     ///
     /// # Safety
     /// `snapshot` is an MVCC snapshot.
     unsafe fn is_missed_by(&self, snapshot: pg_sys::Snapshot) -> bool {
-        // SAFETY: the caller's promise.
+        // SAFETY: `snapshot` is an MVCC snapshot, as `XidInMVCCSnapshot` requires.
         unsafe {
             pg_sys::TransactionIdIsNormal(self.xmin)
                 && !pg_sys::TransactionIdIsCurrentTransactionId(self.xmin)
@@ -85,41 +87,41 @@ impl Noted {
     }
 }
 
-/// Notes a change in this transaction. Who moves rows holds the table's write claim, so that nobody else does, and removes
-/// what no snapshot can miss any more.
+/// Records a change made by this transaction. For row changes, the caller holds the table's write lock, and records
+/// that every snapshot sees are removed.
 pub fn note(table: &TableRef, change: Change) -> Result<()> {
     // SAFETY: the relation stays open while it is used; the arrays have an entry for each of its columns.
     unsafe {
         let relation = pg_sys::table_open(relation("joint_commit")?, pg_sys::RowExclusiveLock as i32);
         let horizon = pg_sys::GetOldestNonRemovableTransactionId(relation);
-        let mut noted = rows(relation, table)?;
-        noted.sort_by_key(|row| row.ordinal);
-        let ordinal = noted.last().map_or(0, |row| row.ordinal) + 1;
-        // As long as a drain is open, the state from before it is the one that PostgreSQL's rows fit.
-        let fitting = noted.iter().find_map(Noted::open_drain).map(|drain| drain.before);
-        for mut row in noted {
-            let is_over = match (row.change, change) {
+        let mut records = rows(relation, table)?;
+        records.sort_by_key(|row| row.ordinal);
+        let ordinal = records.last().map_or(0, |row| row.ordinal) + 1;
+        // While a drain is unresolved, the rows in PostgreSQL match the state from before that drain.
+        let base = records.iter().find_map(Record::open_drain).map(|drain| drain.before);
+        for mut row in records {
+            let is_obsolete = match (row.change, change) {
                 (Change::Drained { .. }, _) => matches!(change, Change::Drain { .. } | Change::Drained { .. }),
                 (Change::Drain { .. }, _) => matches!(change, Change::Drain { .. }),
                 (_, Change::Cutoff { .. }) => false,
                 _ => pg_sys::TransactionIdPrecedes(row.xmin, horizon),
             };
-            if is_over {
+            if is_obsolete {
                 pg_sys::CatalogTupleDelete(relation, &raw mut row.at);
             }
         }
         match change {
             Change::Rows { before } => {
-                let change = Change::Rows { before: fitting.unwrap_or(before) };
+                let change = Change::Rows { before: base.unwrap_or(before) };
                 pg_sys::CatalogTupleInsert(relation, form(relation, table, ordinal, change));
             }
             Change::Drain { before, by } => {
-                let before = fitting.unwrap_or(before);
+                let before = base.unwrap_or(before);
                 pg_sys::CatalogTupleInsert(relation, form(relation, table, DRAINED, Change::Drained { by }));
                 pg_sys::CatalogTupleInsert(relation, form(relation, table, ordinal, Change::Rows { before }));
-                let standing = form(relation, table, ordinal + 1, Change::Drain { before, by });
-                insert_committed(relation, standing, table);
-                pg_sys::CatalogTupleDelete(relation, &raw mut (*standing).t_self);
+                let marker = form(relation, table, ordinal + 1, Change::Drain { before, by });
+                insert_committed(relation, marker, table);
+                pg_sys::CatalogTupleDelete(relation, &raw mut (*marker).t_self);
             }
             Change::Drained { .. } => pg_sys::CatalogTupleInsert(relation, form(relation, table, DRAINED, change)),
             Change::Cutoff { .. } => pg_sys::CatalogTupleInsert(relation, form(relation, table, ordinal, change)),
@@ -129,7 +131,7 @@ pub fn note(table: &TableRef, change: Change) -> Result<()> {
     }
 }
 
-/// A row of `coldfront.joint_commit`.
+/// Builds a tuple for `coldfront.joint_commit`.
 unsafe fn form(relation: pg_sys::Relation, table: &TableRef, ordinal: i64, change: Change) -> pg_sys::HeapTuple {
     let (before, settled_by) = match change {
         Change::Rows { before } => (before, None),
@@ -148,7 +150,7 @@ unsafe fn form(relation: pg_sys::Relation, table: &TableRef, ordinal: i64, chang
     unsafe { pg_sys::heap_form_tuple((*relation).rd_att, values.as_ptr().cast_mut(), nulls.as_ptr().cast_mut()) }
 }
 
-/// Inserts a row that counts as committed at once and stays when the transaction fails, as COPY … FREEZE does.
+/// Inserts a frozen row, as COPY FREEZE does. It is visible immediately and survives an abort.
 unsafe fn insert_committed(relation: pg_sys::Relation, tuple: pg_sys::HeapTuple, table: &TableRef) {
     // SAFETY: the tuple has the relation's type; its one index is on the first column.
     unsafe {
@@ -159,18 +161,19 @@ unsafe fn insert_committed(relation: pg_sys::Relation, tuple: pg_sys::HeapTuple,
     }
 }
 
-/// Drains of a table that are open. Who asks holds the table's write claim.
+/// Lists the unresolved drains of a table. The caller holds the table's write lock.
 pub fn open_drains(table: &TableRef) -> Result<Vec<OpenDrain>> {
-    Ok(noted(table)?.iter().filter_map(Noted::open_drain).collect())
+    Ok(records(table)?.iter().filter_map(Record::open_drain).collect())
 }
 
-/// Transactions of the drains that a database knows of, of those that are the lake's last one maybe: the last and the open ones.
+/// Returns the transaction IDs of this database's drains that could be the lake's latest: the last committed one and
+/// any unresolved ones.
 pub fn known_drains(table: &TableRef) -> Result<Vec<i64>> {
-    let by = |row: &Noted| match row.change {
+    let by = |row: &Record| match row.change {
         Change::Drain { by, .. } | Change::Drained { by } => Some(by),
         _ => None,
     };
-    Ok(noted(table)?.iter().filter_map(by).collect())
+    Ok(records(table)?.iter().filter_map(by).collect())
 }
 
 /// Whether a snapshot sees the drain that the lake attributes to transaction `by`. That number may come from another cluster, if
@@ -179,13 +182,13 @@ pub fn known_drains(table: &TableRef) -> Result<Vec<i64>> {
 /// # Safety
 /// `snapshot` is an MVCC snapshot.
 pub unsafe fn sees_drain(table: &TableRef, by: i64, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    let row = noted(table)?.into_iter().find(|row| row.change == Change::Drained { by });
+    let row = records(table)?.into_iter().find(|row| row.change == Change::Drained { by });
     // SAFETY: the snapshot is an MVCC snapshot.
     unsafe {
         if let Some(row) = row {
             return Ok(!row.is_missed_by(snapshot));
         }
-        // Ids of 32 bits are comparable only within half of their range.
+        // 32-bit transaction IDs are comparable only within half of their range.
         let next = pg_sys::ReadNextFullTransactionId().value;
         let xmin = next - u64::from((next as u32).wrapping_sub((*snapshot).xmin.into_inner()));
         let by = by as u64;
@@ -198,7 +201,7 @@ pub fn forget_drains(table: &TableRef) -> Result<()> {
     // SAFETY: the relation stays open while it is used.
     unsafe {
         let relation = pg_sys::table_open(relation("joint_commit")?, pg_sys::RowExclusiveLock as i32);
-        let is_drain = |row: &Noted| matches!(row.change, Change::Drain { .. } | Change::Drained { .. });
+        let is_drain = |row: &Record| matches!(row.change, Change::Drain { .. } | Change::Drained { .. });
         for mut row in rows(relation, table)?.into_iter().filter(is_drain) {
             pg_sys::CatalogTupleDelete(relation, &raw mut row.at);
         }
@@ -207,16 +210,16 @@ pub fn forget_drains(table: &TableRef) -> Result<()> {
     }
 }
 
-/// The state of a table that belongs to a snapshot of PostgreSQL, as far as is known now: a commit that begins afterwards
-/// is found by asking again once the newest state has been read.
+/// Returns the state of a table that matches a PostgreSQL snapshot. A commit can begin after this call, so the caller
+/// must call it again after opening the latest state.
 ///
 /// # Errors
-/// 40001 if that state does not fit the cutoff that the statement was planned with.
+/// 40001 if that state does not match the cutoff that the statement was planned with.
 ///
 /// # Safety
 /// `snapshot` is a valid snapshot.
 pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Version> {
-    // SAFETY: the caller's promise; the relation stays open while it is read.
+    // SAFETY: `snapshot` is valid, and is used for visibility checks only if it is an MVCC snapshot.
     unsafe {
         if (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC {
             return Ok(Version::Head);
@@ -225,7 +228,7 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
             refuse_missed_cutover(table, snapshot)?;
             return embedded_version(table, snapshot);
         }
-        let mut missed = noted(table)?;
+        let mut missed = records(table)?;
         missed.retain(|row| match row.change {
             Change::Drained { .. } => false,
             Change::Drain { .. } => true,
@@ -239,9 +242,9 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
                 Change::Rows { before } | Change::Drain { before, .. } => version = Version::of_snapshot(before),
                 Change::Drained { .. } => {}
                 Change::Cutoff { settled_by } => {
-                    // Rows of a moved range stand in the lake, or in the heap, as of the cutover.
+                    // The destination tier has the rows of a moved range only as of the cutover.
                     if pg_sys::XidInMVCCSnapshot(pg_sys::TransactionId::from(settled_by as u32), snapshot) {
-                        return Err(serialization_failure("Some of them were archived, or brought back, meanwhile."));
+                        return Err(serialization_failure("Some of them were archived or restored."));
                     }
                     cutoff_moved = true;
                 }
@@ -254,7 +257,8 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
     }
 }
 
-/// In the embedded lake, a snapshot reads the state that belongs to it; but a statement is planned with the cutoff of now.
+/// Checks that a snapshot matches the current cutoff. In the embedded lake, a statement reads the state as of its
+/// snapshot, but is always planned with the latest cutoff.
 ///
 /// # Errors
 /// 40001 if the cutoff moved since the snapshot was taken.
@@ -262,38 +266,38 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
 /// # Safety
 /// `snapshot` is a valid MVCC snapshot.
 pub unsafe fn refuse_missed_cutover(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
-    // SAFETY: the caller's promise; the relation stays open while it is read.
+    // SAFETY: `snapshot` is a valid MVCC snapshot.
     unsafe {
-        let noted = noted(table)?;
-        let is_missed = |row: &Noted| matches!(row.change, Change::Cutoff { .. }) && row.is_missed_by(snapshot);
-        if noted.iter().any(is_missed) { Err(serialization_failure("Its cutoff moved.")) } else { Ok(()) }
+        let records = records(table)?;
+        let is_missed = |row: &Record| matches!(row.change, Change::Cutoff { .. }) && row.is_missed_by(snapshot);
+        if records.iter().any(is_missed) { Err(serialization_failure("Its cutoff moved.")) } else { Ok(()) }
     }
 }
 
-/// Refuses a statement on a relation of which rows came back to the heap after the transaction's one snapshot was taken:
-/// they are too young for it in the heap, and beyond the cutoff in the lake. A scan of the lake finds that out by itself,
-/// but a plan for hot rows has none.
+/// Fails if rows were restored to the heap after the transaction snapshot was taken. The snapshot cannot see them in
+/// the heap, and in the lake they are above the cutoff. A cold scan detects this itself, but a plan for hot rows has no
+/// such scan.
 ///
 /// # Errors
 /// 40001.
 pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
-    // SAFETY: in a transaction with one snapshot this is the one; the relation stays open while it is read.
+    // SAFETY: at REPEATABLE READ and SERIALIZABLE, the transaction snapshot is an MVCC snapshot that stays valid.
     unsafe {
         let snapshot = pg_sys::GetTransactionSnapshot();
-        let noted = noted(table)?;
-        // Rows that a restore brings back are its own; an archive pass names a transaction that came before its cutover.
-        let came_back = |row: &Noted| match row.change {
+        let records = records(table)?;
+        // A restore records its own transaction ID, whereas an archiver pass records one from before its cutover.
+        let is_restore = |row: &Record| match row.change {
             Change::Cutoff { settled_by } => settled_by as u32 == row.xmin.into_inner(),
             _ => false,
         };
-        match noted.iter().any(|row| came_back(row) && row.is_missed_by(snapshot)) {
-            true => Err(serialization_failure("Some of them were brought back to the heap meanwhile.")),
+        match records.iter().any(|row| is_restore(row) && row.is_missed_by(snapshot)) {
+            true => Err(serialization_failure("Some of them were restored to the heap.")),
             false => Ok(()),
         }
     }
 }
 
-/// The error of a reader whose state of the lake cannot be read any more.
+/// Builds the error for a reader whose snapshot no longer has a matching state in the lake.
 pub fn serialization_failure(why: &str) -> Error {
     Error::Refused {
         sqlstate: sqlstate::SERIALIZATION_FAILURE,
@@ -317,22 +321,22 @@ fn relation(name: &str) -> Result<pg_sys::Oid> {
     }
 }
 
-/// What is noted about a table.
-fn noted(table: &TableRef) -> Result<Vec<Noted>> {
+/// Returns all records for a table.
+fn records(table: &TableRef) -> Result<Vec<Record>> {
     // SAFETY: the relation stays open while it is read.
     unsafe {
         let relation = pg_sys::table_open(relation("joint_commit")?, pg_sys::AccessShareLock as i32);
-        let noted = rows(relation, table)?;
+        let records = rows(relation, table)?;
         pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-        Ok(noted)
+        Ok(records)
     }
 }
 
-/// All rows about a table, those of transactions under way included and those of aborted ones not.
+/// Reads a table's records, including those of transactions in progress but not those of aborted ones.
 ///
 /// # Safety
 /// `relation` is `coldfront.joint_commit`, open.
-unsafe fn rows(relation: pg_sys::Relation, table: &TableRef) -> Result<Vec<Noted>> {
+unsafe fn rows(relation: pg_sys::Relation, table: &TableRef) -> Result<Vec<Record>> {
     // SAFETY: a zeroed snapshot with its type set is what InitDirtySnapshot makes; the key and the snapshot outlive the scan.
     unsafe {
         let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
@@ -358,7 +362,7 @@ unsafe fn rows(relation: pg_sys::Relation, table: &TableRef) -> Result<Vec<Noted
             let before = (!nulls[BEFORE]).then(|| values[BEFORE].value() as i64);
             let header = (*tuple).t_data;
             let is_frozen = u32::from((*header).t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
-            found.push(Noted {
+            found.push(Record {
                 ordinal: values[ORDINAL].value() as i64,
                 change: match (!nulls[SETTLED_BY]).then(|| values[SETTLED_BY].value() as i64) {
                     Some(by) if values[ORDINAL].value() as i64 == DRAINED => Change::Drained { by },
@@ -375,33 +379,33 @@ unsafe fn rows(relation: pg_sys::Relation, table: &TableRef) -> Result<Vec<Noted
     }
 }
 
-/// The state of a table that a snapshot sees, as seen from the newest one.
+/// Returns the state of an embedded table that a snapshot sees, which is `Head` if its rows have not changed since.
 ///
 /// # Safety
 /// `snapshot` is a valid snapshot.
 unsafe fn embedded_version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Version> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `snapshot` remains valid during the lookup.
     let seen = unsafe { embedded::read(table, snapshot) }?;
     let newest = embedded::newest(table)?;
     if seen == newest {
         return Ok(Version::Head);
     }
     session::ensure_connected()?;
-    let head = |place: Option<String>| match place {
-        Some(place) => session::with(|s| s.stats_at(table, place, None)).map(|stats| stats.snapshot),
+    let head = |location: Option<String>| match location {
+        Some(location) => session::with(|s| s.stats_at(table, location, None)).map(|stats| stats.snapshot),
         None => Ok(None),
     };
     let (seen, newest) = (head(seen)?, head(newest)?);
-    // Other things than rows may have changed.
+    // The metadata file can change without a new Iceberg snapshot.
     Ok(if seen == newest { Version::Head } else { Version::of_snapshot(seen) })
 }
 
-/// Refuses a snapshot whose state of a table does not fit a statement of now.
+/// Fails if the table's cutoff has moved since an MVCC snapshot was taken.
 ///
 /// # Safety
 /// `snapshot` is a valid snapshot.
 pub unsafe fn refuse_unreadable(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `snapshot` is valid, and its type is checked before it is used as an MVCC snapshot.
     unsafe {
         match (*snapshot).snapshot_type {
             pg_sys::SnapshotType::SNAPSHOT_MVCC => refuse_missed_cutover(table, snapshot),

@@ -11,8 +11,8 @@ use crate::{
     pg::{locks, xact},
 };
 
-/// Takes the table's write lock for this transaction, before anything of the table is read or written. Where a statement does
-/// so as it starts, the `ExecutorStart` hook sees to its snapshot.
+/// Takes the table's write lock for this transaction. Call this before reading or writing the table. If a statement
+/// takes the lock as it starts, the `ExecutorStart` hook refreshes its snapshot.
 pub fn lock_table(table: &TableRef) {
     if session::with(|s| s.txn.holds_lock(table)) {
         return;
@@ -27,15 +27,16 @@ pub fn lock_table(table: &TableRef) {
     session::with(|s| s.txn.add_write_lock(table.clone()));
 }
 
-/// As [`lock_table`], for statements that change rows or columns of the relation: they need it as all servers know it.
+/// Like [`lock_table`], for statements that change rows or columns. In a mesh, these need the table's latest
+/// definition.
 pub fn lock_to_change(table: &TableRef, relation: &str) -> Result<()> {
     lock_table(table);
     mesh::assert_definition_applied(table, relation)
 }
 
-/// Keeps the rows of a relation on the write path `wal` where they are for the rest of the transaction, before the statement
-/// looks for those that it will change or lock. Others may do the same; who moves rows waits. Where other servers may change
-/// rows too, the transaction has its turn at all of them, and its changes go to the lake with its COMMIT.
+/// On the write path `wal`, prevents rows from moving until the transaction ends. Call this before scanning for rows to
+/// change or lock. The lock is shared among writers and blocks drains and compaction. In a mesh, the transaction also
+/// takes the mesh-wide write lock, and drains its changes at COMMIT.
 pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
     if session::with(|s| s.txn.row_locks().contains(table)) {
         return Ok(());
@@ -45,12 +46,13 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
             format!(
-                "coldfront: rows of {relation} cannot be changed in a transaction with one snapshot, as other servers change them too"
+                "coldfront: cannot change rows of {relation} at isolation level REPEATABLE READ or SERIALIZABLE, \
+                 because other servers write to it too"
             ),
             "Use READ COMMITTED, or the write path lake.",
         ));
     }
-    // In the order of a drain.
+    // Take the locks in the same order as a drain.
     locks::rows_xact(&table.to_string(), is_shared);
     // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
     table_context::refresh_heads();
@@ -59,7 +61,7 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
         session::ensure_connected()?;
         session::with(|s| {
             s.txn.add_shared_table(table.clone());
-            // Its rows are those that the last writer left, however old a state other reads may see.
+            // Load the state that the last writer committed, even if other reads may use an older one.
             s.table_stats(table, true).map(drop)
         })?;
     }
@@ -67,11 +69,9 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
         return Err(Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
             format!(
-                "coldfront: PostgreSQL or the engine was killed while rows of {relation} went to the lake, which may have them"
+                "coldfront: PostgreSQL or the engine was killed during a drain of {relation}, whose outcome is unknown"
             ),
-            format!(
-                "SELECT coldfront.drain('{relation}') finds out and finishes it. INSERT and SELECT work meanwhile."
-            ),
+            format!("Run SELECT coldfront.drain('{relation}') to complete the drain. INSERT and SELECT still work."),
         ));
     }
     if xact::uses_transaction_snapshot() {

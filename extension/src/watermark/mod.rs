@@ -1,10 +1,11 @@
-//! Watermarks: how new the state is that a server knows, and that a session has been shown; and reads that ask for one.
+//! Watermarks, which measure how recent a state is and let a read require a minimum state.
 //!
-//! * A **token** ([`Watermark`]) stands for a position in PostgreSQL's WAL. On the server itself each later snapshot has all
-//!   that came before it. A standby waits until it has replayed that far, before the statement's snapshot is taken. Another
-//!   server can only be sure of what was in the lake when the token was made, so it discards its cached table metadata.
-//! * A **number** tells people how far one relation has come: for one that is written to the lake of another catalog at once,
-//!   the sequence number of its Iceberg table; otherwise the position in the WAL.
+//! * A **token** ([`Watermark`]) represents a WAL position. On the issuing server, every later snapshot covers it. A
+//!   standby waits until it has replayed that position before the statement takes its snapshot. An unrelated server can
+//!   guarantee only what was in the lake when the token was issued, which it does by discarding its cached table
+//!   metadata.
+//! * A **number** reports the progress of one table. It is the Iceberg sequence number if the table is written directly
+//!   to a REST catalog, and the WAL position otherwise.
 
 pub mod standby;
 
@@ -27,11 +28,11 @@ use crate::{
     pg::{interrupts, xact},
 };
 
-/// Milliseconds between two looks at how far a standby is.
-const PAUSE_MS: i64 = 2;
+/// Interval in milliseconds at which a standby's replay position is polled.
+const POLL_MS: i64 = 2;
 
 thread_local! {
-    /// The session has committed rows that were not in the lake by then.
+    /// Whether the session has committed rows that were not yet in the lake.
     static IS_AHEAD_OF_LAKE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -40,49 +41,48 @@ pub fn is_wanted() -> bool {
     gucs::is_min_watermark_pending() && xact::may_work()
 }
 
-/// Waits until the server has the state that `coldfront.min_watermark` names. Returns whether a snapshot that was taken already
-/// may be too old for it.
+/// Waits until the server has reached `coldfront.min_watermark`. Returns whether an existing snapshot may be too old.
 ///
 /// # Errors
-/// 57014 if that takes too long; 40001 if the transaction has its one snapshot already.
+/// 57014 on timeout; 40001 if the transaction snapshot has already been taken.
 pub fn reach_wanted() -> Result<bool> {
     let mut is_too_late = xact::is_on_standby() && xact::has_its_snapshot();
-    if let Ok(wanted) = gucs::min_watermark().parse::<Watermark>() {
-        reach(&wanted)?;
+    if let Ok(required) = gucs::min_watermark().parse::<Watermark>() {
+        reach(&required)?;
         refresh_heads();
         // At REPEATABLE READ, a table keeps the state in which the transaction first read it.
-        is_too_late |= wanted.server != server() && session::with(|s| s.txn.has_pinned_heads());
+        is_too_late |= required.server != server() && session::with(|s| s.txn.has_pinned_heads());
     }
     gucs::mark_min_watermark_reached();
     if is_too_late {
         return Err(Error::refused(
             sqlstate::SERIALIZATION_FAILURE,
             "coldfront: the transaction's snapshot may be older than coldfront.min_watermark",
-            "Retry the transaction. SET LOCAL coldfront.min_watermark has to come before its first query.",
+            "Retry the transaction. SET LOCAL coldfront.min_watermark must precede its first query.",
         ));
     }
     Ok(xact::is_on_standby())
 }
 
-/// Waits until each new snapshot has what a token stands for.
-fn reach(wanted: &Watermark) -> Result<()> {
-    if wanted.server != server() {
-        return match wanted.is_in_lake {
+/// Waits until every new snapshot covers a token.
+fn reach(required: &Watermark) -> Result<()> {
+    if required.server != server() {
+        return match required.is_in_lake {
             true => Ok(()),
             false => Err(Error::refused(
                 sqlstate::NOT_IN_PREREQUISITE_STATE,
-                "coldfront: the watermark is another server's, and rows that it stands for were not in the lake yet",
-                "Write with coldfront.commit_wait = 'lake' there; or read on that server or a standby of it.",
+                "coldfront: the watermark was issued by another server and covers rows that were not in the lake yet",
+                "Write with coldfront.commit_wait = 'lake' on that server, or read from it or one of its standbys.",
             )),
         };
     }
     let began = Instant::now();
     loop {
         let (timeline, position) = reached();
-        if wanted.timeline < timeline {
-            refuse_other_past(wanted, timeline)?;
+        if required.timeline < timeline {
+            refuse_other_past(required, timeline)?;
         }
-        if wanted.timeline <= timeline && wanted.position <= position {
+        if required.timeline <= timeline && required.position <= position {
             return Ok(());
         }
         if !xact::is_on_standby() {
@@ -90,18 +90,18 @@ fn reach(wanted: &Watermark) -> Result<()> {
         }
         let limit = gucs::watermark_timeout();
         if began.elapsed() >= limit {
-            return Err(timed_out(wanted.position, position, limit));
+            return Err(timed_out(required.position, position, limit));
         }
         interrupts::serve();
-        interrupts::wait_latch(PAUSE_MS);
+        interrupts::wait_latch(POLL_MS);
     }
 }
 
-fn timed_out(wanted: u64, reached: u64, limit: Duration) -> Error {
+fn timed_out(required: u64, reached: u64, limit: Duration) -> Error {
     Error::Refused {
         sqlstate: sqlstate::QUERY_CANCELED,
         message: format!("coldfront: this standby did not reach the watermark within {} ms", limit.as_millis()),
-        detail: Some(format!("It has replayed up to {}, and {} is wanted.", lsn(reached), lsn(wanted))),
+        detail: Some(format!("It has replayed up to {}, but {} is required.", lsn(reached), lsn(required))),
         hint: Some("Retry, read on the primary, or raise coldfront.watermark_timeout_ms.".into()),
     }
 }
@@ -109,40 +109,41 @@ fn timed_out(wanted: u64, reached: u64, limit: Duration) -> Error {
 fn lost() -> Error {
     Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
-        "coldfront: the watermark is of a state that this server does not have",
-        "The server was restored, or a standby took over that had not received it. What the token stands for may be lost; reset coldfront.min_watermark.",
+        "coldfront: the watermark refers to a state that this server does not have",
+        "The server was restored, or a standby was promoted before it received that state. \
+         The transactions that the watermark covers may be lost. Reset coldfront.min_watermark.",
     )
 }
 
-/// As PostgreSQL writes a position.
+/// Formats a WAL position as PostgreSQL does.
 fn lsn(position: u64) -> String {
     format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff)
 }
 
-/// Refuses a token of a timeline that the present one has left before that position.
-pub fn refuse_other_past(wanted: &Watermark, timeline: u32) -> Result<()> {
+/// Rejects a token if the current timeline branched off from the token's timeline before its position.
+pub fn refuse_other_past(required: &Watermark, timeline: u32) -> Result<()> {
     unsafe extern "C-unwind" {
         /// `access/timeline.h`; not part of the generated bindings.
         fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
         fn tliOfPointInHistory(position: u64, history: *mut pg_sys::List) -> u32;
     }
-    // SAFETY: the server has the history of its own timeline; the boundary turns an ERROR into an unwinding panic. The
-    // position is the end of a record, so the byte before it counts.
+    // SAFETY: the server has the history of its own timeline, and the boundary turns an ERROR into an unwinding panic.
+    // The position is the end of a record, so the preceding byte is looked up.
     let owner = unsafe {
-        pg_sys::ffi::pg_guard_ffi_boundary(|| tliOfPointInHistory(wanted.position - 1, readTimeLineHistory(timeline)))
+        pg_sys::ffi::pg_guard_ffi_boundary(|| tliOfPointInHistory(required.position - 1, readTimeLineHistory(timeline)))
     };
-    if owner == wanted.timeline { Ok(()) } else { Err(lost()) }
+    if owner == required.timeline { Ok(()) } else { Err(lost()) }
 }
 
 pub fn server() -> u64 {
-    // SAFETY: reads the server's state.
+    // SAFETY: the control file is in shared memory before any backend starts.
     unsafe { pg_sys::GetSystemIdentifier() }
 }
 
-/// Timeline and position up to which the server has everything.
+/// Returns the current timeline and the WAL insert position or, on a standby, the replay position.
 pub fn reached() -> (u32, u64) {
     let mut timeline = 0;
-    // SAFETY: reads the server's state; the out-pointer is valid.
+    // SAFETY: the output pointer is valid, and the insert position is read only outside recovery.
     unsafe {
         if xact::is_on_standby() {
             let position = pg_sys::GetXLogReplayRecPtr(&raw mut timeline);
@@ -153,7 +154,7 @@ pub fn reached() -> (u32, u64) {
     }
 }
 
-/// A token for all that the session's last committed transaction wrote; None if it has written nothing.
+/// Returns a token for the session's last committed write, or `None` if there is none.
 pub fn last() -> Option<Watermark> {
     // SAFETY: a plain read of process-local state.
     let position = unsafe { pg_sys::XactLastCommitEnd };
@@ -166,12 +167,12 @@ pub fn last() -> Option<Watermark> {
     })
 }
 
-/// The session has committed rows that PostgreSQL alone has.
+/// Records that the session has committed rows that are not in the lake yet.
 pub fn left_lake_behind() {
     IS_AHEAD_OF_LAKE.set(true);
 }
 
-/// The lake has everything that the session has committed.
+/// Records that all of the session's committed rows are in the lake.
 pub fn reached_lake() {
     IS_AHEAD_OF_LAKE.set(false);
 }

@@ -1,9 +1,9 @@
-//! The embedded lake: where no other catalog is configured, its catalog is a table of this database.
+//! The embedded lake, whose catalog is a table in this database. It is used if no REST catalog is configured.
 //!
-//! The table says which metadata file each Iceberg table has. A statement reads that with its own snapshot and tells the
-//! engine, which so reads exactly the state that belongs to the snapshot. A commit of the engine only writes files; the
-//! new names go into the table at PRE_COMMIT, and count with PostgreSQL's own commit record: heap and lake, and however
-//! many tables, commit as one.
+//! The table records the current metadata file of each Iceberg table. A statement reads it with its own snapshot and
+//! passes the result to the engine, which therefore reads exactly the matching state. An engine commit only writes
+//! files. The new locations are stored at PRE_COMMIT and take effect with PostgreSQL's commit record, so changes to the
+//! heap and to any number of Iceberg tables commit atomically.
 
 mod pointer;
 pub mod publish;
@@ -17,23 +17,23 @@ use crate::gucs;
 pub use pointer::{newest, read, seen};
 pub use publish::{create_namespace, publish};
 
-/// The warehouse below the data directory, where none is configured.
+/// The default warehouse, relative to the data directory.
 pub const FALLBACK: &str = "coldfront/warehouse";
 
-/// Whether the lake is this one.
+/// Whether the settings select the embedded lake.
 pub fn is_used() -> bool {
     let warehouse = gucs::warehouse();
     gucs::lakekeeper_endpoint().is_empty()
         && (warehouse.is_empty() || warehouse.starts_with('/') || warehouse.contains("://"))
 }
 
-/// The directory, or the place in an object store, that holds the tables' files.
+/// Returns the directory or object store URL that holds the tables' files.
 pub fn warehouse() -> String {
     let configured = gucs::warehouse();
     if !configured.is_empty() {
         return configured.trim_end_matches('/').to_owned();
     }
-    // SAFETY: set before any backend starts, and NUL-terminated.
+    // SAFETY: `DataDir` is a C string that is set before any backend starts.
     let data = unsafe { CStr::from_ptr(pg_sys::DataDir) };
     format!("{}/{FALLBACK}", data.to_string_lossy())
 }

@@ -1,4 +1,4 @@
-//! Reads `coldfront_catalog.iceberg_tables`, which says where each table's metadata is, in the state of a snapshot.
+//! Reads the location of a table's metadata from `coldfront_catalog.iceberg_tables`, as of a snapshot.
 
 use coldfront_core::{
     ident::{CATALOG_ALIAS, TableRef},
@@ -14,17 +14,17 @@ use crate::{
     },
 };
 
-/// The column that is read; those before it make up the key.
+/// Attribute number of the metadata location. The preceding columns form the key.
 const LOCATION: i16 = 4;
 
-/// The metadata file of a table as committed now.
+/// Returns the latest committed metadata file of a table.
 pub fn newest(table: &TableRef) -> Result<Option<String>> {
     look_up(table, |lookup| lookup.newest())
 }
 
 /// The metadata file of a table as the running statement sees it.
 pub fn seen(table: &TableRef) -> Result<Option<String>> {
-    // SAFETY: an active snapshot stays while it is used.
+    // SAFETY: the active snapshot remains on the stack during the lookup.
     unsafe {
         match pg_sys::ActiveSnapshotSet() {
             true => read(table, pg_sys::GetActiveSnapshot()),
@@ -33,12 +33,12 @@ pub fn seen(table: &TableRef) -> Result<Option<String>> {
     }
 }
 
-/// The metadata file of a table in the state of a snapshot; None if there is no such table.
+/// Returns the metadata file of a table as of a snapshot, or `None` if the table does not exist.
 ///
 /// # Safety
 /// `snapshot` is a valid snapshot that stays registered or active.
 pub unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Option<String>> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `snapshot` stays registered or active during the lookup.
     look_up(table, |lookup| unsafe { lookup.seen_by(snapshot) })
 }
 
@@ -56,7 +56,7 @@ fn relation(name: &str) -> Result<pg_sys::Oid> {
     match catalog::relation_oid("coldfront_catalog", name) {
         0 => Err(Error::refused(
             sqlstate::UNDEFINED_OBJECT,
-            format!("coldfront: the embedded catalog is missing: there is no coldfront_catalog.{name}"),
+            format!("coldfront: the embedded catalog is missing: coldfront_catalog.{name} does not exist"),
             "Bring the extension up to date with ALTER EXTENSION coldfront UPDATE.",
         )),
         oid => Ok(pg_sys::Oid::from(oid)),

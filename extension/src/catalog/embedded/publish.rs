@@ -1,4 +1,4 @@
-//! Writes to the embedded catalog: new names of metadata files at PRE_COMMIT, and namespaces.
+//! Writes namespaces and, at PRE_COMMIT, new metadata locations to the embedded catalog.
 
 use coldfront_core::{
     frame::Moved,
@@ -12,54 +12,54 @@ use crate::{
     pg::{privilege, xact},
 };
 
-/// Puts what the engine has written into the catalog, where everything still stands as the engine found it. It counts with
-/// the commit of this transaction.
+/// Updates the metadata location of each table, provided that it is still the one that the engine started from. The
+/// updates take effect when this transaction commits.
 ///
 /// # Errors
-/// 40001 if another writer came first.
+/// 40001 if another writer has committed in the meantime.
 pub fn publish(moved: &[Moved]) -> Result<()> {
     for Moved { table, from, to, purge } in moved {
         if *purge {
             run("SELECT coldfront._require_file_owner($1, NULL)", &[table.to_string().into()])?;
         }
-        let (change, places): (_, &[&Option<String>]) = match (from, to) {
+        let (change, locations): (_, &[&Option<String>]) = match (from, to) {
             (Some(_), Some(_)) => (include_str!("../../../sql/query/catalog_move.sql"), &[from, to]),
             (None, _) => (include_str!("../../../sql/query/catalog_add.sql"), &[to]),
             (Some(_), None) => (include_str!("../../../sql/query/catalog_drop.sql"), &[from]),
         };
         let mut arguments: Vec<DatumWithOid<'_>> =
             [CATALOG_ALIAS, &table.namespace, &table.name].into_iter().map(Into::into).collect();
-        arguments.extend(places.iter().map(|place| DatumWithOid::from(place.as_deref())));
+        arguments.extend(locations.iter().map(|location| DatumWithOid::from(location.as_deref())));
         if run(change, &arguments)? == 0 {
-            return Err(overtaken(table));
+            return Err(conflict(table));
         }
         if *purge {
-            // The files go right after the commit, which therefore has to be on disk.
+            // The files are deleted right after the commit, so it must be durable first.
             xact::force_sync_commit();
         }
     }
     Ok(())
 }
 
-/// Makes sure of a namespace.
+/// Creates a namespace if it does not exist.
 pub fn create_namespace(name: &str) -> Result<()> {
     run(include_str!("../../../sql/query/catalog_namespace.sql"), &[CATALOG_ALIAS.into(), name.into()]).map(drop)
 }
 
-/// Runs one of our statements with the rights that nobody else has; returns the rows changed.
+/// Runs a statement on the catalog as the bootstrap superuser, and returns the number of affected rows.
 fn run(sql: &str, arguments: &[DatumWithOid<'_>]) -> Result<usize> {
     let changed: spi::Result<usize> = privilege::as_bootstrap_superuser(|| {
         Spi::connect_mut(|client| client.update(sql, None, arguments).map(|changed| changed.len()))
     });
     changed.map_err(|error| Error::Refused {
         sqlstate: sqlstate::INTERNAL,
-        message: "coldfront: the embedded catalog could not be changed".into(),
+        message: "coldfront: could not update the embedded catalog".into(),
         detail: Some(error.to_string()),
         hint: None,
     })
 }
 
-fn overtaken(table: &TableRef) -> Error {
+fn conflict(table: &TableRef) -> Error {
     Error::Refused {
         sqlstate: sqlstate::SERIALIZATION_FAILURE,
         message: format!(

@@ -1,6 +1,6 @@
-//! The backend's end of the protocol with the engine.
+//! The client side of the engine protocol.
 //!
-//! Blocking from the caller's view, interruptible underneath; starts no thread.
+//! Calls block but can be interrupted. No threads are started.
 
 mod socket;
 
@@ -22,71 +22,75 @@ pub struct Connection {
     next_seq: u32,
     /// The request that has not been answered yet.
     in_flight: Option<u32>,
-    /// A posted request that will be answered. Nothing is sent before its answer has come: the engine reads inputs ahead
-    /// of the requests it works on, and the end of one transaction must not meet the inputs of the next.
-    unsettled: Option<u32>,
+    /// A posted request whose response is outstanding. No request is sent until it arrives, because the engine reads
+    /// inputs ahead, and ending one transaction must not affect the inputs of the next.
+    posted: Option<u32>,
 }
 
 impl Connection {
-    /// Connects and says hello. Waits up to `wait_ms` for an engine that is starting.
+    /// Connects and performs the handshake. Waits up to `wait_ms` for an engine that is starting.
     pub fn open(path: &str, hello: &frame::Hello, wait_ms: i32) -> Result<Self> {
         let deadline = Instant::now() + Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
         loop {
-            let left = i32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(wait_ms);
+            let remaining =
+                i32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(wait_ms);
             let mut connection =
-                Self { socket: Socket::connect(path, left)?, next_seq: 1, in_flight: None, unsettled: None };
+                Self { socket: Socket::connect(path, remaining)?, next_seq: 1, in_flight: None, posted: None };
             match connection.call(Kind::Hello, Kind::Ready, hello, Interrupts::Serve) {
                 Ok(_) => return Ok(connection),
-                // An engine that is dying still takes connections for a moment.
+                // An engine that is exiting can still accept connections briefly.
                 Err(Error::EngineLost { .. }) if Instant::now() < deadline => interrupts::wait_latch(CONNECT_RETRY_MS),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Sends a request with a JSON payload and waits for the answer of the expected kind.
+    /// Sends a request with a JSON payload and waits for a response of the expected kind.
     pub fn call<T: serde::Serialize>(
         &mut self,
         kind: Kind,
-        answer: Kind,
+        expected: Kind,
         payload: &T,
         interrupts: Interrupts,
     ) -> Result<Frame> {
         let seq = self.send(kind, payload)?;
-        self.wait(seq, answer, interrupts)
+        self.wait(seq, expected, interrupts)
     }
 
-    /// Sends a request with a JSON payload; the answer is fetched by [`Connection::wait`].
+    /// Sends a request with a JSON payload. [`Connection::wait`] receives the response.
     pub fn send<T: serde::Serialize>(&mut self, kind: Kind, payload: &T) -> Result<u32> {
-        self.settle()?;
+        self.await_posted()?;
         let seq = self.take_seq();
         self.socket.send(&frame::encode_json(kind, seq, payload))?;
         self.in_flight = Some(seq);
         Ok(seq)
     }
 
-    /// Waits for the answer to what was posted.
-    fn settle(&mut self) -> Result<()> {
-        if let Some(posted) = self.unsettled.take() {
+    /// Waits for the response to a posted request, if one is outstanding.
+    fn await_posted(&mut self) -> Result<()> {
+        if let Some(posted) = self.posted.take() {
             while self.socket.receive(Interrupts::Serve, posted)?.seq != posted {}
         }
         Ok(())
     }
 
-    /// Whether the engine is still there, asked before a transaction depends on it: the sockets of a process that was
-    /// killed stay open for a moment after it.
+    /// Checks that the engine responds, before a transaction depends on it. A round trip is needed because the sockets
+    /// of a killed process stay open briefly.
     pub fn is_alive(&mut self) -> bool {
-        self.is_healthy() && self.settle().is_ok() && self.post(Kind::Rollback, &[]) && self.settle().is_ok()
+        self.is_healthy()
+            && self.await_posted().is_ok()
+            && self.post(Kind::Rollback, &[])
+            && self.await_posted().is_ok()
     }
 
-    /// Sends something with a JSON payload that is never answered.
+    /// Sends a one-way message with a JSON payload.
     pub fn tell<T: serde::Serialize>(&mut self, kind: Kind, payload: &T) -> Result<()> {
-        self.settle()?;
+        self.await_posted()?;
         let seq = self.take_seq();
         self.socket.send(&frame::encode_json(kind, seq, payload))
     }
 
-    /// Sends part of an input, which is never answered.
+    /// Sends part of an input. There is no response.
     pub fn send_input(&mut self, kind: Kind, input: u64, payload: &[&[u8]]) -> Result<()> {
         let seq = self.take_seq();
         let id = input.to_le_bytes();
@@ -97,19 +101,19 @@ impl Connection {
             return Err(Error::refused(
                 "54000",
                 format!("coldfront: a row is larger than {} MiB", frame::FRAME_MAX_BYTES >> 20),
-                "Store large objects outside the table and keep their names in it.",
+                "Store large objects outside the table and keep only references in it.",
             ));
         }
         self.socket.send(&frame::encode(kind, seq, &parts))
     }
 
-    /// Waits for the answer to request `seq`.
-    pub fn wait(&mut self, seq: u32, answer: Kind, interrupts: Interrupts) -> Result<Frame> {
-        self.wait_either(seq, answer, answer, interrupts)
+    /// Waits for the response to request `seq`.
+    pub fn wait(&mut self, seq: u32, expected: Kind, interrupts: Interrupts) -> Result<Frame> {
+        self.wait_either(seq, expected, expected, interrupts)
     }
 
-    /// Waits for the answer to request `seq` where two kinds are due.
-    pub fn wait_either(&mut self, seq: u32, answer: Kind, other: Kind, interrupts: Interrupts) -> Result<Frame> {
+    /// Waits for the response to request `seq`, which may be of either of two kinds.
+    pub fn wait_either(&mut self, seq: u32, expected: Kind, other: Kind, interrupts: Interrupts) -> Result<Frame> {
         loop {
             let frame = match self.socket.receive(interrupts, seq) {
                 Ok(frame) => frame,
@@ -118,29 +122,28 @@ impl Connection {
                     return Err(error);
                 }
             };
-            // An older number is the late answer to a request that was abandoned.
+            // Skip late responses to abandoned requests.
             if frame.seq != seq {
                 continue;
             }
             self.in_flight = None;
-            return sort(frame, answer, other);
+            return check_response(frame, expected, other);
         }
     }
 
-    /// The answer to request `seq` if it has begun to arrive; late answers to abandoned requests are passed over.
-    pub fn poll(&mut self, seq: u32, answer: Kind) -> Result<Option<Frame>> {
+    /// Returns the response to request `seq` if it has begun to arrive. Skips late responses to abandoned requests.
+    pub fn poll(&mut self, seq: u32, expected: Kind) -> Result<Option<Frame>> {
         while self.socket.is_readable() {
             let frame = self.socket.receive(Interrupts::Serve, seq)?;
             if frame.seq == seq {
                 self.in_flight = None;
-                return sort(frame, answer, answer).map(Some);
+                return check_response(frame, expected, expected).map(Some);
             }
         }
         Ok(None)
     }
 
-    /// Sends something that needs no answer, as far as that is possible without waiting or failing;
-    /// the return value tells whether the engine will see it.
+    /// Cancels any request in flight and sends a message, without blocking or failing. Returns whether it was sent.
     pub fn post(&mut self, kind: Kind, payload: &[u8]) -> bool {
         if let Some(seq) = self.in_flight.take()
             && !self.socket.try_send(&frame::encode(Kind::Cancel, seq, &[]))
@@ -150,7 +153,7 @@ impl Connection {
         let seq = self.take_seq();
         let sent = self.socket.try_send(&frame::encode(kind, seq, &[payload]));
         if sent && matches!(kind, Kind::Rollback | Kind::Undo) {
-            self.unsettled = Some(seq);
+            self.posted = Some(seq);
         }
         sent
     }
@@ -161,7 +164,7 @@ impl Connection {
         self.post(kind, &json)
     }
 
-    /// Whether the socket is still in step with the engine.
+    /// Whether the connection is still synchronized with the engine's protocol state.
     pub fn is_healthy(&self) -> bool {
         self.socket.is_healthy()
     }
@@ -173,18 +176,18 @@ impl Connection {
     }
 }
 
-/// Tells an expected answer from a failure.
-fn sort(frame: Frame, answer: Kind, other: Kind) -> Result<Frame> {
+/// Returns the frame if it is of an expected kind, and converts it to an error otherwise.
+fn check_response(frame: Frame, expected: Kind, other: Kind) -> Result<Frame> {
     match frame.kind {
-        kind if kind == answer || kind == other => Ok(frame),
+        kind if kind == expected || kind == other => Ok(frame),
         Kind::Error => Err(Error::Engine(decode(&frame)?)),
-        kind => Err(lost(format!("The engine answered {kind:?} where {answer:?} was due."))),
+        kind => Err(lost(format!("Expected {expected:?} from the engine, but received {kind:?}."))),
     }
 }
 
-/// Decodes the JSON payload of an answer.
+/// Decodes the JSON payload of a response.
 pub fn decode<T: serde::de::DeserializeOwned>(frame: &Frame) -> Result<T> {
-    frame.json().map_err(|e| lost(format!("the engine's answer could not be read: {e}")))
+    frame.json().map_err(|e| lost(format!("Could not decode the engine's response: {e}.")))
 }
 
 fn lost(cause: String) -> Error {

@@ -1,7 +1,7 @@
 //! Interruptible I/O on the engine's Unix socket.
 //!
-//! Every wait goes through the process latch, so Ctrl-C, statement_timeout and termination are seen at once:
-//! the engine is told to cancel, given a moment to answer, and then the interrupt is served.
+//! Every wait includes the process latch, so query cancel, `statement_timeout` and termination are noticed immediately.
+//! The engine is asked to cancel and given a short time to respond before the interrupt is processed.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -16,17 +16,17 @@ use crate::{
     pg::interrupts,
 };
 
-/// How long a cancelled request may take to answer before its connection is given up.
+/// How long to wait for the response to a cancelled request before abandoning the connection.
 const CANCEL_GRACE: Duration = Duration::from_millis(1_500);
-/// How often a connect is tried again while the engine starts.
+/// Interval between connection attempts while the engine starts.
 pub const CONNECT_RETRY_MS: i64 = 20;
 
-/// Whether a wait gives way to interrupts.
+/// Whether a wait can be interrupted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Interrupts {
-    /// Cancel the request and raise.
+    /// Cancel the request and raise the interrupt's error.
     Serve,
-    /// Hold them off: the outcome must be learnt (commit).
+    /// Defer interrupts, because the outcome must be known, as for a commit.
     Hold,
 }
 
@@ -64,7 +64,7 @@ impl Socket {
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     if interrupts::pending() {
-                        // Half a frame is out: the session cannot be continued.
+                        // A frame may have been sent in part, so the connection is no longer usable.
                         self.healthy = false;
                         interrupts::serve();
                     }
@@ -80,7 +80,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends without waiting; tells whether all of it went out.
+    /// Sends without blocking. Returns whether all bytes were sent.
     pub fn try_send(&mut self, bytes: &[u8]) -> bool {
         if !self.healthy {
             return false;
@@ -118,7 +118,7 @@ impl Socket {
                     if cancelled_at.is_some_and(|at| at.elapsed() > CANCEL_GRACE) {
                         self.healthy = false;
                         interrupts::serve();
-                        return Err(lost(&io::Error::other("the engine did not stop when it was told to")));
+                        return Err(lost(&io::Error::other("the engine did not respond to a cancel request")));
                     }
                     let timeout = if cancelled_at.is_some() { 50 } else { -1 };
                     interrupts::wait_socket(self.stream.as_raw_fd(), interrupts::Ready::Read, timeout);
@@ -129,15 +129,15 @@ impl Socket {
         Ok(())
     }
 
-    /// Serves an interrupt after which the session goes on. A cancel that arrives meanwhile is raised from here, inside a
-    /// frame, and the session cannot be continued.
+    /// Processes interrupts that do not abort the statement. The socket is marked unhealthy meanwhile, because a cancel
+    /// that arrives now raises an error in the middle of a frame.
     fn serve_others(&mut self) {
         let healthy = std::mem::replace(&mut self.healthy, false);
         interrupts::serve();
         self.healthy = healthy;
     }
 
-    /// Whether bytes (or the end) wait to be read.
+    /// Whether data or end-of-file is ready to be read.
     pub fn is_readable(&self) -> bool {
         interrupts::poll_readable(self.stream.as_raw_fd())
     }
@@ -157,7 +157,7 @@ fn lost(error: &io::Error) -> Error {
         ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
             "The engine closed the connection; it may have crashed or been killed.".to_owned()
         }
-        _ => format!("Talking to the engine failed: {error}."),
+        _ => format!("Communication with the engine failed: {error}."),
     };
     Error::EngineLost { cause }
 }
