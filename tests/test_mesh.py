@@ -314,7 +314,7 @@ def test_stopped_server_loses_its_turn(mesh, db, table):
             mesh.resume(family)
         taken_back = "SELECT count(*) FROM coldfront.claim_acks WHERE iceberg_table = %s AND is_taken_back"
         wait_until("the news to arrive", lambda: db[0].execute(taken_back, [reference(table)]).fetchone()[0])
-        with pytest.raises(psycopg.errors.SerializationFailure, match="lost its turn"):
+        with pytest.raises(psycopg.errors.SerializationFailure, match="lost its write lock"):
             stopped.commit()
         other.commit()
         stopped.execute(f"INSERT INTO {table} VALUES (0, 2)")

@@ -106,8 +106,8 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
             using_iceberg::convert(pending);
         }
         using_iceberg::drop(&(*plan).drops);
-        if (*plan).sets_watermark && watermark::is_wanted() {
-            watermark::reach_wanted().or_raise();
+        if (*plan).sets_watermark && watermark::must_wait() {
+            watermark::await_minimum().or_raise();
         }
         if (*plan).is_block {
             // If the block caught an error that prevents the commit, report that now rather than at COMMIT.
@@ -149,8 +149,8 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt, _>(node, pg_sys::NodeTag::T_TransactionStmt) {
             use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
             // Wait now, because the transaction may keep the snapshot of its first query.
-            if watermark::is_wanted() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {
-                watermark::reach_wanted().or_raise();
+            if watermark::must_wait() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {
+                watermark::await_minimum().or_raise();
             }
         } else if is_a(node, pg_sys::NodeTag::T_CopyStmt) {
             copy::handle(&mut plan);

@@ -46,7 +46,7 @@ fn wait(written: &[pg_sys::Oid]) {
                     WARNING,
                     pgrx::PgSqlErrorCode::ERRCODE_WARNING,
                     "coldfront: canceling the wait for the lake due to user request",
-                    "The transaction has already committed locally, but might not have been written to the lake."
+                    "The transaction has committed locally, but might not have been written to the lake."
                 );
                 return;
             }
@@ -67,5 +67,5 @@ fn wait(written: &[pg_sys::Oid]) {
             return;
         }
     }
-    watermark::reached_lake();
+    watermark::mark_drained();
 }

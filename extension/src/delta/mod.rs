@@ -73,7 +73,7 @@ const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 pub fn committed(transaction: &Transaction) {
     if !transaction.delta_writes().is_empty() {
         shmem::committed(transaction.delta_writes());
-        watermark::left_lake_behind();
+        watermark::mark_undrained_commit();
         commit_wait::committed(transaction.delta_writes().iter().map(|(delta, _)| *delta));
     }
     transaction.drains().iter().for_each(shmem::end);

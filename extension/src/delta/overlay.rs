@@ -33,7 +33,7 @@ impl Overlay {
         // SAFETY: the relation stays open while it is read, and PostgreSQL closes it after an error.
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let found = match with_rows || names_rows_of_files(delta) {
+            let found = match with_rows || may_have_changes(delta) {
                 true => Self::read(delta, snapshot, with_rows)?,
                 false => Self { deletes: None, rows: None },
             };
@@ -98,7 +98,7 @@ pub fn is_identity(attribute: i32) -> bool {
 ///
 /// # Safety
 /// The delta is open.
-pub unsafe fn names_rows_of_files(delta: pg_sys::Relation) -> bool {
+pub unsafe fn may_have_changes(delta: pg_sys::Relation) -> bool {
     // SAFETY: the delta is open, and the index stays open while it is measured.
     unsafe {
         index::valid_unique(delta, &INDEX_COLUMNS).is_none_or(|index| {

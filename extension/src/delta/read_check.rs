@@ -49,7 +49,7 @@ impl ReadCheck {
         // SAFETY: the delta is open while its index is measured.
         let may_have_changes = unsafe {
             let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let found = overlay::names_rows_of_files(relation);
+            let found = overlay::may_have_changes(relation);
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
             found
         };

@@ -23,7 +23,7 @@ impl Tombstones {
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
             let index = index::valid_unique(delta, &INDEX_COLUMNS);
-            let is_empty = !overlay::names_rows_of_files(delta);
+            let is_empty = !overlay::may_have_changes(delta);
             Self { delta, index, snapshot, is_empty }
         }
     }

@@ -25,7 +25,7 @@ unsafe extern "C-unwind" {
 unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i32) {
     // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
-        if watermark::is_wanted() {
+        if watermark::must_wait() {
             reach_watermark(description);
         }
         loop {
@@ -42,7 +42,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
 /// Waits until the server has reached `coldfront.min_watermark`, and renews the snapshot if necessary.
 #[pg_guard]
 unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc) {
-    if watermark::reach_wanted().or_raise() {
+    if watermark::await_minimum().or_raise() {
         // SAFETY: the executor has not started.
         unsafe { executor::renew_snapshot(description) };
     }

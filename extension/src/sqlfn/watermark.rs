@@ -9,7 +9,7 @@ use crate::{
     engine::{session, version::Version},
     error::{Error, OrRaise, Result},
     pg::{catalog, privilege, xact},
-    watermark::{last, reached, refuse_other_past, server},
+    watermark::{check_timeline, last, reached, server},
 };
 
 #[pg_extern]
@@ -31,7 +31,7 @@ fn watermark_covers(watermark: &str, other: &str) -> bool {
     let timeline = reached().0;
     for mark in [&watermark, &other] {
         if mark.timeline < timeline {
-            refuse_other_past(mark, timeline).or_raise();
+            check_timeline(mark, timeline).or_raise();
         }
     }
     watermark.position >= other.position
@@ -107,7 +107,7 @@ fn served_watermark(relation: pg_sys::Oid) -> Option<i64> {
 
 #[pg_extern]
 fn _reach_watermark() {
-    if crate::watermark::is_wanted() {
-        crate::watermark::reach_wanted().or_raise();
+    if crate::watermark::must_wait() {
+        crate::watermark::await_minimum().or_raise();
     }
 }

@@ -36,8 +36,8 @@ thread_local! {
     static IS_AHEAD_OF_LAKE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether [`reach_wanted`] has to be called before a statement.
-pub fn is_wanted() -> bool {
+/// Whether [`await_minimum`] has to be called before a statement.
+pub fn must_wait() -> bool {
     gucs::is_min_watermark_pending() && xact::may_work()
 }
 
@@ -45,7 +45,7 @@ pub fn is_wanted() -> bool {
 ///
 /// # Errors
 /// 57014 on timeout; 40001 if the transaction snapshot has already been taken.
-pub fn reach_wanted() -> Result<bool> {
+pub fn await_minimum() -> Result<bool> {
     let mut is_too_late = xact::is_on_standby() && xact::has_its_snapshot();
     if let Ok(required) = gucs::min_watermark().parse::<Watermark>() {
         reach(&required)?;
@@ -80,7 +80,7 @@ fn reach(required: &Watermark) -> Result<()> {
     loop {
         let (timeline, position) = reached();
         if required.timeline < timeline {
-            refuse_other_past(required, timeline)?;
+            check_timeline(required, timeline)?;
         }
         if required.timeline <= timeline && required.position <= position {
             return Ok(());
@@ -121,7 +121,7 @@ fn lsn(position: u64) -> String {
 }
 
 /// Rejects a token if the current timeline branched off from the token's timeline before its position.
-pub fn refuse_other_past(required: &Watermark, timeline: u32) -> Result<()> {
+pub fn check_timeline(required: &Watermark, timeline: u32) -> Result<()> {
     unsafe extern "C-unwind" {
         /// `access/timeline.h`; not part of the generated bindings.
         fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
@@ -168,12 +168,12 @@ pub fn last() -> Option<Watermark> {
 }
 
 /// Records that the session has committed rows that are not in the lake yet.
-pub fn left_lake_behind() {
+pub fn mark_undrained_commit() {
     IS_AHEAD_OF_LAKE.set(true);
 }
 
 /// Records that all of the session's committed rows are in the lake.
-pub fn reached_lake() {
+pub fn mark_drained() {
     IS_AHEAD_OF_LAKE.set(false);
 }
 

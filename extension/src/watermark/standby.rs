@@ -1,7 +1,7 @@
-//! Which state of a table in the lake a session on a standby reads.
+//! Chooses the state of a cold table that a session on a standby reads, so that reads are monotonic.
 //!
-//! The lake shows a commit at once, and PostgreSQL when it has been replayed. In between, snapshots of a standby may miss the
-//! transaction and name the state from before it, which a session that has seen the newer one must not be shown again.
+//! A commit is visible in the lake immediately, but on a standby only after replay. In between, a standby's snapshot
+//! can map to the state before the commit, and a session that has already seen the newer state must not go back to it.
 
 use coldfront_core::ident::TableRef;
 
@@ -11,9 +11,9 @@ use crate::{
     pg::xact,
 };
 
-/// The state to read, where `fitting` tells the one that belongs to the statement's snapshot as far as is known.
-pub fn state(table: &TableRef, fitting: impl Fn() -> Result<Version>) -> Result<Version> {
-    let version = fitting()?;
+/// Returns the state to read. `matching` returns the state that is currently known to match the statement's snapshot.
+pub fn state(table: &TableRef, matching: impl Fn() -> Result<Version>) -> Result<Version> {
+    let version = matching()?;
     if !xact::is_on_standby() || xact::uses_transaction_snapshot() {
         return Ok(version);
     }
@@ -21,8 +21,8 @@ pub fn state(table: &TableRef, fitting: impl Fn() -> Result<Version>) -> Result<
     let older = match version {
         Version::Head => {
             let head = session::with(|s| s.table_stats(table, true))?.snapshot;
-            // The transaction that made it may be known by now.
-            match fitting()? {
+            // The record of the transaction that committed this state may have been replayed by now.
+            match matching()? {
                 Version::Head => return Ok(Version::of_snapshot(head)),
                 older => older,
             }

@@ -132,7 +132,7 @@ impl Service {
                     self.back_off = BACK_OFF_MIN;
                 }
                 pgrx::log!(
-                    "coldfront: the {} exited ({}); restarting in {} ms",
+                    "coldfront: the {} ended ({}); it starts again in {} ms",
                     self.name,
                     describe(status),
                     self.back_off.as_millis()
