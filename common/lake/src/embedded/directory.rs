@@ -36,6 +36,8 @@ impl Directory {
     /// Creates a new file. It is durable only after [`Self::sync`].
     pub fn write(&self, location: &str, content: &[u8]) -> Result<()> {
         let path = self.path(location)?;
+        // A table that another program created may have its earlier metadata files elsewhere.
+        path.parent().map_or(Ok(()), fs::create_dir_all).map_err(|e| unwritable(&path, &e))?;
         let written = File::create_new(&path).and_then(|mut file| file.write_all(content));
         written.map_err(|e| {
             // Remove the partial file, which also frees space if the disk is full.

@@ -1,13 +1,19 @@
 //! The files of a warehouse: in a directory, or in an object store.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use flate2::read::MultiGzDecoder;
+
+use crate::embedded::contents::damaged;
 use crate::embedded::directory::Directory;
 use crate::embedded::objects::Objects;
 use crate::embedded::{Error, Result, reserve};
 use crate::store::Stores;
+
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// Nothing outside of the warehouse is opened, whatever a location says.
 pub struct Files {
@@ -46,12 +52,18 @@ impl Files {
         }
     }
 
-    /// The whole of a file.
+    /// Reads a whole file, and decompresses it if it is a gzipped metadata file. Spec, "Table Metadata and Snapshots".
     pub fn read(&self, location: &str) -> Result<Vec<u8>> {
-        match &self.place {
+        let content = match &self.place {
             Place::Directory(directory) => directory.read(location),
             Place::Objects(objects) => objects.read(location),
+        }?;
+        if !content.starts_with(GZIP_MAGIC) {
+            return Ok(content);
         }
+        let mut plain = Vec::new();
+        MultiGzDecoder::new(content.as_slice()).read_to_end(&mut plain).map_err(|_| damaged(location))?;
+        Ok(plain)
     }
 
     /// Writes a file that is not there yet. It is safe from a power cut only after [`Self::sync`].

@@ -33,7 +33,7 @@ pub struct ManifestContent {
 }
 
 pub fn decode_list(url: &str, bytes: &[u8]) -> Result<Vec<ManifestFile>> {
-    let manifests = Decoder::new(bytes).and_then(|decoder| decoder.records(|tokens| list_entry(tokens)));
+    let manifests = Decoder::new(bytes).and_then(|decoder| decoder.records(list_entry));
     manifests.ok_or_else(|| LakeError::damaged(url, "it is not a valid manifest list"))
 }
 
