@@ -1,4 +1,4 @@
-//! One SeaweedFS for all tests of this binary, and what is in it.
+//! The SeaweedFS instance that these tests share, with helpers to inspect its contents.
 
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex};
