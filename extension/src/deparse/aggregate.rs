@@ -1,4 +1,5 @@
-//! Aggregates whose result is exact and has PostgreSQL's type. Sums of floats depend on the order of rows.
+//! Deparses the aggregates whose result is exact and has PostgreSQL's type. Floating-point sums are not shippable,
+//! because they depend on the order of the rows.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -10,25 +11,25 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::pg::node;
+use crate::pg::{catalog, node};
 
-const DECIMALS_OF_MEAN: i8 = 6;
-/// Squares of longer numbers leave no room for their sum in 38 digits.
-const DIGITS_TO_SQUARE: u8 = 12;
+const MEAN_SCALE_MAX: i8 = 6;
+/// The highest precision at which a sum of squares still fits in 38 digits.
+const VARIANCE_PRECISION_MAX: u8 = 12;
 
-/// A call with its FILTER.
+/// An aggregate call with its clauses.
 struct Call {
     shape: Shape,
     argument: Option<Expr>,
     is_distinct: bool,
-    /// The condition, or nothing.
+    /// The condition of the FILTER clause.
     filter: Option<Template>,
-    /// The window that it is computed over.
+    /// The window definition, if the aggregate is used as a window function.
     over: Option<Template>,
 }
 
 impl Call {
-    fn of(&self, function: &str, argument: &Template) -> Template {
+    fn render(&self, function: &str, argument: &Template) -> Template {
         let distinct = if self.is_distinct { "DISTINCT " } else { "" };
         let mut sql = Template::format(&format!("{function}({distinct}{{}})"), &[argument]);
         if let Some(filter) = &self.filter {
@@ -45,7 +46,10 @@ impl Call {
             Some(argument)
                 if matches!(self.shape, Shape::Extreme(_)) && !functions::is_orderable(argument.ty, collation) =>
             {
-                not_shippable(format!("the order of {}", compare::function_name(function)))
+                not_shippable(format!(
+                    "the aggregate {} with a collation that is not bytewise",
+                    compare::function_name(function)
+                ))
             }
             _ => Ok(()),
         }
@@ -53,46 +57,46 @@ impl Call {
 }
 
 impl Statement {
-    /// An aggregate of the query at `at`.
+    /// Deparses an aggregate call.
     ///
     /// # Safety
-    /// An expression of that query.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn aggregate(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<Expr> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `node` is a valid call in the query at level `at`.
         compute(&unsafe { self.call(node, at) }?)
     }
 
-    /// An aggregate over a window, which stands in the parentheses behind OVER.
+    /// Deparses an aggregate that is used as a window function. `over` is the window definition.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn aggregate_over(
         &mut self,
         node: *mut pg_sys::WindowFunc,
         over: Template,
         at: usize,
     ) -> Shippable<Expr> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `node` is a valid call in the query at level `at`.
         compute(&unsafe { self.call_over(node, over, at) }?)
     }
 
-    /// An average over a window as sum and count.
+    /// Deparses an average over a window as a sum and a count.
     ///
     /// # Safety
-    /// As for [`Statement::aggregate_over`].
+    /// `node` is a valid call in the query at level `at`.
     pub unsafe fn average_over(&mut self, node: *mut pg_sys::WindowFunc, at: usize) -> Shippable<(Expr, Expr)> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `node` is a valid call in the query at level `at`.
         unsafe {
             if !matches!(shape((*node).winfnoid.to_u32()), Some(Shape::Average)) {
-                return not_shippable("no average");
+                return not_shippable("a window function other than avg");
             }
-            let over = self.window_of(node, at)?;
-            parts(&self.call_over(node, over, at)?)
+            let over = self.window_definition(node, at)?;
+            sum_and_count(&self.call_over(node, over, at)?)
         }
     }
 
     unsafe fn call_over(&mut self, node: *mut pg_sys::WindowFunc, over: Template, at: usize) -> Shippable<Call> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let shape = self.shape((*node).winfnoid)?;
             let argument = match node::members::<pg_sys::Node>((*node).args)[..] {
@@ -109,25 +113,25 @@ impl Statement {
         }
     }
 
-    /// An average as sum and count, which PostgreSQL divides.
+    /// Deparses an average as a sum and a count, which PostgreSQL then divides.
     ///
     /// # Safety
-    /// As for [`Statement::aggregate`].
+    /// `node` is a valid call in the query at level `at`.
     pub unsafe fn average(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<(Expr, Expr)> {
-        // SAFETY: the caller's promise.
-        parts(&unsafe { self.call(node, at) }?)
+        // SAFETY: `node` is a valid call in the query at level `at`.
+        sum_and_count(&unsafe { self.call(node, at) }?)
     }
 
     unsafe fn call(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<Call> {
-        // SAFETY: a node of the query; its arguments are TargetEntries.
+        // SAFETY: `node` is a valid Aggref, whose arguments are TargetEntry nodes.
         unsafe {
             let name = || compare::function_name((*node).aggfnoid);
             if (*node).agglevelsup != 0 {
-                return not_shippable("an aggregate of the query around it");
+                return not_shippable("an aggregate that belongs to an outer query");
             }
             let shape = self.shape((*node).aggfnoid)?;
             if !(*node).aggorder.is_null() {
-                return not_shippable(format!("the order inside of {}", name()));
+                return not_shippable(format!("ORDER BY in the aggregate {}", name()));
             }
             let arguments = node::members::<pg_sys::TargetEntry>((*node).args);
             let argument = match arguments.first() {
@@ -138,10 +142,10 @@ impl Statement {
             if let Some(argument) = argument.as_ref().filter(|_| is_distinct)
                 && !(functions::is_groupable(argument.ty, (*node).inputcollid) && functions::is_uniform(argument))
             {
-                return not_shippable(format!("{} of distinct values of this type", name()));
+                return not_shippable(format!("{}(DISTINCT) on an unsupported type or collation", name()));
             }
             if is_distinct && matches!(shape, Shape::Deviation(_)) {
-                return not_shippable(format!("{} of distinct values", name()));
+                return not_shippable(format!("DISTINCT in the aggregate {}", name()));
             }
             if !argument.as_ref().is_none_or(Expr::is_close) {
                 return not_shippable(TOO_LONG);
@@ -182,44 +186,53 @@ impl Statement {
             }
             other => shape(other),
         };
-        shape.map_or_else(|| not_shippable(format!("the aggregate {}", compare::function_name(function))), Ok)
+        shape.map_or_else(|| not_shippable(format!("the aggregate {}", signature(function))), Ok)
     }
 
     unsafe fn filter(&mut self, condition: *mut pg_sys::Expr, at: usize) -> Shippable<Option<Template>> {
-        // SAFETY: an expression of the query, or null.
+        // SAFETY: a non-null `condition` is a valid expression of the query at level `at`.
         (!condition.is_null()).then(|| unsafe { self.condition(condition.cast(), at) }).transpose()
     }
 }
 
-/// Sum and count that make an average.
-fn parts(call: &Call) -> Shippable<(Expr, Expr)> {
+/// Returns the name and argument types of an aggregate, because it may be shippable for other types.
+fn signature(function: pg_sys::Oid) -> String {
+    // SAFETY: `format_procedure` returns a palloc'd C string for any OID.
+    unsafe { catalog::text(pg_sys::format_procedure(function)) }
+}
+
+/// Returns the sum and the count from which an average is computed.
+fn sum_and_count(call: &Call) -> Shippable<(Expr, Expr)> {
     match (&call.shape, &call.argument) {
-        (Shape::Average, Some(of)) if functions::is_uniform(of) => {
-            Ok((sum(call, of), Expr::computed(call.of("count", &of.sql), ColumnType::Int8)))
+        (Shape::Average, Some(input)) if functions::is_uniform(input) => {
+            Ok((sum(call, input), Expr::computed(call.render("count", &input.sql), ColumnType::Int8)))
         }
-        _ => not_shippable("an average of numbers with different decimals"),
+        _ => not_shippable("avg of numeric values whose scale varies by row"),
     }
 }
 
-/// The result of a call.
+/// Returns the engine expression for an aggregate call.
 fn compute(call: &Call) -> Shippable<Expr> {
-    let every = Template::text("*");
-    let argument = call.argument.as_ref().map_or(&every, |argument| &argument.sql);
+    let star = Template::text("*");
+    let argument = call.argument.as_ref().map_or(&star, |argument| &argument.sql);
     match (&call.shape, &call.argument) {
-        (Shape::Count, _) => Ok(Expr::computed(call.of("count", argument), ColumnType::Int8)),
-        (Shape::SumToInt8, Some(of)) => Ok(Expr::computed(call.of("sum", &checked(of)), ColumnType::Int8).loose()),
-        (Shape::SumToNumeric, Some(of)) => Ok(sum(call, of)),
-        (Shape::Extreme(function), Some(of)) if functions::is_uniform(of) => {
-            Ok(Expr { is_loose: of.is_loose, ..Expr::computed(call.of(function, argument), of.ty) })
+        (Shape::Count, _) => Ok(Expr::computed(call.render("count", argument), ColumnType::Int8)),
+        (Shape::SumToInt8, Some(input)) => {
+            Ok(Expr::computed(call.render("sum", &checked(input)), ColumnType::Int8).loose())
         }
-        (Shape::Extreme(_), _) => not_shippable("the smallest or largest of numbers with different decimals"),
-        (Shape::Average, Some(of)) => mean(call, of),
-        (Shape::Deviation(function), Some(of)) => deviation(call, of, function),
+        (Shape::SumToNumeric, Some(input)) => Ok(sum(call, input)),
+        (Shape::Extreme(function), Some(input)) if functions::is_uniform(input) => {
+            Ok(Expr { needs_cast: input.needs_cast, ..Expr::computed(call.render(function, argument), input.ty) })
+        }
+        (Shape::Extreme(_), _) => not_shippable("min or max of numeric values whose scale varies by row"),
+        (Shape::Average, Some(input)) => mean(call, input),
+        (Shape::Deviation(function), Some(input)) => deviation(call, input, function),
         _ => not_shippable("an aggregate without an argument"),
     }
 }
 
-/// An integer that is summed. The engine makes `sum(x) + n * count(x)` of `sum(x + n)`, and so misses what overflows.
+/// Wraps the integer argument of a sum in a cast. Without it, the engine rewrites `sum(x + n)` to
+/// `sum(x) + n * count(x)` and misses an overflow of `x + n`.
 fn checked(integer: &Expr) -> Template {
     match (&integer.origin, integer.ty) {
         (Origin::Column | Origin::Shifted, _) => integer.sql.clone(),
@@ -228,53 +241,58 @@ fn checked(integer: &Expr) -> Template {
     }
 }
 
-/// An average that the engine goes on with, as PostgreSQL rounds it. Twenty decimals tell it from all numbers with as many
-/// decimals as its own, so long as those are few.
-fn mean(call: &Call, of: &Expr) -> Shippable<Expr> {
-    let sum = sum(call, of);
-    if !matches!(sum.ty, ColumnType::Numeric { scale: 0..=DECIMALS_OF_MEAN, .. }) {
-        return not_shippable("an average of numbers with more than 6 decimals");
+/// Returns an average, rounded as in PostgreSQL, for further use in the engine. If the argument's scale is small, 20
+/// fractional digits are enough to distinguish the average from any other number of that scale.
+fn mean(call: &Call, input: &Expr) -> Shippable<Expr> {
+    let sum = sum(call, input);
+    if !matches!(sum.ty, ColumnType::Numeric { scale: 0..=MEAN_SCALE_MAX, .. }) {
+        return not_shippable("avg of numeric values with a scale above 6");
     }
     let is_uniform = functions::is_uniform(&sum);
     let pattern = "coldfront_quotient(CAST({} AS VARCHAR), CAST(nullif({}, 0) AS VARCHAR))";
-    let mean = Expr::written(Template::format(pattern, &[&sum.firm().sql, &call.of("count", &of.sql)]), true);
+    let mean = Expr::exact_text(Template::format(pattern, &[&sum.firm().sql, &call.render("count", &input.sql)]), true);
     Ok(if is_uniform { mean } else { Expr { decimals: Decimals::Unknown, ..mean } })
 }
 
-/// A standard deviation or variance, of which the engine has the sums.
-fn deviation(call: &Call, of: &Expr, function: &str) -> Shippable<Expr> {
-    let squares = match of.ty {
+/// Computes a standard deviation or variance from the count, the sum and the sum of squares.
+fn deviation(call: &Call, input: &Expr, function: &str) -> Shippable<Expr> {
+    let squares = match input.ty {
         ColumnType::Int2 | ColumnType::Int4 => {
-            sum_as_text(call, &Template::format("({} * {})", &[&long(of), &long(of)]))
+            sum_as_text(call, &Template::format("({} * {})", &[&hugeint(input), &hugeint(input)]))
         }
-        ColumnType::Int8 => squares_of_long(call, of),
-        ColumnType::Numeric { precision: 0..=DIGITS_TO_SQUARE, .. } if functions::is_uniform(of) => {
-            sum_as_text(call, &number::product(of.clone(), of.clone())?.sql)
+        ColumnType::Int8 => bigint_sum_of_squares(call, input),
+        ColumnType::Numeric { precision: 0..=VARIANCE_PRECISION_MAX, .. } if functions::is_uniform(input) => {
+            sum_as_text(call, &number::product(input.clone(), input.clone())?.sql)
         }
-        _ => return not_shippable(format!("{function} of numbers with more than {DIGITS_TO_SQUARE} digits")),
+        _ => return not_shippable(format!("{function} of numbers with more than {VARIANCE_PRECISION_MAX} digits")),
     };
-    let sum = match of.ty {
-        ColumnType::Numeric { .. } => sum_as_text(call, &of.clone().firm().sql),
-        _ => sum_as_text(call, &long(of)),
+    let sum = match input.ty {
+        ColumnType::Numeric { .. } => sum_as_text(call, &input.clone().firm().sql),
+        _ => sum_as_text(call, &hugeint(input)),
     };
-    // One row has no deviation from others.
-    let alone = if function.ends_with("_samp") { 1 } else { 0 };
-    let count = Template::format(&format!("CAST(nullif({{}}, {alone}) AS VARCHAR)"), &[&call.of("count", &of.sql)]);
+    // The sample statistics of a single row are NULL.
+    let null_at_count = if function.ends_with("_samp") { 1 } else { 0 };
+    let count = Template::format(
+        &format!("CAST(nullif({{}}, {null_at_count}) AS VARCHAR)"),
+        &[&call.render("count", &input.sql)],
+    );
     let pattern = format!("coldfront_deviation('{function}', {{}}, {{}}, {{}})");
-    Ok(Expr::written(Template::format(&pattern, &[&count, &sum, &squares]), false))
+    Ok(Expr::exact_text(Template::format(&pattern, &[&count, &sum, &squares]), false))
 }
 
-fn sum_as_text(call: &Call, of: &Template) -> Template {
-    Template::format("CAST({} AS VARCHAR)", &[&call.of("sum", of)])
+fn sum_as_text(call: &Call, input: &Template) -> Template {
+    Template::format("CAST({} AS VARCHAR)", &[&call.render("sum", input)])
 }
 
-fn long(integer: &Expr) -> Template {
+fn hugeint(integer: &Expr) -> Template {
     Template::format("CAST({} AS HUGEINT)", &[&integer.sql])
 }
 
-/// The sum of squares may have more digits than the engine's integers, so it is made of those of both halves of the numbers.
-fn squares_of_long(call: &Call, of: &Expr) -> Template {
-    let [first, last] = ["//", "%"].map(|half| Template::format(&format!("({{}} {half} 1000000000)"), &[&long(of)]));
+/// Returns the sum of squares of a `bigint`. It could overflow the engine's widest integer, so it is assembled from the
+/// products of the high and low halves of each value.
+fn bigint_sum_of_squares(call: &Call, input: &Expr) -> Template {
+    let [first, last] =
+        ["//", "%"].map(|half| Template::format(&format!("({{}} {half} 1000000000)"), &[&hugeint(input)]));
     let sum = |one, other| sum_as_text(call, &Template::format("({} * {})", &[one, other]));
     Template::format(
         "coldfront_sum(coldfront_sum(coldfront_product({}, '1000000000000000000'), coldfront_product({}, '2000000000')), {})",
@@ -282,44 +300,45 @@ fn squares_of_long(call: &Call, of: &Expr) -> Template {
     )
 }
 
-/// A sum that PostgreSQL has as numeric.
-fn sum(call: &Call, of: &Expr) -> Expr {
-    let decimals = match &of.decimals {
+/// Returns a sum whose result type in PostgreSQL is `numeric`.
+fn sum(call: &Call, input: &Expr) -> Expr {
+    let decimals = match &input.decimals {
         Decimals::ByRow(_) if call.over.is_some() => Decimals::Unknown,
-        // Of texts there is no sum.
+        // The engine cannot sum the exact text forms.
         Decimals::Written { .. } => Decimals::Unknown,
         Decimals::ByRow(scale) => {
             let counted = match &call.filter {
-                Some(filter) => Template::format("{} AND {} IS NOT NULL", &[filter, &of.sql]),
-                None => Template::format("{} IS NOT NULL", &[&of.sql]),
+                Some(filter) => Template::format("{} AND {} IS NOT NULL", &[filter, &input.sql]),
+                None => Template::format("{} IS NOT NULL", &[&input.sql]),
             };
             Decimals::ByRow(Template::format("max({}) FILTER (WHERE {})", &[scale, &counted]))
         }
         other => other.clone(),
     };
-    let ty = match of.ty {
-        ColumnType::Numeric { .. } => number::total(of),
+    let ty = match input.ty {
+        ColumnType::Numeric { .. } => number::total(input),
         _ => ColumnType::Numeric { precision: 38, scale: 0 },
     };
-    let argument = if matches!(of.ty, ColumnType::Numeric { .. }) { of.clone().firm().sql } else { checked(of) };
+    let argument =
+        if matches!(input.ty, ColumnType::Numeric { .. }) { input.clone().firm().sql } else { checked(input) };
     Expr {
         decimals,
-        is_loose: !matches!(of.ty, ColumnType::Numeric { .. }),
-        ..Expr::computed(call.of("sum", &argument), ty)
+        needs_cast: !matches!(input.ty, ColumnType::Numeric { .. }),
+        ..Expr::computed(call.render("sum", &argument), ty)
     }
 }
 
-/// What an aggregate becomes.
+/// How an aggregate is computed in the engine.
 pub enum Shape {
     Count,
-    /// Sum of 16- or 32-bit integers: bigint.
+    /// A sum of `smallint` or `integer`, which returns `bigint`.
     SumToInt8,
-    /// Sum of bigint or decimals: numeric.
+    /// A sum of `bigint` or `numeric`, which returns `numeric`.
     SumToNumeric,
     Average,
     /// `min` or `max`.
     Extreme(&'static str),
-    /// `stddev_samp` and its kin, in whole queries.
+    /// A standard deviation or variance. Only query pushdown supports these.
     Deviation(&'static str),
 }
 

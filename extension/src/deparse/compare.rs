@@ -1,4 +1,4 @@
-//! Conditions.
+//! Deparses comparisons.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -15,11 +15,11 @@ use super::{
 };
 use crate::pg::{collation, io, node};
 
-const MICROS_A_DAY: i64 = 86_400_000_000;
+const MICROS_PER_DAY: i64 = 86_400_000_000;
 
-/// `left operator right`, where `function` is PostgreSQL's for the operator.
+/// Deparses `left operator right`. `function` implements the operator in PostgreSQL.
 pub fn comparison(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, right: Expr) -> Shippable<Expr> {
-    if let Some(symbol) = of_enums(function) {
+    if let Some(symbol) = enum_operator(function) {
         return Ok(Expr::boolean(Template::format(&format!("({{}} {symbol} {{}})"), &[&left.sql, &right.sql])));
     }
     let Some(operator) = operators::operator(function) else {
@@ -32,17 +32,17 @@ pub fn comparison(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, rig
     }
     let (left, right) = match operator.condition {
         Condition::Pattern if !is_plain_pattern(&right) => {
-            return not_shippable("LIKE with a pattern that is not a plain constant");
+            return not_shippable("a LIKE pattern that is not constant or contains a backslash");
         }
-        Condition::Numeric => two(number::comparable(vec![left, right]))?,
+        Condition::Numeric => into_pair(number::comparable(vec![left, right]))?,
         _ => (left, right),
     };
-    let (left, right) = pruning_rightly(left, right);
+    let (left, right) = with_safe_pruning(left, right);
     Ok(Expr::boolean(Template::format(&format!("({{}} {} {{}})", operator.symbol), &[&left.sql, &right.sql])))
 }
 
-/// Values of an enum are equal if their names are.
-fn of_enums(function: pg_sys::Oid) -> Option<&'static str> {
+/// Returns the operator for an enum comparison. Two enum values are equal if their labels are.
+fn enum_operator(function: pg_sys::Oid) -> Option<&'static str> {
     match function.to_u32() {
         pg_sys::F_ENUM_EQ => Some("="),
         pg_sys::F_ENUM_NE => Some("<>"),
@@ -50,49 +50,54 @@ fn of_enums(function: pg_sys::Oid) -> Option<&'static str> {
     }
 }
 
-/// `IS DISTINCT FROM`; `function` is that of the type's equality.
+/// Deparses `IS DISTINCT FROM`. `function` implements the type's equality operator.
 pub fn distinct(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, right: Expr) -> Shippable<Expr> {
     let Some(operator) = operators::operator(function).filter(|operator| operator.symbol == "=") else {
-        return not_shippable("IS DISTINCT FROM of this type");
+        return not_shippable("IS DISTINCT FROM on an unsupported type");
     };
     check(operator.condition, collation)?;
     if let Some(keys) = number::exact_keys(&left, &right) {
         return Ok(Expr::boolean(Template::format("({} IS DISTINCT FROM {})", &keys?.each_ref())));
     }
     let (left, right) = match operator.condition {
-        Condition::Numeric => two(number::comparable(vec![left, right]))?,
+        Condition::Numeric => into_pair(number::comparable(vec![left, right]))?,
         _ => (left, right),
     };
     Ok(Expr::boolean(Template::format("({} IS DISTINCT FROM {})", &[&left.masked().sql, &right.masked().sql])))
 }
 
-fn two(numbers: Vec<Expr>) -> Shippable<(Expr, Expr)> {
+fn into_pair(numbers: Vec<Expr>) -> Shippable<(Expr, Expr)> {
     <[Expr; 2]>::try_from(numbers).map(|[left, right]| (left, right)).map_err(|_| NotShippable("a comparison".into()))
 }
 
-fn check(condition: Condition, of: pg_sys::Oid) -> Shippable<()> {
+fn check(condition: Condition, collation_oid: pg_sys::Oid) -> Shippable<()> {
     match condition {
-        Condition::Deterministic | Condition::Padded | Condition::Pattern if !collation::is_deterministic(of) => {
-            not_shippable("a collation that takes different texts for equal")
+        Condition::Deterministic | Condition::Padded | Condition::Pattern
+            if !collation::is_deterministic(collation_oid) =>
+        {
+            not_shippable("a nondeterministic collation")
         }
-        Condition::Bytewise if !collation::is_bytewise(of) => not_shippable("a collation that does not compare bytes"),
+        Condition::Bytewise if !collation::is_bytewise(collation_oid) => {
+            not_shippable("a collation that is not bytewise")
+        }
         _ => Ok(()),
     }
 }
 
-/// The engine takes no backslash for an escape.
+/// Whether a LIKE pattern is a constant without a backslash, which the engine does not treat as an escape character.
 fn is_plain_pattern(pattern: &Expr) -> bool {
     matches!(&pattern.origin, Origin::Constant(text, _) if !text.contains('\\'))
 }
 
-/// Keeps the engine from leaving out files by columns whose bounds are wrong for it: those of texts, bytes and floats always, and
-/// those of moments that it misjudges ([`literal::is_misjudged`]). It also derives conditions from the keys of a join.
-fn pruning_rightly(left: Expr, right: Expr) -> (Expr, Expr) {
+/// Disables pruning where the engine would get it wrong: always for `bytea` and floating-point columns, and for certain
+/// timestamps ([`literal::is_misjudged`]). Comparisons between columns are affected too, because the engine derives
+/// filters from join keys.
+fn with_safe_pruning(left: Expr, right: Expr) -> (Expr, Expr) {
     let ty = if left.is_known() { right.ty } else { left.ty };
     if table_scan::has_wrong_bounds(ty) {
         return (left.masked(), right.masked());
     }
-    if !table_scan::is_moment(ty) {
+    if !table_scan::is_timestamp(ty) {
         return (left, right);
     }
     let mask = |column: Expr, other: &Expr| match other.origin {
@@ -110,13 +115,14 @@ fn masked_when(when: When, column: Expr) -> Expr {
     }
     let mut sql = Template::when(when, "coalesce(");
     sql.append(column.sql.clone());
-    // The second operand can stand there in any case, between the two halves of a call that may be missing.
+    // The second argument can be plain text, because a column reference has no run-time placeholders.
     let second = format!(", {})", column.sql.display());
     sql.append(Template::when(when, &second));
     Expr { sql, ..column }
 }
 
-/// A date beside a timestamp. With a constant it becomes a comparison of dates, by which the engine leaves out files.
+/// Deparses a comparison of a date with a timestamp. A constant timestamp is converted to a date, so that the engine
+/// can prune files.
 fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippable<Template> {
     let (symbol, is_date_first) = match function.to_u32() {
         pg_sys::F_DATE_LT_TIMESTAMP => ("<", true),
@@ -131,18 +137,20 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
         pg_sys::F_TIMESTAMP_NE_DATE => ("<>", false),
         pg_sys::F_TIMESTAMP_GT_DATE => ("<", false),
         pg_sys::F_TIMESTAMP_GE_DATE => ("<=", false),
-        other => return not_shippable(format!("the operator behind {}", function_name(pg_sys::Oid::from(other)))),
+        other => {
+            return not_shippable(format!("the operator implemented by {}", function_name(pg_sys::Oid::from(other))));
+        }
     };
     let (date, moment) = if is_date_first { (left, right) } else { (right, left) };
     if let Origin::Constant(_, value) = moment.origin {
         let micros = value.value() as i64;
-        let (days, rest) = (micros.div_euclid(MICROS_A_DAY), micros.rem_euclid(MICROS_A_DAY));
+        let (days, rest) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
         let symbol = match (symbol, rest) {
             (_, 0) => symbol,
-            // Later than midnight: the day itself is before.
+            // The timestamp is after midnight, so its own date compares as less.
             ("<" | "<=", _) => "<=",
             (">" | ">=", _) => ">",
-            _ => return not_shippable("a date that is compared with a time of day"),
+            _ => return not_shippable("an equality test between a date and a timestamp that is not at midnight"),
         };
         if let Ok(days) = i32::try_from(days)
             // SAFETY: a date is passed by value.
@@ -154,28 +162,28 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
     Ok(Template::format(&format!("(CAST({{}} AS TIMESTAMP) {symbol} {{}})"), &[&date.sql, &moment.masked().sql]))
 }
 
-/// Name of a function for messages.
+/// Returns the name of a function, for use in messages.
 pub fn function_name(function: pg_sys::Oid) -> String {
     // SAFETY: the result is palloc'd, or null.
     unsafe { crate::pg::catalog::text(pg_sys::get_func_name(function)) }
 }
 
 impl Statement {
-    /// `x = ANY (array)` and `x <> ALL (array)`.
+    /// Deparses `x = ANY (array)` and `x <> ALL (array)`.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn any_of(&mut self, expression: *mut pg_sys::ScalarArrayOpExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: the caller's promise; there are two arguments.
+        // SAFETY: `expression` is a valid ScalarArrayOpExpr, which always has two arguments.
         unsafe {
             let arguments = node::members::<pg_sys::Node>((*expression).args);
             let function = pg_sys::get_opcode((*expression).opno);
             let operator = operators::operator(function).map(|found| (found.symbol, found.condition));
-            let operator = operator.or_else(|| Some((of_enums(function)?, Condition::Always)));
+            let operator = operator.or_else(|| Some((enum_operator(function)?, Condition::Always)));
             let (word, condition) = match operator.map(|(symbol, condition)| (symbol, (*expression).useOr, condition)) {
                 Some(("=", true, condition)) => ("IN", condition),
                 Some(("<>", false, condition)) => ("NOT IN", condition),
-                _ => return not_shippable("a comparison with an array"),
+                _ => return not_shippable("ANY or ALL with an unsupported operator"),
             };
             check(condition, (*expression).inputcollid)?;
             let left = self.expression(arguments[0], at)?;
@@ -183,7 +191,7 @@ impl Statement {
                 return not_shippable(TOO_LONG);
             }
             let Some(known) = Known::check(arguments[1]) else {
-                return not_shippable("an array that is made of columns");
+                return not_shippable("an array that depends on a column or a subquery");
             };
             let known = self.fold(known)?;
             let array = known.node();
@@ -197,7 +205,7 @@ impl Statement {
             let moment = self.run_time_value(known)?;
             let left = match ty {
                 _ if table_scan::has_wrong_bounds(ty) => left.masked(),
-                _ if table_scan::is_moment(ty) => masked_when(When::Misjudged { moment, is_array: true }, left),
+                _ if table_scan::is_timestamp(ty) => masked_when(When::Misjudged { moment, is_array: true }, left),
                 _ => left,
             };
             let list = Template(vec![Piece::Values(moment, ty)]);
@@ -206,9 +214,9 @@ impl Statement {
     }
 }
 
-/// The same with an array of numerics, which has to be constant.
+/// Deparses IN or NOT IN for a `numeric` array, which must be a constant.
 unsafe fn numbers_in(left: Expr, word: &str, array: *mut pg_sys::Node) -> Shippable<Expr> {
-    // SAFETY: the tag is checked before the cast; elements are numerics.
+    // SAFETY: the tag is checked before the cast, and the array's elements have type `numeric`.
     unsafe {
         let constant: *mut pg_sys::Const = match node::cast(array, pg_sys::NodeTag::T_Const) {
             Some(constant) => constant,
@@ -220,7 +228,7 @@ unsafe fn numbers_in(left: Expr, word: &str, array: *mut pg_sys::Node) -> Shippa
         }
         let mut all = vec![left];
         for element in elements {
-            let Some(value) = element else { return not_shippable("an array of numerics with NULL") };
+            let Some(value) = element else { return not_shippable("an array of numerics that contains NULL") };
             all.push(number::constant(&io::output(value, pg_sys::NUMERICOID), value)?);
         }
         if all.len() == 1 {

@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// An expression for which [`is_known`] holds. Only [`Known::check`] constructs one, because the scan evaluates it without an
-/// input row, and a column reference would crash the backend.
+/// An expression for which [`is_known`] holds. Only [`Known::check`] constructs one, because the scan evaluates it
+/// without an input row, and a column reference would crash the backend.
 #[derive(Clone, Copy)]
 pub struct Known(*mut pg_sys::Node);
 
@@ -38,7 +38,7 @@ impl Known {
 }
 
 impl Statement {
-    /// A literal, or a value that PostgreSQL supplies when the statement runs.
+    /// Deparses an expression as a literal, or as a placeholder that the executor fills in.
     pub fn known(&mut self, expression: Known) -> Shippable<Expr> {
         let value = self.known_to_compare(expression)?;
         match value.origin {
@@ -51,8 +51,8 @@ impl Statement {
         Ok(value)
     }
 
-    /// Like [`Statement::known`], for a value that is only compared with stored values of its own type. Infinity is replaced
-    /// by a value that compares in the same way.
+    /// Like [`Statement::known`], for a value that is only compared with stored values of its own type. Infinity is
+    /// replaced by a value that compares in the same way.
     pub fn known_to_compare(&mut self, expression: Known) -> Shippable<Expr> {
         let folded = self.fold(expression)?;
         // SAFETY: a `Known` holds a valid expression, and the cast follows a check of the tag.
@@ -63,10 +63,7 @@ impl Statement {
             pg_sys::exprType(expression.0)
         };
         let Some(ty) = value_type(type_oid) else {
-            return not_shippable(format!(
-                "a value of type {}, which is known when the statement runs",
-                type_name(type_oid)
-            ));
+            return not_shippable(format!("a run-time value of type {}", type_name(type_oid)));
         };
         let n = self.run_time_value(expression)?;
         Ok(Expr { origin: Origin::Value(n), ..Expr::computed(Template(vec![Piece::Value(n, ty)]), ty).loose() })
@@ -84,10 +81,11 @@ impl Statement {
         Ok(self.values.len() - 1)
     }
 
-    /// Folds the constants of an expression. An error is left for PostgreSQL's own plan to raise, because OR or CASE may guard
-    /// the expression.
+    /// Folds the constants of an expression. An error is left for PostgreSQL's own plan to raise, because OR or CASE
+    /// may guard the expression.
     ///
-    /// An expression that calls a user-defined function is returned unchanged, so that the planner records the dependency.
+    /// An expression that calls a user-defined function is returned unchanged, so that the planner records the
+    /// dependency.
     pub fn fold(&self, expression: Known) -> Shippable<Known> {
         // SAFETY: a `Known` holds a valid expression. A copy is folded, and folding adds no column reference.
         unsafe {
@@ -96,7 +94,7 @@ impl Statement {
             let Some(folded) = folded else { return not_shippable("a constant expression that raises an error") };
             let calls_user_function = node::walk(expression.0, &mut |found, _| match pg_sys::check_functions_in_node(
                 found,
-                Some(is_users),
+                Some(is_user_defined),
                 std::ptr::null_mut(),
             ) {
                 true => Step::Found,
@@ -107,7 +105,7 @@ impl Statement {
     }
 
     unsafe fn constant(&self, constant: *mut pg_sys::Const) -> Shippable<Expr> {
-        // SAFETY: a constant, whose value has its type.
+        // SAFETY: `constant` is a valid Const, and its datum is read as `consttype` after a check for NULL.
         unsafe {
             let type_oid = (*constant).consttype;
             if type_oid == pg_sys::NUMERICOID {
@@ -123,7 +121,7 @@ impl Statement {
                 return Ok(null(ty));
             }
             let sql = match ty {
-                // As the lake has it.
+                // The lake stores intervals in this text form.
                 ColumnType::Interval => Some(quote::literal(&io::interval_to_text((*constant).constvalue))),
                 _ => literal::render(ty, (*constant).constvalue),
             };
@@ -141,14 +139,14 @@ fn null(ty: ColumnType) -> Expr {
     Expr { origin: Origin::Null, ..Expr::computed(sql, ty) }
 }
 
-/// Whether an expression is the same for all rows of a query: it has no columns, aggregates, window functions or
-/// sub-selects.
+/// Whether an expression has the same value for all rows, because it contains no columns, aggregates, window functions
+/// or subqueries.
 ///
 /// # Safety
-/// An expression.
+/// `expression` is a valid expression tree.
 pub unsafe fn is_known(expression: *mut pg_sys::Node) -> bool {
     use pg_sys::NodeTag as Tag;
-    // SAFETY: the caller's promise; a node begins with its tag.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         !node::walk(expression, &mut |found, _| match (*found).type_ {
             Tag::T_Var
@@ -157,7 +155,7 @@ pub unsafe fn is_known(expression: *mut pg_sys::Node) -> bool {
             | Tag::T_GroupingFunc
             | Tag::T_SubLink
             | Tag::T_CaseTestExpr => Step::Found,
-            // The conversion of its elements has a place for them, which is a CaseTestExpr.
+            // Skip the per-element conversion, whose CaseTestExpr is only a placeholder for the element.
             Tag::T_ArrayCoerceExpr => match is_known((*found.cast::<pg_sys::ArrayCoerceExpr>()).arg.cast()) {
                 true => Step::Past,
                 false => Step::Found,
@@ -171,8 +169,8 @@ pub unsafe fn is_known(expression: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// Whether a function is not PostgreSQL's own.
+/// Whether a function is user-defined.
 #[pg_guard]
-unsafe extern "C-unwind" fn is_users(function: pg_sys::Oid, _context: *mut std::ffi::c_void) -> bool {
+unsafe extern "C-unwind" fn is_user_defined(function: pg_sys::Oid, _context: *mut std::ffi::c_void) -> bool {
     function.to_u32() >= pg_sys::FirstNormalObjectId
 }

@@ -1,8 +1,8 @@
 //! The whitelist of correlated subqueries.
 //!
-//! PostgreSQL runs a correlated subquery once for each outer row. The engine rewrites it to a join instead, and that rewrite
-//! has returned wrong rows for WITH queries, for aggregates over no rows and for outer references in nested queries. Only
-//! the simple forms below are therefore pushed down.
+//! PostgreSQL runs a correlated subquery once for each outer row. The engine rewrites it to a join instead, and that
+//! rewrite has returned wrong rows for WITH queries, for aggregates over no rows and for outer references in nested
+//! queries. Only the simple forms below are therefore pushed down.
 
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, SubLinkType};
 
@@ -21,7 +21,7 @@ pub enum Position {
     Lateral(i32),
 }
 
-/// Whether a query refers to a column of a query around it.
+/// Whether a query refers to a column of an outer query.
 ///
 /// # Safety
 /// `query` is a valid query tree.
@@ -129,8 +129,8 @@ unsafe fn lateral_join(parent: *mut Query, index: i32) -> Shippable<JoinType::Ty
     }
 }
 
-/// Whether an expression is right even though the engine may omit the row of an empty input and return NULL for it. The engine
-/// keeps that row for `count` and `coalesce`.
+/// Whether an expression is right even though the engine may omit the row of an empty input and return NULL for it. The
+/// engine keeps that row for `count` and `coalesce`.
 unsafe fn follows_aggregates(expression: *mut Node) -> bool {
     // SAFETY: each cast follows a check of the tag.
     unsafe {

@@ -1,5 +1,5 @@
-//! Functions of dates and moments. The engine computes with local times, which it makes of moments by the zone that comes with the
-//! statement.
+//! Deparses date and time functions. The engine computes in local time, and converts `timestamptz` values with the time
+//! zone rules that are sent with the statement.
 
 use coldfront_core::{quote, types::ColumnType};
 use pgrx::pg_sys;
@@ -12,15 +12,15 @@ use super::{
 };
 use crate::pg::{io, node, zone};
 
-/// Whose local time it is.
+/// The time zone of a conversion.
 #[derive(Clone)]
-enum Where {
-    /// The session's, when the statement runs.
+enum TimeZone {
+    /// The session's time zone at execution time.
     Session,
     Zone(String),
 }
 
-impl Where {
+impl TimeZone {
     fn sql(&self) -> Template {
         let name = match self {
             Self::Session => None,
@@ -29,22 +29,22 @@ impl Where {
         Template(vec![Piece::Zone(name)])
     }
 
-    /// A constant name, as AT TIME ZONE takes it.
+    /// Resolves the argument of AT TIME ZONE, which must be a constant zone name.
     fn named(name: &Expr) -> Shippable<Self> {
         match &name.origin {
             Origin::Constant(name, _) if zone::is_one(name) => Ok(Self::Zone(name.clone())),
-            _ => not_shippable("AT TIME ZONE with another thing than the constant name of a zone"),
+            _ => not_shippable("a time zone that is not a constant zone name"),
         }
     }
 
-    /// The local time of a moment.
-    fn local(&self, moment: &Expr) -> Expr {
-        let sql = Template::format("coldfront_local({}, {})", &[&moment.sql, &self.sql()]);
+    /// Converts a `timestamptz` to local time.
+    fn local(&self, instant: &Expr) -> Expr {
+        let sql = Template::format("coldfront_local({}, {})", &[&instant.sql, &self.sql()]);
         Expr::computed(sql, ColumnType::Timestamp)
     }
 
-    /// The moment of a local time.
-    fn moment(&self, local: &Expr) -> Expr {
+    /// Converts a local time to a `timestamptz`.
+    fn instant(&self, local: &Expr) -> Expr {
         let sql = Template::format("coldfront_moment({}, {})", &[&local.sql, &self.sql()]);
         Expr::computed(sql, ColumnType::Timestamptz)
     }
@@ -54,64 +54,66 @@ fn cast(value: &Expr, ty: ColumnType) -> Expr {
     Expr::computed(Template::format(&format!("CAST({{}} AS {})", ty.storage_type()), &[&value.sql]), ty)
 }
 
-/// A function of dates or moments; none if it is not one of those.
+/// Deparses a date or time function. Returns `None` for any other function.
 pub fn function(function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {
-    let session = Where::Session;
+    let session = TimeZone::Session;
     Some(match (function.to_u32(), arguments) {
         (pg_sys::F_TIMESTAMP_DATE, [date]) => Ok(cast(date, ColumnType::Timestamp)),
         (pg_sys::F_DATE_TIMESTAMP, [local]) => Ok(cast(local, ColumnType::Date)),
-        (pg_sys::F_TIMESTAMP_TIMESTAMPTZ, [moment]) => Ok(session.local(moment)),
-        (pg_sys::F_DATE_TIMESTAMPTZ, [moment]) => Ok(cast(&session.local(moment), ColumnType::Date)),
-        (pg_sys::F_TIMESTAMPTZ_TIMESTAMP, [local]) => Ok(session.moment(local)),
-        (pg_sys::F_TIMESTAMPTZ_DATE, [date]) => Ok(session.moment(&cast(date, ColumnType::Timestamp))),
-        (pg_sys::F_TIMEZONE_TEXT_TIMESTAMPTZ, [name, moment]) => Where::named(name).map(|zone| zone.local(moment)),
-        (pg_sys::F_TIMEZONE_TEXT_TIMESTAMP, [name, local]) => Where::named(name).map(|zone| zone.moment(local)),
-        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMP, [unit, local]) => Unit::named(unit).map(|unit| unit.begin(local)),
-        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ, [unit, moment]) => {
-            Unit::named(unit).map(|unit| unit.begin_in(&session, moment))
+        (pg_sys::F_TIMESTAMP_TIMESTAMPTZ, [instant]) => Ok(session.local(instant)),
+        (pg_sys::F_DATE_TIMESTAMPTZ, [instant]) => Ok(cast(&session.local(instant), ColumnType::Date)),
+        (pg_sys::F_TIMESTAMPTZ_TIMESTAMP, [local]) => Ok(session.instant(local)),
+        (pg_sys::F_TIMESTAMPTZ_DATE, [date]) => Ok(session.instant(&cast(date, ColumnType::Timestamp))),
+        (pg_sys::F_TIMEZONE_TEXT_TIMESTAMPTZ, [name, instant]) => TimeZone::named(name).map(|zone| zone.local(instant)),
+        (pg_sys::F_TIMEZONE_TEXT_TIMESTAMP, [name, local]) => TimeZone::named(name).map(|zone| zone.instant(local)),
+        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMP, [unit, local]) => Unit::named(unit).map(|unit| unit.truncate(local)),
+        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ, [unit, instant]) => {
+            Unit::named(unit).map(|unit| unit.truncate_in(&session, instant))
         }
-        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT, [unit, moment, name]) => {
-            Unit::named(unit).and_then(|unit| Ok(unit.begin_in(&Where::named(name)?, moment)))
+        (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT, [unit, instant, name]) => {
+            Unit::named(unit).and_then(|unit| Ok(unit.truncate_in(&TimeZone::named(name)?, instant)))
         }
         (pg_sys::F_EXTRACT_TEXT_DATE | pg_sys::F_EXTRACT_TEXT_TIMESTAMP, [field, of]) => extract(field, of),
         (pg_sys::F_EXTRACT_TEXT_TIMESTAMPTZ, [field, of]) => extract(field, &session.local(of)),
-        (pg_sys::F_TO_CHAR_TIMESTAMP_TEXT, [local, format]) => written(local, format),
-        (pg_sys::F_TO_CHAR_TIMESTAMPTZ_TEXT, [moment, format]) => written(&session.local(moment), format),
+        (pg_sys::F_TO_CHAR_TIMESTAMP_TEXT, [local, format]) => to_char(local, format),
+        (pg_sys::F_TO_CHAR_TIMESTAMPTZ_TEXT, [instant, format]) => to_char(&session.local(instant), format),
         (
             pg_sys::F_INTERVAL_PL_TIMESTAMP | pg_sys::F_INTERVAL_PL_TIMESTAMPTZ | pg_sys::F_INTERVAL_PL_DATE,
-            [length, of],
+            [interval, of],
         ) => {
             let function = match of.ty {
                 ColumnType::Timestamp => pg_sys::F_TIMESTAMP_PL_INTERVAL,
                 ColumnType::Timestamptz => pg_sys::F_TIMESTAMPTZ_PL_INTERVAL,
                 _ => pg_sys::F_DATE_PL_INTERVAL,
             };
-            return self::function(function.into(), &[of.clone(), length.clone()]);
+            return self::function(function.into(), &[of.clone(), interval.clone()]);
         }
-        (pg_sys::F_TIMESTAMP_PL_INTERVAL, [local, length]) => Length::constant(length).map(|by| by.after(local)),
-        (pg_sys::F_TIMESTAMP_MI_INTERVAL, [local, length]) => Length::constant(length).map(|by| by.back().after(local)),
-        (pg_sys::F_DATE_PL_INTERVAL, [date, length]) => {
-            Length::constant(length).map(|by| by.after(&cast(date, ColumnType::Timestamp)))
+        (pg_sys::F_TIMESTAMP_PL_INTERVAL, [local, interval]) => Interval::constant(interval).map(|by| by.add_to(local)),
+        (pg_sys::F_TIMESTAMP_MI_INTERVAL, [local, interval]) => {
+            Interval::constant(interval).map(|by| by.negated().add_to(local))
         }
-        (pg_sys::F_DATE_MI_INTERVAL, [date, length]) => {
-            Length::constant(length).map(|by| by.back().after(&cast(date, ColumnType::Timestamp)))
+        (pg_sys::F_DATE_PL_INTERVAL, [date, interval]) => {
+            Interval::constant(interval).map(|by| by.add_to(&cast(date, ColumnType::Timestamp)))
         }
-        (pg_sys::F_TIMESTAMPTZ_PL_INTERVAL, [moment, length]) => {
-            Length::constant(length).map(|by| by.after_moment(&session, moment))
+        (pg_sys::F_DATE_MI_INTERVAL, [date, interval]) => {
+            Interval::constant(interval).map(|by| by.negated().add_to(&cast(date, ColumnType::Timestamp)))
         }
-        (pg_sys::F_TIMESTAMPTZ_MI_INTERVAL, [moment, length]) => {
-            Length::constant(length).map(|by| by.back().after_moment(&session, moment))
+        (pg_sys::F_TIMESTAMPTZ_PL_INTERVAL, [instant, interval]) => {
+            Interval::constant(interval).map(|by| by.add_to_instant(&session, instant))
+        }
+        (pg_sys::F_TIMESTAMPTZ_MI_INTERVAL, [instant, interval]) => {
+            Interval::constant(interval).map(|by| by.negated().add_to_instant(&session, instant))
         }
         _ => return None,
     })
 }
 
 impl Statement {
-    /// A moment that is compared with a date or a local time, which stand for moments of the session's zone; none if it is no such
-    /// comparison.
+    /// Deparses a comparison between different date and time types. A `date` or `timestamp` that is compared with a
+    /// `timestamptz` is interpreted in the session's time zone. Returns `None` for any other operator.
     ///
     /// # Safety
-    /// Arguments of an operator of the query at `at`.
+    /// `arguments` are valid expressions of the query at level `at`.
     pub unsafe fn compare_datetimes(
         &mut self,
         function: pg_sys::Oid,
@@ -119,24 +121,24 @@ impl Statement {
         at: usize,
     ) -> Option<Shippable<Expr>> {
         let [left, right] = arguments[..] else { return None };
-        // SAFETY: the caller's arguments.
+        // SAFETY: both arguments are valid expression trees.
         let is_known = |argument| unsafe { constants::is_known(argument) };
-        let (function, is_moment_first) = as_moments(function).or_else(|| {
-            // PostgreSQL makes a local time of a date that is the same for all rows, also of an infinite one.
-            as_local_times(function).filter(|(_, is_first)| is_known(if *is_first { right } else { left }))
+        let (function, casts_right) = timestamptz_comparison(function).or_else(|| {
+            // PostgreSQL converts a row-independent date itself, which also works for infinity.
+            timestamp_comparison(function).filter(|(_, is_first)| is_known(if *is_first { right } else { left }))
         })?;
-        // SAFETY: the caller's arguments, one of them in a new call.
+        // SAFETY: both arguments are valid, and the new FuncExpr wraps a copy in the cast for its type.
         unsafe {
-            let moment_of = |other: *mut pg_sys::Node| -> *mut pg_sys::Node {
-                let beside = pg_sys::exprType(if is_moment_first { left } else { right });
-                let conversion = match (pg_sys::exprType(other), beside) {
+            let convert = |other: *mut pg_sys::Node| -> *mut pg_sys::Node {
+                let target_type = pg_sys::exprType(if casts_right { left } else { right });
+                let conversion = match (pg_sys::exprType(other), target_type) {
                     (pg_sys::DATEOID, pg_sys::TIMESTAMPOID) => pg_sys::F_TIMESTAMP_DATE,
                     (pg_sys::DATEOID, _) => pg_sys::F_TIMESTAMPTZ_DATE,
                     _ => pg_sys::F_TIMESTAMPTZ_TIMESTAMP,
                 };
                 pg_sys::makeFuncExpr(
                     conversion.into(),
-                    beside,
+                    target_type,
                     node::list([node::copy(other)]),
                     pg_sys::InvalidOid,
                     pg_sys::InvalidOid,
@@ -144,7 +146,7 @@ impl Statement {
                 )
                 .cast()
             };
-            let (left, right) = if is_moment_first { (left, moment_of(right)) } else { (moment_of(left), right) };
+            let (left, right) = if casts_right { (left, convert(right)) } else { (convert(left), right) };
             let operands = self.comparands(left, right, at);
             Some(
                 operands
@@ -154,8 +156,9 @@ impl Statement {
     }
 }
 
-/// The comparison of two moments in the place of one with a date or a local time, and whether the moment stands first.
-fn as_moments(function: pg_sys::Oid) -> Option<(u32, bool)> {
+/// Maps a cross-type comparison to the comparison of two `timestamptz` values. The flag is true if the left operand
+/// already has that type.
+fn timestamptz_comparison(function: pg_sys::Oid) -> Option<(u32, bool)> {
     use pg_sys::*;
     Some(match function.to_u32() {
         F_TIMESTAMPTZ_LT_DATE | F_TIMESTAMPTZ_LT_TIMESTAMP => (F_TIMESTAMPTZ_LT, true),
@@ -174,8 +177,9 @@ fn as_moments(function: pg_sys::Oid) -> Option<(u32, bool)> {
     })
 }
 
-/// The comparison of two local times in the place of one with a date, and whether the time stands first.
-fn as_local_times(function: pg_sys::Oid) -> Option<(u32, bool)> {
+/// Maps a comparison with a date to the comparison of two `timestamp` values. The flag is true if the left operand
+/// already has that type.
+fn timestamp_comparison(function: pg_sys::Oid) -> Option<(u32, bool)> {
     use pg_sys::*;
     Some(match function.to_u32() {
         F_TIMESTAMP_LT_DATE => (F_TIMESTAMP_LT, true),
@@ -194,11 +198,11 @@ fn as_local_times(function: pg_sys::Oid) -> Option<(u32, bool)> {
     })
 }
 
-/// What `date_trunc` cuts to, where both sides do it alike.
+/// A `date_trunc` unit for which the engine and PostgreSQL agree.
 #[derive(Clone, Copy)]
 struct Unit {
     name: &'static str,
-    /// It may begin at another offset from UTC than the moment has.
+    /// The unit is a day or longer, so the result may have a different UTC offset from the input.
     has_days: bool,
 }
 
@@ -224,33 +228,33 @@ impl Unit {
         }
     }
 
-    fn begin(self, local: &Expr) -> Expr {
+    fn truncate(self, local: &Expr) -> Expr {
         let sql = format!("CAST(date_trunc('{}', {{}}) AS TIMESTAMP)", self.name);
         // For a bare column the engine rewrites a comparison of the result, and turns NULL into true or false.
         Expr::computed(Template::format(&sql, &[&local.clone().masked().sql]), ColumnType::Timestamp)
     }
 
-    fn begin_in(self, zone: &Where, moment: &Expr) -> Expr {
-        let local = zone.local(moment);
-        let begin = self.begin(&local);
+    fn truncate_in(self, zone: &TimeZone, instant: &Expr) -> Expr {
+        let local = zone.local(instant);
+        let begin = self.truncate(&local);
         if self.has_days {
-            return zone.moment(&begin);
+            return zone.instant(&begin);
         }
         let pattern = "make_timestamptz(epoch_us({}) - epoch_us({}) + epoch_us({}))";
-        Expr::computed(Template::format(pattern, &[&moment.sql, &local.sql, &begin.sql]), ColumnType::Timestamptz)
+        Expr::computed(Template::format(pattern, &[&instant.sql, &local.sql, &begin.sql]), ColumnType::Timestamptz)
     }
 }
 
-/// A field of a date or a local time.
+/// Deparses EXTRACT for a `date` or a `timestamp`.
 fn extract(field: &Expr, of: &Expr) -> Shippable<Expr> {
     let Origin::Constant(field, _) = &field.origin else {
         return not_shippable("EXTRACT of a field that is not constant");
     };
     let field = field.to_ascii_lowercase();
     let number = |pattern: &str| {
-        let holes = vec![&of.sql; pattern.matches("{}").count()];
+        let arguments = vec![&of.sql; pattern.matches("{}").count()];
         let ty = ColumnType::Numeric { precision: 10, scale: 0 };
-        Ok(Expr::computed(Template::format(pattern, &holes), ty).loose())
+        Ok(Expr::computed(Template::format(pattern, &arguments), ty).loose())
     };
     let has_time = of.ty == ColumnType::Timestamp;
     match field.as_str() {
@@ -264,9 +268,9 @@ fn extract(field: &Expr, of: &Expr) -> Shippable<Expr> {
     }
 }
 
-/// Parts of a format of `to_char`, the longer ones first: what they show, and the same in `strftime`, which is quicker and right for
-/// years of four digits.
-const PARTS: [(&str, &str, Option<&str>); 9] = [
+/// The supported `to_char` patterns, longest first. Each has a general engine expression and may have a `strftime`
+/// equivalent, which is faster but correct only for four-digit years.
+const TO_CHAR_PATTERNS: [(&str, &str, Option<&str>); 9] = [
     ("IYYY", "{:04d}', CASE WHEN isoyear({}) > 0 THEN isoyear({}) ELSE 1 - isoyear({}) END", Some("%G")),
     ("YYYY", "{:04d}', CASE WHEN year({}) > 0 THEN year({}) ELSE 1 - year({}) END", Some("%Y")),
     ("HH24", "{:02d}', hour({})", Some("%H")),
@@ -278,13 +282,13 @@ const PARTS: [(&str, &str, Option<&str>); 9] = [
     ("Q", "{:d}', quarter({})", None),
 ];
 
-/// `to_char` with a format of numbers and what separates them.
-fn written(local: &Expr, format: &Expr) -> Shippable<Expr> {
+/// Deparses `to_char` with a format that consists of numeric fields and separators.
+fn to_char(local: &Expr, format: &Expr) -> Shippable<Expr> {
     let Origin::Constant(format, _) = &format.origin else {
         return not_shippable("to_char with a format that is not constant");
     };
     if format.is_empty() {
-        return not_shippable("to_char without a format");
+        return not_shippable("to_char with an empty format");
     }
     let mut rest = format.as_str();
     let mut sql = Template::text("concat(");
@@ -292,18 +296,18 @@ fn written(local: &Expr, format: &Expr) -> Shippable<Expr> {
     let mut add = |part: Option<&str>| quick = quick.take().zip(part).map(|(known, part)| known + part);
     while let Some(next) = rest.chars().next() {
         sql.push(if rest.len() == format.len() { "" } else { ", " });
-        // Words are in capitals or small letters. One letter more may make another word of it.
+        // A pattern is all upper case or all lower case. Repeating its last letter may form a different pattern.
         let is_next = |part: &str| {
             let (head, tail) = rest.split_at_checked(part.len()).unwrap_or_default();
             let last = part.chars().last();
             (head == part || head == part.to_ascii_lowercase())
                 && tail.chars().next().map(|next| next.to_ascii_uppercase()) != last
         };
-        let part = PARTS.iter().find(|(part, ..)| is_next(part));
+        let part = TO_CHAR_PATTERNS.iter().find(|(part, ..)| is_next(part));
         match part {
             Some((part, shown, same)) => {
                 add(*same);
-                // The first hole is the format's.
+                // The first pair of braces belongs to the engine's format string and is not a template placeholder.
                 let (format, value) = shown.split_once("', ").unwrap_or((shown, ""));
                 sql.push(&format!("format('{format}', "));
                 sql.append(Template::format(value, &vec![&local.sql; value.matches("{}").count()]));
@@ -315,7 +319,7 @@ fn written(local: &Expr, format: &Expr) -> Shippable<Expr> {
                 sql.push(&quote::literal(&next.to_string()));
                 rest = &rest[1..];
             }
-            None => return not_shippable("to_char with another format than numbers and separators"),
+            None => return not_shippable("to_char with an unsupported format pattern"),
         }
     }
     sql.push(")");
@@ -323,26 +327,26 @@ fn written(local: &Expr, format: &Expr) -> Shippable<Expr> {
         let format = Template::text(&quote::literal(&quick));
         Template::format("year({}) BETWEEN 1001 AND 9998 THEN strftime({}, {})", &[&local.sql, &local.sql, &format])
     });
-    // concat takes NULL for nothing.
+    // concat() ignores NULL arguments, but the result must be NULL for a NULL input.
     let sql = Template::format("CASE WHEN {} WHEN {} IS NOT NULL THEN {} END", &[&quick, &local.sql, &sql]);
     Ok(Expr::computed(sql, ColumnType::Text))
 }
 
-/// An interval, whose parts are added one after the other.
+/// An interval. Its months, days and microseconds are added in that order.
 #[derive(Clone, Copy)]
-struct Length {
+struct Interval {
     months: i64,
     days: i64,
     micros: i64,
 }
 
-impl Length {
-    fn constant(length: &Expr) -> Shippable<Self> {
-        match length.origin {
+impl Interval {
+    fn constant(interval: &Expr) -> Shippable<Self> {
+        match interval.origin {
             Origin::Constant(_, value) => {
-                // SAFETY: a constant of type interval.
+                // SAFETY: the operator's signature guarantees an interval, and a constant origin is never NULL.
                 let (months, days, micros) = unsafe { io::interval_parts(value) };
-                // Infinite ones have the largest numbers.
+                // Infinite intervals are represented by the extreme field values.
                 match micros.unsigned_abs() < i64::MAX as u64 / 4 {
                     true => Ok(Self { months: months.into(), days: days.into(), micros }),
                     false => not_shippable("an infinite interval"),
@@ -352,28 +356,29 @@ impl Length {
         }
     }
 
-    fn back(self) -> Self {
+    fn negated(self) -> Self {
         Self { months: -self.months, days: -self.days, micros: -self.micros }
     }
 
-    fn after(self, local: &Expr) -> Expr {
+    fn add_to(self, local: &Expr) -> Expr {
         let Self { months, days, micros } = self;
         let sql = format!("({{}} + to_months({months}) + to_days({days}) + to_microseconds({micros}))");
         Expr::computed(Template::format(&sql, &[&local.sql]), ColumnType::Timestamp)
     }
 
-    /// Months and days are those of local time, and each may end at another offset from UTC.
-    fn after_moment(self, zone: &Where, moment: &Expr) -> Expr {
-        let mut moment = moment.clone();
+    /// Adds the interval to a `timestamptz`. Months and days are added in local time, and each step may change the UTC
+    /// offset.
+    fn add_to_instant(self, zone: &TimeZone, instant: &Expr) -> Expr {
+        let mut instant = instant.clone();
         for part in [Self { days: 0, micros: 0, ..self }, Self { months: 0, micros: 0, ..self }] {
             if part.months != 0 || part.days != 0 {
-                moment = zone.moment(&part.after(&zone.local(&moment)));
+                instant = zone.instant(&part.add_to(&zone.local(&instant)));
             }
         }
         if self.micros == 0 {
-            return moment;
+            return instant;
         }
-        let sql = Template::format(&format!("make_timestamptz(epoch_us({{}}) + {})", self.micros), &[&moment.sql]);
+        let sql = Template::format(&format!("make_timestamptz(epoch_us({{}}) + {})", self.micros), &[&instant.sql]);
         Expr::computed(sql, ColumnType::Timestamptz)
     }
 }

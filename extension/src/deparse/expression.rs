@@ -1,14 +1,14 @@
-//! An expression as the engine computes it, and what has to be known about it.
+//! A deparsed expression, with the properties that decide how it may be used.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::Datum;
 
 use super::{table_scan, template::Template};
 
-/// Why a number stays whose value in the engine is not close to PostgreSQL's.
-pub const TOO_LONG: &str = "a number with more digits than the engine has";
+/// The reason given for a number that the engine's decimals cannot approximate closely enough.
+pub const TOO_LONG: &str = "a numeric value that exceeds the engine's precision";
 
-/// Why something stays in PostgreSQL, in words that follow "because of".
+/// The reason why something cannot be pushed down, as a noun phrase that EXPLAIN prints after "because of".
 #[derive(Debug, Clone)]
 pub struct NotShippable(pub String);
 
@@ -21,32 +21,32 @@ pub fn not_shippable<T>(why: impl Into<String>) -> Shippable<T> {
 /// Where a value comes from.
 #[derive(Debug, Clone)]
 pub enum Origin {
-    /// A column of a table or sub-query as it is, by which the engine may leave out files.
+    /// A bare column of a table or subquery, which the engine may use for pruning.
     Column,
-    /// A `smallint` column and a constant, whose sum cannot overflow.
+    /// A `smallint` column plus or minus a small constant, which cannot overflow.
     Shifted,
     Computed,
     Null,
-    /// A constant: its text and its value.
+    /// A non-null constant, with its text form and its datum.
     Constant(String, Datum),
     /// The n-th run-time value.
     Value(usize),
 }
 
-/// How many decimals PostgreSQL shows of a numeric. The engine shows as many as the type has.
+/// The display scale of a `numeric` value in PostgreSQL. The engine always uses the scale of the type.
 #[derive(Debug, Clone)]
 pub enum Decimals {
-    /// As many as the type has.
+    /// The scale of the type.
     Fixed,
-    /// It depends on the row: an integer expression of the engine.
+    /// The scale varies by row, and this integer expression computes it.
     ByRow(Template),
-    /// PostgreSQL may show more digits than the engine's decimals have, so this is what it shows, as text.
+    /// The value may have more digits than the engine's decimals, so `text` computes PostgreSQL's exact output.
     Written {
         text: Template,
-        /// The engine's own value is close enough to be compared with other numbers, and computed with.
+        /// The engine's decimal approximation is precise enough for comparisons and arithmetic.
         is_close: bool,
     },
-    /// Nobody can tell, so that the value may be computed with but not shown.
+    /// The scale is unknown, so the value can be used in computations but cannot be returned.
     Unknown,
 }
 
@@ -55,14 +55,14 @@ pub struct Expr {
     pub sql: Template,
     pub ty: ColumnType,
     pub origin: Origin,
-    /// The engine's own type may differ from the storage type: a literal's, or a wider integer.
-    pub is_loose: bool,
+    /// The type in the engine may differ from the storage type, as it does for a literal or a widened integer.
+    pub needs_cast: bool,
     pub decimals: Decimals,
 }
 
 impl Expr {
     pub fn computed(sql: Template, ty: ColumnType) -> Self {
-        Self { sql, ty, origin: Origin::Computed, is_loose: false, decimals: Decimals::Fixed }
+        Self { sql, ty, origin: Origin::Computed, needs_cast: false, decimals: Decimals::Fixed }
     }
 
     pub fn boolean(sql: Template) -> Self {
@@ -70,40 +70,40 @@ impl Expr {
     }
 
     pub fn loose(self) -> Self {
-        Self { is_loose: true, ..self }
+        Self { needs_cast: true, ..self }
     }
 
     pub fn column(sql: Template, ty: ColumnType, decimals: Decimals) -> Self {
-        Self { sql, ty, origin: Origin::Column, is_loose: false, decimals }
+        Self { sql, ty, origin: Origin::Column, needs_cast: false, decimals }
     }
 
-    /// A number that is computed as text. Its first digits are those of its value in the engine.
-    pub fn written(text: Template, is_close: bool) -> Self {
+    /// Returns a number that is computed exactly as text, together with its decimal approximation.
+    pub fn exact_text(text: Template, is_close: bool) -> Self {
         let sql = Template::format("CAST({} AS DECIMAL(38,20))", &[&text]);
         let ty = ColumnType::Numeric { precision: 38, scale: 20 };
         Self { decimals: Decimals::Written { text, is_close }, ..Self::computed(sql, ty) }
     }
 
-    /// Whether the engine can go by its own value.
+    /// Whether the engine's value is precise enough for comparisons and arithmetic.
     pub fn is_close(&self) -> bool {
         !matches!(self.decimals, Decimals::Written { is_close: false, .. })
     }
 
-    /// Whether it is the same for all rows.
+    /// Whether the value is the same for all rows.
     pub fn is_known(&self) -> bool {
         matches!(self.origin, Origin::Null | Origin::Constant(..) | Origin::Value(_))
     }
 
-    /// With the storage type as the engine's type.
+    /// Casts the value to its storage type if necessary.
     pub fn firm(self) -> Self {
-        if !self.is_loose {
+        if !self.needs_cast {
             return self;
         }
         let sql = Template::format(&format!("CAST({{}} AS {})", self.ty.storage_type()), &[&self.sql]);
-        Self { sql, is_loose: false, ..self }
+        Self { sql, needs_cast: false, ..self }
     }
 
-    /// A column that the engine does not leave out files by, nor sends its join keys to.
+    /// Wraps a bare column so that the engine neither prunes by it nor pushes join filters down to it.
     pub fn masked(self) -> Self {
         match self.origin {
             Origin::Column => Self {
@@ -115,8 +115,8 @@ impl Expr {
         }
     }
 
-    /// The same where it would do so wrongly.
-    pub fn pruning_rightly(self) -> Self {
+    /// Masks a column if the engine prunes incorrectly by its type.
+    pub fn with_safe_pruning(self) -> Self {
         if table_scan::has_wrong_bounds(self.ty) { self.masked() } else { self }
     }
 }

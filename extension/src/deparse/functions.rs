@@ -1,6 +1,6 @@
-//! The whitelist of functions, and of operators that compute.
+//! The whitelist of functions and arithmetic operators.
 //!
-//! An entry is here because the engine's answer was proven equal to PostgreSQL's on edge values (`tests/twin/whole-*.sql`).
+//! Each entry has been tested to return the same results as PostgreSQL for edge cases (`tests/twin/whole-*.sql`).
 
 use coldfront_core::{case_mapping::Case, types::ColumnType};
 use pgrx::pg_sys;
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{convert, pg::node};
 
-/// What an operator computes, and its name in the engine.
+/// The kind of an arithmetic operator, with its symbol in the engine.
 enum Arithmetic {
     Int4(&'static str),
     Int8(&'static str),
@@ -24,20 +24,20 @@ enum Arithmetic {
     Product,
     /// A numeric divided by a constant.
     Quotient,
-    /// A date and a number of days.
+    /// A date plus or minus a number of days.
     Days(&'static str),
-    /// Days between two dates.
-    Between,
+    /// The number of days between two dates.
+    DateDifference,
     Negative,
-    Joined,
-    /// Of integers, by a constant.
-    Divided(&'static str, ColumnType),
+    Concat,
+    /// Integer division or modulo by a constant.
+    IntegerDivision(&'static str, ColumnType),
 }
 
 fn arithmetic(function: pg_sys::Oid) -> Option<Arithmetic> {
     use Arithmetic::*;
     Some(match function.to_u32() {
-        // Sums of two smallints overflow at 16 bits, which the engine's columns do not have.
+        // Operators on two smallints are omitted: they must overflow at 16 bits, but the engine's columns are wider.
         pg_sys::F_INT4PL | pg_sys::F_INT24PL | pg_sys::F_INT42PL => Int4("+"),
         pg_sys::F_INT4MI | pg_sys::F_INT24MI | pg_sys::F_INT42MI => Int4("-"),
         pg_sys::F_INT4MUL | pg_sys::F_INT24MUL | pg_sys::F_INT42MUL => Int4("*"),
@@ -52,22 +52,22 @@ fn arithmetic(function: pg_sys::Oid) -> Option<Arithmetic> {
         pg_sys::F_NUMERIC_DIV => Quotient,
         pg_sys::F_DATE_PLI => Days("+"),
         pg_sys::F_DATE_MII => Days("-"),
-        pg_sys::F_DATE_MI => Between,
-        pg_sys::F_TEXTCAT => Joined,
-        pg_sys::F_INT4DIV | pg_sys::F_INT42DIV | pg_sys::F_INT24DIV => Divided("//", ColumnType::Int4),
-        pg_sys::F_INT4MOD => Divided("%", ColumnType::Int4),
-        pg_sys::F_INT8DIV | pg_sys::F_INT84DIV | pg_sys::F_INT82DIV => Divided("//", ColumnType::Int8),
-        pg_sys::F_INT8MOD => Divided("%", ColumnType::Int8),
+        pg_sys::F_DATE_MI => DateDifference,
+        pg_sys::F_TEXTCAT => Concat,
+        pg_sys::F_INT4DIV | pg_sys::F_INT42DIV | pg_sys::F_INT24DIV => IntegerDivision("//", ColumnType::Int4),
+        pg_sys::F_INT4MOD => IntegerDivision("%", ColumnType::Int4),
+        pg_sys::F_INT8DIV | pg_sys::F_INT84DIV | pg_sys::F_INT82DIV => IntegerDivision("//", ColumnType::Int8),
+        pg_sys::F_INT8MOD => IntegerDivision("%", ColumnType::Int8),
         pg_sys::F_INT4UM | pg_sys::F_INT8UM | pg_sys::F_NUMERIC_UMINUS => Negative,
         _ => return None,
     })
 }
 
 impl Statement {
-    /// What an operator computes; `None` if it is not one of those.
+    /// Deparses an arithmetic operator. Returns `None` for any other operator.
     ///
     /// # Safety
-    /// Arguments of an operator of the query at `at`.
+    /// `arguments` are valid expressions of the query at level `at`.
     pub unsafe fn arithmetic(
         &mut self,
         function: pg_sys::Oid,
@@ -75,16 +75,16 @@ impl Statement {
         at: usize,
     ) -> Option<Shippable<Expr>> {
         let kind = arithmetic(function)?;
-        // SAFETY: the caller's promise.
+        // SAFETY: `arguments` are valid expressions of the query at level `at`.
         let operands: Shippable<Vec<Expr>> =
             arguments.iter().map(|argument| unsafe { self.expression(*argument, at) }).collect();
-        let is_alternative = self.results > 0;
+        let is_alternative = self.case_depth > 0;
         Some(operands.and_then(|operands| match (&kind, &operands[..]) {
             (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
                 quotient::in_case(left, right)
             }
             _ if operands.iter().all(Expr::is_close) => compute(kind, operands),
-            // As texts.
+            // These can be computed exactly from the text forms.
             (Arithmetic::Sum(_) | Arithmetic::Product, _)
                 if operands.iter().all(|operand| number::as_text(operand).is_some()) =>
             {
@@ -94,12 +94,12 @@ impl Statement {
         }))
     }
 
-    /// A function call, casts among them.
+    /// Deparses a function call or a cast.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn function(&mut self, call: *mut pg_sys::FuncExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         let (function, arguments, collation) = unsafe {
             if (*call).funcid == pg_sys::Oid::from(pg_sys::F_CONCAT) {
                 return self.concatenation(call, at);
@@ -113,8 +113,8 @@ impl Statement {
         if !arguments.iter().all(Expr::is_close) {
             return not_shippable(TOO_LONG);
         }
-        let of_texts = || text::function(function, &arguments, collation);
-        if let Some(result) = datetime::function(function, &arguments).or_else(of_texts) {
+        let string_function = || text::function(function, &arguments, collation);
+        if let Some(result) = datetime::function(function, &arguments).or_else(string_function) {
             return result;
         }
         let sqls: Vec<&Template> = arguments.iter().map(|argument| &argument.sql).collect();
@@ -123,11 +123,11 @@ impl Statement {
             pg_sys::F_INT4_INT2 => computed("{}", ColumnType::Int4),
             pg_sys::F_INT8_INT4 | pg_sys::F_INT8_INT2 => computed("CAST({} AS BIGINT)", ColumnType::Int8),
             pg_sys::F_INT4_INT8 => computed("CAST({} AS INTEGER)", ColumnType::Int4),
-            // Both sides round halves away from zero.
+            // PostgreSQL and the engine both round ties away from zero.
             pg_sys::F_INT4_NUMERIC => computed("CAST({} AS INTEGER)", ColumnType::Int4),
             pg_sys::F_INT8_NUMERIC => computed("CAST({} AS BIGINT)", ColumnType::Int8),
             pg_sys::F_NUMERIC_INT2 | pg_sys::F_NUMERIC_INT4 | pg_sys::F_NUMERIC_INT8 => {
-                Ok(number::of_integer(&arguments[0]))
+                Ok(number::from_integer(&arguments[0]))
             }
             pg_sys::F_NUMERIC_NUMERIC_INT4 => to_typmod(&arguments),
             pg_sys::F_ROUND_NUMERIC_INT4 => number::rounded(&arguments[0], &arguments[1]),
@@ -144,13 +144,13 @@ impl Statement {
             {
                 computed("substring({}, {}, {})", ColumnType::Text)
             }
-            pg_sys::F_UPPER_TEXT => text::in_case(&arguments[0], Case::Upper, collation),
-            pg_sys::F_LOWER_TEXT => text::in_case(&arguments[0], Case::Lower, collation),
+            pg_sys::F_UPPER_TEXT => text::convert_case(&arguments[0], Case::Upper, collation),
+            pg_sys::F_LOWER_TEXT => text::convert_case(&arguments[0], Case::Lower, collation),
             pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT | pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT_TEXT => {
-                text::replaced(&arguments, collation)
+                text::regexp_replace(&arguments, collation)
             }
-            pg_sys::F_FLOOR_NUMERIC => number::whole("floor", &arguments[0]),
-            pg_sys::F_CEIL_NUMERIC | pg_sys::F_CEILING_NUMERIC => number::whole("ceil", &arguments[0]),
+            pg_sys::F_FLOOR_NUMERIC => number::floor_or_ceil("floor", &arguments[0]),
+            pg_sys::F_CEIL_NUMERIC | pg_sys::F_CEILING_NUMERIC => number::floor_or_ceil("ceil", &arguments[0]),
             pg_sys::F_ABS_INT4 | pg_sys::F_ABS_INT8 | pg_sys::F_ABS_NUMERIC => {
                 let [argument] = &arguments[..] else { return not_shippable("abs") };
                 let decimals = match &argument.decimals {
@@ -171,7 +171,7 @@ fn is_at_least(argument: &Expr, least: i32) -> bool {
     matches!(argument.origin, Origin::Constant(_, value) if value.value() as i32 >= least)
 }
 
-/// `numeric(precision, scale)` of a numeric.
+/// Deparses a cast from `numeric` to `numeric(precision, scale)`.
 fn to_typmod(arguments: &[Expr]) -> Shippable<Expr> {
     let typmod = match arguments[1].origin {
         Origin::Constant(_, value) => value.value() as i32,
@@ -188,7 +188,7 @@ fn to_typmod(arguments: &[Expr]) -> Shippable<Expr> {
 
 fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
     if let Arithmetic::Negative = kind {
-        let Some(operand) = operands.into_iter().next() else { return not_shippable("a sign") };
+        let Some(operand) = operands.into_iter().next() else { return not_shippable("an unsupported unary operator") };
         let sql = Template::format("(-{})", &[&operand.sql]);
         let decimals = match operand.decimals {
             Decimals::Written { text, is_close } => {
@@ -198,7 +198,9 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
         };
         return Ok(Expr { sql, origin: Origin::Computed, decimals, ..operand });
     }
-    let Ok([left, right]) = <[Expr; 2]>::try_from(operands) else { return not_shippable("a sign") };
+    let Ok([left, right]) = <[Expr; 2]>::try_from(operands) else {
+        return not_shippable("an unsupported unary operator");
+    };
     let binary = |operator: &str, left: &Expr, right: &Expr| {
         // The engine rewrites a comparison of `x * -1` with the smallest integer to false.
         if operator == "*" && (left.is_known() || right.is_known()) && !is_positive(left) && !is_positive(right) {
@@ -211,21 +213,21 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
             let origin = if is_shift(operator, &left, &right) { Origin::Shifted } else { Origin::Computed };
             Expr { origin, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ColumnType::Int4) }
         }
-        Arithmetic::Int8(operator) => Expr::computed(binary(operator, &long(left), &long(right)), ColumnType::Int8),
+        Arithmetic::Int8(operator) => Expr::computed(binary(operator, &bigint(left), &bigint(right)), ColumnType::Int8),
         Arithmetic::Sum(operator) => number::sum(left, operator, right),
         Arithmetic::Product => number::product(left, right)?,
         Arithmetic::Quotient => quotient::by_constant(left, &right)?,
         Arithmetic::Days(operator) => Expr::computed(binary(operator, &left, &right.firm()), ColumnType::Date),
-        Arithmetic::Between => Expr::computed(binary("-", &left, &right), ColumnType::Int4).loose(),
-        Arithmetic::Divided(operator, ty) => match right.origin {
-            // By 0 and -1 it may fail, in a row that PostgreSQL passes over.
+        Arithmetic::DateDifference => Expr::computed(binary("-", &left, &right), ColumnType::Int4).loose(),
+        Arithmetic::IntegerDivision(operator, ty) => match right.origin {
+            // Division by 0 or -1 could fail for a row that PostgreSQL would have skipped.
             Origin::Constant(_, by) if !matches!(by.value() as i32, 0 | -1) => {
                 Expr { ty, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ty).loose() }
             }
-            _ => not_shippable("a division by something that is not constant")?,
+            _ => not_shippable("integer division by 0, -1 or a non-constant value")?,
         },
-        Arithmetic::Joined => Expr::computed(binary("||", &left, &right), ColumnType::Text),
-        Arithmetic::Negative => not_shippable("a sign")?,
+        Arithmetic::Concat => Expr::computed(binary("||", &left, &right), ColumnType::Text),
+        Arithmetic::Negative => not_shippable("an unsupported unary operator")?,
     })
 }
 
@@ -240,12 +242,12 @@ fn is_shift(operator: &str, column: &Expr, constant: &Expr) -> bool {
     adds && matches!(constant.origin, Origin::Constant(_, value) if is_small(value))
 }
 
-/// An integer of 64 bits.
-fn long(integer: Expr) -> Expr {
-    Expr { ty: ColumnType::Int8, is_loose: integer.is_loose || integer.ty != ColumnType::Int8, ..integer }.firm()
+/// Casts an integer to `bigint`.
+fn bigint(integer: Expr) -> Expr {
+    Expr { ty: ColumnType::Int8, needs_cast: integer.needs_cast || integer.ty != ColumnType::Int8, ..integer }.firm()
 }
 
-/// Types whose values both sides take for equal in the same cases, so that they can be grouped.
+/// Whether the engine and PostgreSQL agree on equality for a type, so that the engine can group by it.
 pub fn is_groupable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
     use ColumnType::*;
     match ty {
@@ -256,7 +258,7 @@ pub fn is_groupable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
     }
 }
 
-/// Types that both sides order alike.
+/// Whether the engine and PostgreSQL sort a type in the same order.
 pub fn is_orderable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
     use ColumnType::*;
     match ty {
@@ -277,7 +279,7 @@ pub fn is_orderable(ty: ColumnType, collation: pg_sys::Oid) -> bool {
     }
 }
 
-/// Whether a numeric may be shown as the engine sends it.
+/// Whether a value can be returned with the scale that it has in the engine.
 pub fn is_uniform(value: &Expr) -> bool {
     matches!(value.decimals, Decimals::Fixed)
 }

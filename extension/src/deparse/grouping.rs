@@ -1,4 +1,4 @@
-//! GROUP BY with its sets, `GROUPING (…)` and DISTINCT ON.
+//! Deparses GROUP BY, grouping sets, `GROUPING (…)` and DISTINCT ON.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -11,21 +11,22 @@ use super::{
 };
 use crate::pg::node;
 
-/// Sets that are written out; GROUP BY CUBE has the square of two for each column.
+/// The maximum number of grouping sets after expansion. Each column of a CUBE doubles their number.
 const SETS_MAX: i32 = 256;
 
 unsafe extern "C-unwind" {
-    /// `parser/parse_agg.h`, of which there is no generated binding: lists of the clauses' numbers; none beyond `limit`.
+    /// Declared in `parser/parse_agg.h`, for which pgrx has no bindings. Returns a list of sort/group references for
+    /// each set, or NIL if there are more than `limit` sets.
     fn expand_grouping_sets(sets: *mut pg_sys::List, is_distinct: bool, limit: i32) -> *mut pg_sys::List;
 }
 
 impl Statement {
-    /// Whether rows of the query at `at` are grouped by an expression.
+    /// Whether an expression is a grouping key of the query at level `at`.
     ///
     /// # Safety
-    /// The query is the planner's.
+    /// The query at level `at` is a valid query tree.
     pub unsafe fn is_group_key(&self, expression: *mut pg_sys::Node, at: usize) -> bool {
-        // SAFETY: valid nodes of the query.
+        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
         unsafe {
             let query = self.levels[at].query;
             node::members::<pg_sys::SortGroupClause>((*query).groupClause).into_iter().any(|clause| {
@@ -35,12 +36,12 @@ impl Statement {
         }
     }
 
-    /// ` GROUP BY …` of the query at `at`, or nothing.
+    /// Deparses the GROUP BY clause. The result is empty if the query has none.
     ///
     /// # Safety
-    /// The query is the planner's.
+    /// The query at level `at` is a valid query tree.
     pub unsafe fn group_by(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: valid nodes of the query.
+        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
         unsafe {
             let query = self.levels[at].query;
             let has_sets = !(*query).groupingSets.is_null();
@@ -50,11 +51,12 @@ impl Statement {
                 let sub_selects = self.sub_selects;
                 let key = self.expression((*entry).expr.cast(), at)?;
                 if self.sub_selects > sub_selects {
-                    // It has other names here than where it is selected.
-                    return not_shippable("GROUP BY of a sub-select");
+                    // The subquery gets different aliases in the select list, so the engine would not match the two.
+                    return not_shippable("a subquery in GROUP BY");
                 }
                 if key.is_known() {
-                    // Beside other keys it makes no difference, and the engine would take a number for that of a column.
+                    // A constant key does not change the groups, and the engine would read an integer as a column
+                    // position.
                     match has_sets {
                         true => return not_shippable("a constant in GROUPING SETS, ROLLUP or CUBE"),
                         false => continue,
@@ -63,7 +65,7 @@ impl Statement {
                 if !functions::is_groupable(key.ty, pg_sys::exprCollation((*entry).expr.cast()))
                     || !functions::is_uniform(&key)
                 {
-                    return not_shippable("GROUP BY of this type");
+                    return not_shippable("GROUP BY on an unsupported type or collation");
                 }
                 if has_sets && keys.iter().any(|(_, other)| *other == key.sql) {
                     return not_shippable("two keys of GROUPING SETS, ROLLUP or CUBE that are the same in the engine");
@@ -74,7 +76,7 @@ impl Statement {
                 return sets(query, &keys);
             }
             if keys.is_empty() && !(*query).groupClause.is_null() {
-                return not_shippable("GROUP BY of constants alone");
+                return not_shippable("GROUP BY with only constant keys");
             }
             let mut sql = Template::default();
             for (i, (_, key)) in keys.into_iter().enumerate() {
@@ -85,15 +87,15 @@ impl Statement {
         }
     }
 
-    /// `GROUPING (a, b)`: which of these columns a row is not grouped by.
+    /// Deparses `GROUPING (a, b)`, which reports the columns that a row is not grouped by.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn grouping(&mut self, call: *mut pg_sys::GroupingFunc, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             if (*call).agglevelsup != 0 {
-                return not_shippable("GROUPING of the query around it");
+                return not_shippable("a GROUPING call that belongs to an outer query");
             }
             if (*self.levels[at].query).groupingSets.is_null() {
                 return not_shippable("GROUPING without GROUPING SETS");
@@ -108,16 +110,17 @@ impl Statement {
         }
     }
 
-    /// DISTINCT ON as a condition on numbered rows: of rows that come first alike, the engine's own would mix columns.
+    /// Deparses DISTINCT ON as a filter on `row_number()`. The engine's own DISTINCT ON can mix the columns of tied
+    /// rows.
     ///
     /// # Safety
-    /// The query at `at` is the planner's.
+    /// The query at level `at` is a valid query tree.
     pub unsafe fn distinct_on(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: valid nodes of the query.
+        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
         unsafe {
             let query = self.levels[at].query;
             if (*query).hasWindowFuncs {
-                return not_shippable("DISTINCT ON beside window functions");
+                return not_shippable("DISTINCT ON combined with window functions");
             }
             let order = self.window_order((*query).distinctClause, (*query).sortClause, at)?;
             Ok(Template::format(" QUALIFY row_number() OVER ({}) = 1", &[&order]))
@@ -125,20 +128,20 @@ impl Statement {
     }
 }
 
-/// ` GROUP BY GROUPING SETS ((a, b), (a), ())`.
+/// Deparses grouping sets in expanded form: ` GROUP BY GROUPING SETS ((a, b), (a), ())`.
 unsafe fn sets(query: *mut pg_sys::Query, keys: &[(i32, Template)]) -> Shippable<Template> {
-    // SAFETY: the query's own sets; the result is a list of lists of numbers.
+    // SAFETY: `query` is valid, and `expand_grouping_sets` returns a list of integer lists.
     unsafe {
         let sets = expand_grouping_sets((*query).groupingSets, (*query).groupDistinct, SETS_MAX);
         let sets: Vec<Vec<i32>> =
             node::members::<pg_sys::List>(sets).into_iter().map(|set| node::integers(set)).collect();
         if sets.is_empty() {
-            return not_shippable("so many GROUPING SETS");
+            return not_shippable("too many grouping sets");
         }
         let mut sql = Template::text(" GROUP BY GROUPING SETS (");
         for (i, set) in sets.iter().enumerate() {
             if sets[..i].contains(set) {
-                return not_shippable("the same set of columns twice in GROUPING SETS");
+                return not_shippable("duplicate grouping sets");
             }
             sql.push(if i == 0 { "(" } else { ", (" });
             for (j, number) in set.iter().enumerate() {

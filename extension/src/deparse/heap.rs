@@ -1,8 +1,8 @@
-//! Heap tables in a query that the engine answers: their rows travel to it, with the statement's snapshot, so that it joins them
-//! with the lake's. Otherwise all rows of the lake would travel to them. So do the hot rows of tiered relations.
+//! Heap tables in a pushed-down query, including the hot tier of a tiered table. The rows visible to the statement's
+//! snapshot are sent to the engine and joined there, which avoids fetching all lake rows into PostgreSQL.
 //!
-//! If there are many rows, PostgreSQL's own plan may be preferred ([`crate::pushdown::fallback_plan`]). A value that the engine cannot
-//! represent causes a [`crate::pushdown::fallback`].
+//! If there are many rows, PostgreSQL's own plan may be preferred ([`crate::pushdown::fallback_plan`]). A value that
+//! the engine cannot represent causes a [`crate::pushdown::fallback`].
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -20,33 +20,34 @@ use crate::{
     pg::{catalog, compat, interrupts},
 };
 
-/// Pages of all tables whose rows travel with any query; 1 MiB. All rows do, whatever the query wants of them.
+/// Heap tables up to this total size (1 MiB) are sent without comparing plan costs. All their rows are sent, regardless
+/// of the query's predicates.
 pub const PAGES_OF_FEW: u32 = 128;
-/// The same where PostgreSQL alone would take longer; 64 MiB.
+/// The maximum total size (64 MiB), which applies if PostgreSQL's own plan would be slower.
 pub const PAGES_MAX: u32 = 8192;
 
 /// A heap table of the statement.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Heap {
     relation: u32,
-    /// Numbers of the columns that the statement reads.
+    /// The attribute numbers of the columns that the statement reads.
     attributes: Vec<i16>,
-    /// The engine has each value of their types.
+    /// The engine can represent every value of those columns' types.
     always_fits: bool,
 }
 
 impl Statement {
-    /// A heap table in FROM.
+    /// Deparses a heap table in FROM.
     ///
     /// # Safety
-    /// An entry of the planner's for a relation.
+    /// `entry` is a valid range table entry of kind RTE_RELATION.
     pub unsafe fn heap(&mut self, entry: *mut pg_sys::RangeTblEntry, alias: String) -> Shippable<(Template, Source)> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `entry` is a valid range table entry of kind RTE_RELATION.
         let name = catalog::qualified_name(unsafe { (*entry).relid });
         if !self.may_send_heaps {
             return not_shippable(format!("{name}, which is in PostgreSQL"));
         }
-        // SAFETY: the caller's promise; the relation is open while it is looked at, and locked as long as the statement runs.
+        // SAFETY: `entry` is valid, and the statement holds a lock on its relation.
         let (relation, found) = unsafe {
             let relation = (*entry).relid;
             let is_own = relation.to_u32() >= pg_sys::FirstNormalObjectId;
@@ -60,23 +61,25 @@ impl Statement {
             let sql = Template(vec![Piece::Heap { number, name: name.clone(), alias: alias.clone() }]);
             (sql, Source::Heap { alias: alias.clone(), number })
         };
-        // Its rows travel once.
+        // A table that is referenced several times is sent only once.
         if let Some(number) = self.heaps.iter().position(|heap| heap.relation == relation.to_u32()) {
             return Ok(read(number));
         }
         self.heap_pages = self.heap_pages.saturating_add(pages);
         if self.heap_pages > PAGES_MAX {
-            return not_shippable(format!("{name}, which is in PostgreSQL and large"));
+            return not_shippable(format!("{name}, which exceeds the size limit for sending heap tables"));
         }
         let columns = || (1..=columns).filter_map(|attribute| Some((attribute, sent_type(relation, attribute)?)));
         let first = columns().find(|(_, ty)| always_fits(*ty)).or_else(|| columns().next());
-        let Some((first, ty)) = first else { return not_shippable(format!("{name}, which has no column to send")) };
+        let Some((first, ty)) = first else {
+            return not_shippable(format!("{name}, which has no column of a supported type"));
+        };
         let always_fits = always_fits(ty);
         self.heaps.push(Heap { relation: relation.to_u32(), attributes: vec![first], always_fits });
         Ok(read(self.heaps.len() - 1))
     }
 
-    /// A column of it.
+    /// Deparses a column of a heap table, and adds it to the columns to send.
     pub fn heap_column(&mut self, alias: &str, number: usize, attribute: i16) -> Shippable<Expr> {
         let heap = &mut self.heaps[number];
         let relation = pg_sys::Oid::from(heap.relation);
@@ -92,7 +95,7 @@ impl Statement {
     }
 }
 
-/// What a relation's rows stand in: itself, or its partitions.
+/// The tables that store a relation's rows: the relation itself, or its leaf partitions.
 #[derive(Default)]
 struct Tables {
     tables: Vec<pg_sys::Oid>,
@@ -101,12 +104,12 @@ struct Tables {
 }
 
 impl Tables {
-    /// None for what is no heap table, or has children by inheritance or partitions elsewhere.
+    /// Returns `None` if the relation or one of its partitions is not a heap table, or if it has inheritance children.
     unsafe fn of(entry: *mut pg_sys::RangeTblEntry) -> Option<Self> {
-        // SAFETY: an entry of the planner's, whose relation is locked.
+        // SAFETY: `entry` is valid, and the statement holds a lock on its relation.
         unsafe {
             let mut found = Self::default();
-            // ONLY leaves a partitioned table without rows.
+            // With ONLY, a partitioned table has no rows.
             let has_all = match (*entry).relkind as u8 {
                 b'p' => (*entry).inh,
                 _ => !(*entry).inh || !has_children((*entry).relid),
@@ -115,9 +118,9 @@ impl Tables {
         }
     }
 
-    /// False where rows are elsewhere. A partition is locked like the planner does.
+    /// Adds a relation and its partitions, locking them as the planner would. Returns false if one is not a heap table.
     unsafe fn add(&mut self, relation: pg_sys::Oid) -> bool {
-        // SAFETY: the relation is open while it is looked at; what a descriptor names is copied before.
+        // SAFETY: the relation is open while it is read, and the partition OIDs are copied before it is closed.
         unsafe {
             let opened = pg_sys::table_open(relation, pg_sys::AccessShareLock as i32);
             let kind = (*(*opened).rd_rel).relkind as u8;
@@ -142,7 +145,7 @@ impl Tables {
 }
 
 unsafe fn has_children(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the relation is locked, and open while it is looked at.
+    // SAFETY: the relation is locked, and it is open while its relcache entry is read.
     unsafe {
         let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
         let has_children = (*(*opened).rd_rel).relhassubclass;
@@ -151,7 +154,7 @@ unsafe fn has_children(relation: pg_sys::Oid) -> bool {
     }
 }
 
-/// Pages of a table, with those of its long values.
+/// Returns the number of pages in a table and its TOAST table.
 unsafe fn pages(relation: pg_sys::Relation) -> u32 {
     // SAFETY: the relation is open.
     unsafe {
@@ -172,7 +175,7 @@ fn sent_name(attribute: i16) -> String {
     format!("a{attribute}")
 }
 
-/// Type of a column whose values travel.
+/// Returns the type of a column, or `None` if the column cannot be sent.
 fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
     use ColumnType::*;
     // SAFETY: the relation is locked, and open while its descriptor is read.
@@ -180,7 +183,7 @@ fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
         let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
         let column = *compat::attribute((*opened).rd_att, i32::from(attribute) - 1);
         pg_sys::table_close(opened, pg_sys::NoLock as i32);
-        // A virtual column is not in the row.
+        // A virtual generated column is not stored in the tuple.
         if column.attisdropped || column.attgenerated as u8 == b'v' {
             return None;
         }
@@ -191,17 +194,17 @@ fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
     (may_fit || always_fits(ty)).then_some(ty)
 }
 
-/// Whether the engine has each value of a type. It has no infinite dates and numerics, and no negative zero.
+/// Whether the engine can represent every value of a type. It has no infinite dates or numerics, and no negative zero.
 fn always_fits(ty: ColumnType) -> bool {
     use ColumnType::*;
     matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bpchar | Bytea)
 }
 
-/// Whether a column may have a negative zero in this row, which the engine would take for zero.
+/// Whether a row contains a negative zero, which the engine would turn into a positive one.
 unsafe fn has_negative_zero(rows: &RowBatches, slot: *mut pg_sys::TupleTableSlot) -> bool {
     rows.targets().iter().any(|target| {
         let at = target.attribute as usize - 1;
-        // SAFETY: the row's attributes are deformed, and the column has the type.
+        // SAFETY: the slot is fully deformed, and each target is one of its attributes.
         let (value, is_null) = unsafe { ((*(*slot).tts_values.add(at)).value(), *(*slot).tts_isnull.add(at)) };
         match target.ty {
             _ if is_null => false,
@@ -213,7 +216,7 @@ unsafe fn has_negative_zero(rows: &RowBatches, slot: *mut pg_sys::TupleTableSlot
 }
 
 impl Heap {
-    /// What it has in pages at the moment.
+    /// Returns the current size of the table in pages.
     pub fn pages(&self) -> u32 {
         let mut found = Tables::default();
         // SAFETY: the executor has locked the table.
@@ -221,15 +224,15 @@ impl Heap {
         found.pages
     }
 
-    /// Sends the rows that a snapshot sees. Returns what to read in place of the table.
+    /// Sends the rows that are visible to a snapshot. Returns the subquery that replaces the table in the engine's SQL.
     ///
     /// # Errors
-    /// Of class 22 where a value does not fit.
+    /// Returns a data exception (class 22) if the engine cannot represent a value.
     ///
     /// # Safety
     /// `snapshot` is registered, and the executor has locked the table.
     pub unsafe fn send(&self, snapshot: pg_sys::Snapshot) -> Result<String> {
-        // SAFETY: the caller's promise; the relation is open as long as it is read, and an error ends that too.
+        // SAFETY: the snapshot is registered, and the locked relation is open while it is read. An abort closes it.
         unsafe {
             let relation = pg_sys::table_open(pg_sys::Oid::from(self.relation), pg_sys::NoLock as i32);
             let is_read = |attribute: i32| self.attributes.iter().any(|read| i32::from(*read) == attribute);
@@ -249,7 +252,7 @@ impl Heap {
         }
     }
 
-    /// Adds the rows of one table, which is the relation or a partition of it with its columns in another order.
+    /// Adds the rows of `table`, which is `relation` itself or a partition, whose column order may differ.
     unsafe fn send_table(
         &self,
         relation: pg_sys::Relation,
@@ -257,7 +260,8 @@ impl Heap {
         snapshot: pg_sys::Snapshot,
         rows: &mut RowBatches,
     ) -> Result<()> {
-        // SAFETY: both relations are open as long as rows are read; slots are of their kinds. An error ends all of that.
+        // SAFETY: both relations are open during the scan, and each slot has its relation's descriptor. An abort
+        // releases them.
         unsafe {
             let table = pg_sys::table_open(table, pg_sys::NoLock as i32);
             let own = pg_sys::table_slot_create(table, std::ptr::null_mut());
@@ -275,7 +279,7 @@ impl Heap {
                 let row = if map.is_null() { own } else { pg_sys::execute_attr_map_slot((*map).attrMap, own, mapped) };
                 pg_sys::slot_getallattrs(row);
                 outcome = match !self.always_fits && has_negative_zero(rows, row) {
-                    true => Err(Error::value("22003", "coldfront: a negative zero")),
+                    true => Err(Error::value("22003", "coldfront: cannot send a negative zero to the engine")),
                     false => rows.add(row),
                 };
             }

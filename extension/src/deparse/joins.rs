@@ -1,20 +1,20 @@
-//! Conditions of outer joins, in a form that the engine finds rows by.
+//! Rewrites outer join conditions so that the engine can use a hash join.
 //!
-//! `a LEFT JOIN b ON b.x = a.x AND a.kind = 1` compares each row of `a` with each of `b` in the engine, since rows of `a` stay whatever
-//! `kind` is. `b.x = CASE WHEN a.kind = 1 THEN a.x END` means the same, and is an equality alone.
+//! For `a LEFT JOIN b ON b.x = a.x AND a.kind = 1`, the engine compares every pair of rows, because it cannot filter
+//! the preserved side by `kind`. The equivalent `b.x = CASE WHEN a.kind = 1 THEN a.x END` is a plain equality.
 
 use pgrx::pg_sys::{self, JoinType, NodeTag as Tag};
 
 use super::operators;
 use crate::pg::node::{self, Step};
 
-/// Whether a condition of an outer join has a sub-select that the engine does not take there: one that concerns more than the side
-/// whose rows may be missing.
+/// Whether an outer join condition has a subquery that the engine does not support there. A conjunct with a subquery
+/// must refer to the nullable side and to no other.
 ///
 /// # Safety
-/// A join of the planner's tree.
-pub unsafe fn has_odd_sub_select(join: *mut pg_sys::JoinExpr) -> bool {
-    // SAFETY: the caller's promise.
+/// `join` is a valid JoinExpr.
+pub unsafe fn has_unsupported_sublink(join: *mut pg_sys::JoinExpr) -> bool {
+    // SAFETY: `join` and its children are valid nodes. Each cast follows a check of the node tag.
     unsafe {
         let other = match (*join).jointype {
             JoinType::JOIN_LEFT => relations((*join).rarg),
@@ -25,7 +25,7 @@ pub unsafe fn has_odd_sub_select(join: *mut pg_sys::JoinExpr) -> bool {
         let has_sub_select = |one| {
             node::walk(one, &mut |found, _| if (*found).type_ == Tag::T_SubLink { Step::Found } else { Step::Into })
         };
-        // Columns of the join's own level, whatever query they stand in.
+        // Finds references to the join's query level, including those in subqueries.
         let reads = |one, is_other: bool| {
             node::walk(one, &mut |found, queries| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
                 Some(var) if (*var).varlevelsup == queries && other.contains(&(*var).varno) == is_other => Step::Found,
@@ -36,17 +36,17 @@ pub unsafe fn has_odd_sub_select(join: *mut pg_sys::JoinExpr) -> bool {
     }
 }
 
-/// The join's condition, with what concerns one preserved side alone inside of an equality of both.
+/// Returns the join condition, with the conjuncts that refer only to a preserved side folded into an equijoin clause.
 ///
 /// # Safety
-/// An outer join of the planner's tree.
+/// `join` is a valid JoinExpr.
 pub unsafe fn condition(join: *mut pg_sys::JoinExpr) -> *mut pg_sys::Node {
-    // SAFETY: the caller's promise; new nodes around copies.
+    // SAFETY: `join` is valid, and only new nodes and copies are modified.
     unsafe {
         let whole = (*join).quals;
         let mut conditions = conjuncts(whole);
         let sides = [relations((*join).larg), relations((*join).rarg)];
-        let not_shippable = match (*join).jointype {
+        let is_preserved = match (*join).jointype {
             JoinType::JOIN_LEFT => [true, false],
             JoinType::JOIN_RIGHT => [false, true],
             JoinType::JOIN_FULL => [true, true],
@@ -58,22 +58,22 @@ pub unsafe fn condition(join: *mut pg_sys::JoinExpr) -> *mut pg_sys::Node {
             return whole;
         };
         let equality: *mut pg_sys::OpExpr = conditions.remove(at).cast();
-        let alone = |side: usize, one: &*mut pg_sys::Node| not_shippable[side] && reads_only(*one, &sides[side]);
-        if !(0..2).any(|side| conditions.iter().any(|one| alone(side, one))) {
+        let is_one_sided = |side: usize, one: &*mut pg_sys::Node| is_preserved[side] && reads_only(*one, &sides[side]);
+        if !(0..2).any(|side| conditions.iter().any(|one| is_one_sided(side, one))) {
             return whole;
         }
         let mut operands = [left, right];
         for (side, operand) in operands.iter_mut().enumerate() {
-            let (own, others): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|one| alone(side, one));
+            let (own, others): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|one| is_one_sided(side, one));
             conditions = others;
             if !own.is_empty() {
                 *operand = when(own, *operand);
             }
         }
         let copy = node::copy(equality);
-        // In the order of the operator.
-        let is_turned = reads_only(node::members::<pg_sys::Node>((*equality).args)[0], &sides[1]);
-        if is_turned {
+        // Restore the operator's original argument order.
+        let is_commuted = reads_only(node::members::<pg_sys::Node>((*equality).args)[0], &sides[1]);
+        if is_commuted {
             operands.reverse();
         }
         (*copy).args = node::list(operands);
@@ -82,15 +82,15 @@ pub unsafe fn condition(join: *mut pg_sys::JoinExpr) -> *mut pg_sys::Node {
     }
 }
 
-/// Conditions that have to hold together.
+/// Splits a condition into its ANDed parts.
 ///
 /// # Safety
-/// Null, or a condition of the planner's.
+/// `condition` is null, a valid expression tree or a list of such trees.
 pub unsafe fn conjuncts(condition: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> {
     if condition.is_null() {
         return Vec::new();
     }
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
         if let Some(list) = node::cast::<pg_sys::List, _>(condition, Tag::T_List) {
             return node::members(list);
@@ -104,9 +104,9 @@ pub unsafe fn conjuncts(condition: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> 
     }
 }
 
-/// Numbers of the relations in a join tree, joins among them.
+/// Returns the range table indexes in a join tree, including those of the joins.
 unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
-    // SAFETY: a join tree has references and joins.
+    // SAFETY: each node of the join tree is a JoinExpr or a RangeTblRef.
     unsafe {
         match node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
             Some(join) => [relations((*join).larg), relations((*join).rarg), vec![(*join).rtindex]].concat(),
@@ -115,10 +115,10 @@ unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
     }
 }
 
-/// Whether an expression has columns, all of them of these relations, and no sub-select.
+/// Whether an expression has at least one column, only columns of these relations, and no subquery.
 unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bool {
     let mut has_columns = false;
-    // SAFETY: an expression; the tag is checked before the cast.
+    // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     let reads_more = unsafe {
         node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
             Some(var) if (*var).varlevelsup == 0 && relations.contains(&(*var).varno) => {
@@ -133,7 +133,7 @@ unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bool {
     has_columns && !reads_more
 }
 
-/// The operands of an equality between both sides, left and right.
+/// Returns the operands of an equijoin clause, with that of the join's left side first.
 unsafe fn equality(condition: *mut pg_sys::Node, sides: &[Vec<i32>; 2]) -> Option<[*mut pg_sys::Node; 2]> {
     // SAFETY: the tag is checked before the cast.
     unsafe {
@@ -150,9 +150,9 @@ unsafe fn equality(condition: *mut pg_sys::Node, sides: &[Vec<i32>; 2]) -> Optio
     }
 }
 
-/// `CASE WHEN conditions THEN value END`
+/// Builds `CASE WHEN conditions THEN value END`.
 unsafe fn when(conditions: Vec<*mut pg_sys::Node>, value: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: fresh nodes around the caller's expressions.
+    // SAFETY: the input expressions are valid, and each new node has the tag of its type.
     unsafe {
         let branch: *mut pg_sys::CaseWhen = node::make(Tag::T_CaseWhen);
         (*branch).expr = pg_sys::make_ands_explicit(node::list(conditions));

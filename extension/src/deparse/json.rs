@@ -1,4 +1,4 @@
-//! `->` and `->>` of jsonb, by functions of the engine that answer what PostgreSQL does.
+//! Deparses the `jsonb` operators `->` and `->>` to engine functions that have PostgreSQL's semantics.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -8,7 +8,7 @@ use super::{
     template::Template,
 };
 
-/// None if it is another operator.
+/// Returns `None` for any other operator.
 pub fn member(function: pg_sys::Oid, json: &Expr, key: &Expr) -> Option<Shippable<Expr>> {
     let (name, ty) = match function.to_u32() {
         pg_sys::F_JSONB_OBJECT_FIELD => ("coldfront_json_field", ColumnType::Jsonb),
@@ -18,7 +18,7 @@ pub fn member(function: pg_sys::Oid, json: &Expr, key: &Expr) -> Option<Shippabl
         _ => return None,
     };
     let Origin::Constant(..) = key.origin else {
-        return Some(not_shippable("a member of jsonb whose name is not constant"));
+        return Some(not_shippable("a jsonb key or index that is not constant"));
     };
     let sql = Template::format(&format!("{name}({{}}, CAST({{}} AS VARCHAR))"), &[&json.sql, &key.sql]);
     Some(Ok(Expr::computed(sql, ty)))

@@ -1,4 +1,4 @@
-//! Values as engine SQL literals.
+//! Renders datums as engine SQL literals.
 
 use coldfront_core::{
     epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
@@ -12,8 +12,8 @@ use crate::{
     pg::io,
 };
 
-// The lake holds no infinities, and the engine cannot look for one in a table that is partitioned by time, so they are
-// sent as moments beyond all that it holds. PostgreSQL's dates and times begin 4714 BC.
+// The lake stores no infinite dates or timestamps, and the engine cannot search for one in a table that is partitioned
+// by time. They are therefore sent as finite values outside the stored range, which begins in 4714 BC.
 const DAYS_BEFORE_ALL: i64 = -3_000_000;
 const DAYS_AFTER_ALL: i64 = i32::MAX as i64 - 1;
 const MICROS_BEFORE_ALL: i64 = -300_000_000_000_000_000;
@@ -25,12 +25,12 @@ pub const LIMIT_MAX: i64 = 1 << 62;
 /// A longer list is sent as one literal, because the engine binds and optimizes each element of a list separately.
 pub const LIST_MAX: usize = 1000;
 
-/// Renders a value so that the engine sees exactly the value PostgreSQL has; `None` where it cannot.
+/// Renders a value as a literal that the engine reads as the same value. Returns `None` if there is no such literal.
 ///
 /// # Safety
 /// `datum` is a valid, non-null value of the PostgreSQL type that `ty` stands for.
 pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
-    // SAFETY: the caller's promise, arm by arm.
+    // SAFETY: `datum` is a non-null value of type `ty`, and each arm reads it as that type.
     unsafe {
         Some(match ty {
             ColumnType::Bool => if datum.value() & 0xff != 0 { "TRUE" } else { "FALSE" }.to_owned(),
@@ -38,7 +38,7 @@ pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
             ColumnType::Int4 => integer(i64::from(datum.value() as i32)),
             ColumnType::Int8 => integer(datum.value() as i64),
             ColumnType::Float4 => {
-                // The lake has no negative zero, and a Bloom filter would tell it from the other.
+                // Adding zero normalizes -0. The lake never stores it, and a Bloom filter would distinguish it from 0.
                 let value = f32::from_bits(datum.value() as u32) + 0.0;
                 (!value.is_nan()).then(|| format!("CAST({} AS FLOAT)", quote::literal(&format!("{value:e}"))))?
             }
@@ -72,7 +72,7 @@ pub unsafe fn render(ty: ColumnType, datum: Datum) -> Option<String> {
     }
 }
 
-/// A query with one row for each value, which holds all values in one literal. Returns `None` for other types.
+/// Returns a query that unpacks a single literal into one row per value, or `None` if the type is unsupported.
 ///
 /// # Safety
 /// Each datum is a valid value of the PostgreSQL type that `ty` stands for.
@@ -99,7 +99,7 @@ pub unsafe fn as_rows(ty: ColumnType, values: &[Option<Datum>]) -> Option<String
     Some(format!("SELECT {value} FROM (SELECT unnest(from_json_strict({json}, '[\"{element}\"]')) AS v)"))
 }
 
-/// Whether [`render`] gives a date or moment itself, and not one that compares like it.
+/// Whether [`render`] produces the date or timestamp itself rather than a substitute that compares in the same way.
 pub fn is_exact(ty: ColumnType, value: Datum) -> bool {
     match ty {
         ColumnType::Date => !matches!(value.value() as i32, i32::MIN | i32::MAX),
@@ -111,9 +111,9 @@ pub fn is_exact(ty: ColumnType, value: Datum) -> bool {
     }
 }
 
-/// Whether the engine prunes partitions wrongly by a `timestamp` or `timestamptz`. Before 1970 it rounds months and days
-/// towards that year, where partitions go by the month or day that a moment is in; and hours that do not fit 32 bits,
-/// infinity's too, are before all others (DuckDB's iceberg extension 45163a28).
+/// Whether the engine prunes partitions incorrectly for a `timestamp` or `timestamptz` value. Before 1970, it rounds
+/// months and days towards the epoch, whereas Iceberg rounds down. Hour numbers that overflow 32 bits, including that
+/// of infinity, sort before all others (DuckDB's iceberg extension 45163a28).
 pub fn is_misjudged(moment: Datum) -> bool {
     let unix = (moment.value() as i64).saturating_add(EPOCH_MICROS);
     !(0..=LAST_HOUR_MICROS).contains(&unix)

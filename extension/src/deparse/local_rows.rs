@@ -1,12 +1,12 @@
-//! Rows that a statement brings with it: functions in FROM, VALUES, and sub-queries that read no table. PostgreSQL computes them
-//! as an array of rows when the engine is about to begin, and they travel there.
+//! Row sources that read no table: functions in FROM, VALUES lists and subqueries. PostgreSQL evaluates each to an
+//! array of rows when the scan starts, and sends the rows to the engine.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::{
     expression::{Shippable, not_shippable},
-    statement::{Column, Shown, Statement},
+    statement::{Column, ColumnScale, Statement},
     template::{Piece, Template},
 };
 use crate::{
@@ -21,21 +21,21 @@ use crate::{
     },
 };
 
-/// More rows are better where they are.
+/// A source with a higher row estimate is not worth sending.
 const ROWS_MAX: f64 = 1_000_000.0;
 
 impl Statement {
-    /// A function or VALUES in FROM: the entry with this number in the query at `at`.
+    /// Deparses a function or VALUES list in FROM.
     ///
     /// # Safety
-    /// The planner's entry.
-    pub unsafe fn given_entry(
+    /// `entry` is the valid range table entry `index` of the query at level `at`.
+    pub unsafe fn local_entry(
         &mut self,
         entry: *mut pg_sys::RangeTblEntry,
         index: i32,
         at: usize,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: the caller's promise; what is walked belongs to the entry or its query.
+        // SAFETY: `entry` is the valid range table entry `index` of the query at level `at`.
         unsafe {
             let content: *mut pg_sys::List = match (*entry).rtekind {
                 pg_sys::RTEKind::RTE_VALUES => (*entry).values_lists,
@@ -51,37 +51,37 @@ impl Statement {
                 }
                 Step::Into
             });
-            self.given(self.levels[at].query, entry, content.cast(), Some(&used))
+            self.local_rows(self.levels[at].query, entry, content.cast(), Some(&used))
         }
     }
 
-    /// A sub-query that reads no table.
+    /// Deparses a subquery that reads no table.
     ///
     /// # Safety
-    /// A query of the planner.
-    pub unsafe fn given_query(&mut self, query: *mut pg_sys::Query) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: a fresh entry for the caller's query.
-        unsafe { self.given(query, subquery_entry(query), query.cast(), None) }
+    /// `query` is a valid query tree.
+    pub unsafe fn local_query(&mut self, query: *mut pg_sys::Query) -> Shippable<(Template, Vec<Column>)> {
+        // SAFETY: `query` is valid, and the new range table entry wraps it.
+        unsafe { self.local_rows(query, subquery_entry(query), query.cast(), None) }
     }
 
-    /// `used` has the numbers of the columns that are read, or else all are.
-    unsafe fn given(
+    /// Registers a row source as a run-time value. `used` lists the columns that are read; `None` means all.
+    unsafe fn local_rows(
         &mut self,
         query: *mut pg_sys::Query,
         entry: *mut pg_sys::RangeTblEntry,
         content: *mut pg_sys::Node,
         used: Option<&[i16]>,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: the caller's promise; fresh nodes around a copy.
+        // SAFETY: `entry` and its `content` are valid, and the new nodes are built from copies.
         unsafe {
             if reads_anything(content) || pg_sys::contain_volatile_functions(content) {
-                return not_shippable("rows that depend on others, or on a volatile function");
+                return not_shippable("a function or VALUES list that is volatile or depends on other rows");
             }
             if self.shape.is_guarded(query) && may_raise(content) {
                 return not_shippable("a function in a subquery that OR or CASE may skip");
             }
-            if self.rows_given(entry, content) > ROWS_MAX {
-                return not_shippable("a function that returns many rows");
+            if self.estimate_rows(entry, content) > ROWS_MAX {
+                return not_shippable("a function or VALUES list with too many estimated rows");
             }
             let (_, vars) = compat::expand(entry, 1);
             let (mut sent, mut values, mut columns) = (Vec::new(), Vec::new(), Vec::new());
@@ -91,13 +91,13 @@ impl Statement {
                 if is_used {
                     let ty = ty.ok().filter(|ty| is_exact(*ty));
                     let Some(ty) = ty else {
-                        return not_shippable("a type that the engine does not take from rows of the statement");
+                        return not_shippable("an unsupported column type in a function or VALUES list");
                     };
                     sent.push((format!("c{}", (*var).varattno), ty));
                     values.push(node::copy(var).cast::<pg_sys::Node>());
                 }
-                // Nobody asks for the others.
-                columns.push(Column { ty: ty.unwrap_or(ColumnType::Int4), shows: Shown::Same });
+                // Unused columns are never referenced, so any type will do.
+                columns.push(Column { ty: ty.unwrap_or(ColumnType::Int4), display_scale: ColumnScale::Fixed });
             }
             if sent.is_empty() {
                 sent.push(("c0".to_owned(), ColumnType::Bool));
@@ -109,9 +109,9 @@ impl Statement {
         }
     }
 
-    /// Rows that are to be expected of it.
-    unsafe fn rows_given(&self, entry: *mut pg_sys::RangeTblEntry, content: *mut pg_sys::Node) -> f64 {
-        // SAFETY: the caller's entry and what it consists of; tags are checked before the casts.
+    /// Estimates the number of rows in a source.
+    unsafe fn estimate_rows(&self, entry: *mut pg_sys::RangeTblEntry, content: *mut pg_sys::Node) -> f64 {
+        // SAFETY: `entry` and its `content` are valid. Each cast follows a check of the node tag.
         unsafe {
             if (*entry).rtekind == pg_sys::RTEKind::RTE_VALUES {
                 return node::members::<pg_sys::List>((*entry).values_lists).len() as f64;
@@ -130,15 +130,15 @@ impl Statement {
     }
 }
 
-/// Sends the rows of an array, and returns a query that has them.
+/// Sends an array of rows to the engine, and returns a query that reads them.
 ///
 /// # Safety
-/// An array of rows with these columns.
+/// `rows` is a non-null array of records whose fields match `columns`.
 pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Result<String> {
     let target =
         |(attribute, (name, ty)): (i16, &(String, ColumnType))| Target { attribute, ty: *ty, name: name.clone() };
     let mut batches = RowBatches::new((1..).zip(columns).map(target).collect(), false);
-    // SAFETY: the caller's promise.
+    // SAFETY: `rows` is a non-null array of records whose fields match `columns`.
     unsafe {
         for row in io::array_elements(rows).into_iter().flatten() {
             batches.add_values(|attribute| io::column_of_row(row, attribute))?;
@@ -153,9 +153,9 @@ fn is_exact(ty: ColumnType) -> bool {
     matches!(ty, Bool | Int2 | Int4 | Int8 | Uuid | Text | Bytea | Date | Timestamp | Timestamptz)
 }
 
-/// Whether something in it comes from elsewhere: a table, a query around it, or another node of the plan.
+/// Whether a tree depends on a table, an outer query or another plan node.
 unsafe fn reads_anything(content: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's nodes; tags are checked before the casts.
+    // SAFETY: `content` is a valid tree. Each cast follows a check of the node tag.
     unsafe {
         node::walk(content, &mut |found, queries| {
             let is_outside = match (*found).type_ {
@@ -180,9 +180,9 @@ unsafe fn reads_anything(content: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// `ARRAY(SELECT ROW(columns) FROM entry)`
+/// Builds `ARRAY(SELECT ROW(columns) FROM entry)`.
 unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
-    // SAFETY: fresh nodes around a copy of the planner's entry.
+    // SAFETY: `entry` is valid, and only its copy and new nodes are modified.
     unsafe {
         let entry = node::copy(entry);
         (*entry).lateral = false;

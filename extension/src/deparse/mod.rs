@@ -1,7 +1,7 @@
 //! Decides what is shippable to the engine, and translates it to engine SQL.
 //!
 //! [`statement`] resolves names. [`translate`], [`compare`], [`functions`], [`aggregate`], [`window`] and [`grouping`]
-//! hold the allowlist of expressions, and [`shape`] and [`correlation`] that of query shapes. [`sources`] and [`query`]
+//! hold the whitelist of expressions, and [`shape`] and [`correlation`] that of query shapes. [`sources`] and [`query`]
 //! write subqueries. [`local_rows`] and [`heap`] handle rows that PostgreSQL sends along with a query. [`table_scan`]
 //! translates the conditions of a foreign scan. The result is a [`template`], which the executor fills with values.
 

@@ -1,7 +1,8 @@
-//! Decimals. PostgreSQL's grow with what they hold; the engine's have up to 38 digits, fixed by the type of each expression.
+//! Deparses `numeric` arithmetic. PostgreSQL's numerics grow as needed, whereas the engine's decimals have a fixed
+//! precision of at most 38 digits, which depends on the type of the expression.
 //!
-//! The engine keeps products and sums of short decimals (18 digits) short, six times as fast as long ones, and fails where
-//! one does not fit. What it fails at is computed again with long ones: [`When::Wide`].
+//! The engine computes sums and products of short decimals (up to 18 digits) as short decimals. That is six times
+//! faster than using wide ones, but can overflow. The statement is then retried with wide decimals ([`When::Wide`]).
 
 use coldfront_core::{quote, types::ColumnType};
 
@@ -20,12 +21,12 @@ fn digits(number: &Expr) -> (u8, u8) {
     }
 }
 
-/// Decimals of a type, none for what is no numeric.
+/// Returns the scale of a `numeric` type, and zero for other types.
 pub fn scale(ty: ColumnType) -> u8 {
     if let ColumnType::Numeric { scale, .. } = ty { scale as u8 } else { 0 }
 }
 
-/// The type that has the values of both; `None` if there is none.
+/// Returns a type that can hold all values of both types, if there is one.
 pub fn wider(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
     let (ColumnType::Numeric { precision: a, .. }, ColumnType::Numeric { precision: b, .. }) = (one, other) else {
         return (one == other).then_some(one);
@@ -39,7 +40,7 @@ fn numeric(precision: u8, scale: u8) -> ColumnType {
     ColumnType::Numeric { precision, scale: scale as i8 }
 }
 
-/// A constant as PostgreSQL writes it.
+/// Deparses a `numeric` constant from its text form.
 pub fn constant(text: &str, value: pgrx::pg_sys::Datum) -> Shippable<Expr> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
@@ -54,13 +55,13 @@ pub fn constant(text: &str, value: pgrx::pg_sys::Datum) -> Shippable<Expr> {
         sql: Template::text(&sql),
         ty: numeric(precision, scale),
         origin: Origin::Constant(text.to_owned(), value),
-        is_loose: false,
+        needs_cast: false,
         decimals: Decimals::Fixed,
     })
 }
 
-/// Long where the statement is computed again.
-fn lengthened(number: Expr) -> Expr {
+/// Adds a cast to a wide decimal, which takes effect only in the retry after an overflow.
+fn widened_on_retry(number: Expr) -> Expr {
     let (_, scale) = digits(&number);
     let mut sql = Template::when(When::Wide, "CAST(");
     sql.append(number.sql);
@@ -68,7 +69,7 @@ fn lengthened(number: Expr) -> Expr {
     Expr { sql, ty: numeric(SHORT + 1, scale), ..number }
 }
 
-/// `+` and `-`.
+/// Deparses `+` and `-`.
 pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
     let width = |left: &Expr, right: &Expr| {
         let ((lw, ls), (rw, rs)) = (digits(left), digits(right));
@@ -77,11 +78,11 @@ pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
     let (mut left, right) = (left.firm(), right.firm());
     let (needed, longest, _) = width(&left, &right);
     if needed > SHORT && longest <= SHORT {
-        left = lengthened(left);
+        left = widened_on_retry(left);
     }
     let (needed, _, scale) = width(&left, &right);
-    let exactly = if operator == "+" { "coldfront_sum({}, {})" } else { "coldfront_difference({}, {})" };
-    let decimals = combined(&left, &right, "greatest({}, {})", exactly);
+    let text_pattern = if operator == "+" { "coldfront_sum({}, {})" } else { "coldfront_difference({}, {})" };
+    let decimals = combined(&left, &right, "greatest({}, {})", text_pattern);
     let sql = Template::format(&format!("({{}} {operator} {{}})"), &[&left.sql, &right.sql]);
     Expr { decimals, ..Expr::computed(sql, numeric(needed.min(LONG), scale)) }
 }
@@ -91,35 +92,36 @@ pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
     let ((lw, ls), (rw, rs)) = (digits(&left), digits(&right));
     let scale = ls + rs;
     if scale > LONG {
-        return not_shippable("a product with more than 38 decimals");
+        return not_shippable("a product with a scale above 38");
     }
     if lw + rw > SHORT && lw.max(rw) <= SHORT && scale < SHORT {
-        left = lengthened(left);
+        left = widened_on_retry(left);
     }
     let decimals = combined(&left, &right, "({} + {})", "coldfront_product({}, {})");
     let sql = Template::format("({} * {})", &[&left.sql, &right.sql]);
     Ok(Expr { decimals, ..Expr::computed(sql, numeric((digits(&left).0 + rw).min(LONG), scale)) })
 }
 
-/// An expression for the decimals of a result from those of both sides, or for the result as text from both as texts.
-fn combined(left: &Expr, right: &Expr, how: &str, exactly: &str) -> Decimals {
+/// Derives the display scale of a binary operation. The pattern `scale_pattern` combines the scales of the operands, and
+/// `text_pattern` computes the result from their text forms.
+fn combined(left: &Expr, right: &Expr, scale_pattern: &str, text_pattern: &str) -> Decimals {
     match (&left.decimals, &right.decimals) {
         (Decimals::Fixed, Decimals::Fixed) => Decimals::Fixed,
         (Decimals::Written { .. }, _) | (_, Decimals::Written { .. }) => match (as_text(left), as_text(right)) {
             (Some(one), Some(other)) => Decimals::Written {
-                text: Template::format(exactly, &[&one, &other]),
+                text: Template::format(text_pattern, &[&one, &other]),
                 is_close: left.is_close() && right.is_close(),
             },
             _ => Decimals::Unknown,
         },
         _ => match (decimals(left), decimals(right)) {
-            (Some(left), Some(right)) => Decimals::ByRow(Template::format(how, &[&left, &right])),
+            (Some(left), Some(right)) => Decimals::ByRow(Template::format(scale_pattern, &[&left, &right])),
             _ => Decimals::Unknown,
         },
     }
 }
 
-/// A number as PostgreSQL shows it.
+/// Returns an expression that formats a number as PostgreSQL does.
 pub fn as_text(number: &Expr) -> Option<Template> {
     match (&number.decimals, number.ty) {
         (Decimals::Written { text, .. }, _) => Some(text.clone()),
@@ -129,7 +131,7 @@ pub fn as_text(number: &Expr) -> Option<Template> {
         (Decimals::ByRow(decimals), ColumnType::Numeric { scale: 1.., .. }) => {
             let text = Template::format("CAST({} AS VARCHAR)", &[&number.clone().firm().sql]);
             let more = Template::format(&format!("({{}} - {})", scale(number.ty)), &[decimals]);
-            // A point at the end goes, too.
+            // A trailing decimal point is removed too.
             let pattern = "CASE WHEN {} >= 0 THEN {} || repeat('0', {}) ELSE rtrim(left({}, {}), '.') END";
             Some(Template::format(pattern, &[&more, &text, &more, &text, &more]))
         }
@@ -137,7 +139,7 @@ pub fn as_text(number: &Expr) -> Option<Template> {
     }
 }
 
-/// A text that is ordered like the number among others.
+/// Returns a string expression that sorts in numeric order.
 pub fn order_key(number: &Expr) -> Shippable<Template> {
     match (&number.decimals, &number.origin, number.ty) {
         (_, Origin::Null, _) => Ok(Template::text("NULL")),
@@ -145,18 +147,18 @@ pub fn order_key(number: &Expr) -> Shippable<Template> {
         (.., ColumnType::Numeric { .. }) => {
             Ok(Template::format("coldfront_order(CAST({} AS VARCHAR))", &[&number.clone().firm().sql]))
         }
-        _ => not_shippable("a quotient beside another type"),
+        _ => not_shippable("a comparison of a quotient with a type other than numeric"),
     }
 }
 
-/// What two numbers are compared by if the engine's decimals do not tell them apart.
+/// Returns exact comparison keys for two numbers if the engine's decimals might not distinguish them.
 pub fn exact_keys(left: &Expr, right: &Expr) -> Option<Shippable<[Template; 2]>> {
-    let is_written = |number: &Expr| matches!(number.decimals, Decimals::Written { .. });
-    let is_told_apart = left.is_close() && right.is_close() && !(is_written(left) && is_written(right));
-    (!is_told_apart).then(|| Ok([order_key(left)?, order_key(right)?]))
+    let is_text = |number: &Expr| matches!(number.decimals, Decimals::Written { .. });
+    let is_distinguishable = left.is_close() && right.is_close() && !(is_text(left) && is_text(right));
+    (!is_distinguishable).then(|| Ok([order_key(left)?, order_key(right)?]))
 }
 
-/// The decimals of a value as an expression of the engine.
+/// Returns an engine expression for the display scale of a value.
 pub fn decimals(number: &Expr) -> Option<Template> {
     match &number.decimals {
         Decimals::Fixed => Some(Template::text(&digits(number).1.to_string())),
@@ -165,15 +167,15 @@ pub fn decimals(number: &Expr) -> Option<Template> {
     }
 }
 
-/// Digits before and after the point that it takes for all of these numbers.
-fn reach<'a>(numbers: impl Iterator<Item = &'a Expr>) -> (u8, u8) {
+/// Returns the numbers of integer and fractional digits that are needed to hold all these numbers.
+fn required_digits<'a>(numbers: impl Iterator<Item = &'a Expr>) -> (u8, u8) {
     numbers.map(digits).fold((0, 0), |(whole, scale), (width, own)| (whole.max(width - own), scale.max(own)))
 }
 
-/// Brings numbers that are compared, or are alternatives, to types that have a common one, which the engine would round to
-/// otherwise. Numbers of other types stay as they are.
+/// Casts numbers to their largest scale if their common type would exceed 38 digits, because the engine would otherwise
+/// round them. In all other cases they are unchanged.
 pub fn aligned(numbers: Vec<Expr>) -> Vec<Expr> {
-    let (whole, scale) = reach(numbers.iter());
+    let (whole, scale) = required_digits(numbers.iter());
     if whole + scale <= LONG {
         return numbers;
     }
@@ -184,9 +186,9 @@ pub fn aligned(numbers: Vec<Expr>) -> Vec<Expr> {
     numbers.into_iter().map(cast).collect()
 }
 
-/// The same for numbers that are only compared: where one does not fit the common type, by texts.
+/// Like [`aligned`], for numbers that are only compared. If the cast overflows, the retry compares string sort keys.
 pub fn comparable(numbers: Vec<Expr>) -> Vec<Expr> {
-    let (whole, scale) = reach(numbers.iter());
+    let (whole, scale) = required_digits(numbers.iter());
     if whole + scale <= LONG {
         return numbers;
     }
@@ -201,46 +203,46 @@ pub fn comparable(numbers: Vec<Expr>) -> Vec<Expr> {
     numbers.into_iter().map(by_text).collect()
 }
 
-/// Whether the engine compares two values exactly as they are.
+/// Whether the engine compares two values exactly without a cast.
 pub fn have_common_type(left: &Expr, right: &Expr) -> bool {
     let are_numbers = [left, right].into_iter().all(|value| matches!(value.ty, ColumnType::Numeric { .. }));
-    let (whole, scale) = reach([left, right].into_iter());
+    let (whole, scale) = required_digits([left, right].into_iter());
     left.is_close() && right.is_close() && (!are_numbers || whole + scale <= LONG)
 }
 
-/// Type of what is one of these numbers, which were [`aligned`], and whether all show the same decimals.
+/// Returns the common type of [`aligned`] numbers, and whether they all have the same display scale.
 pub fn common(numbers: &[Expr]) -> (ColumnType, bool) {
-    let (whole, scale) = reach(numbers.iter());
+    let (whole, scale) = required_digits(numbers.iter());
     let is_uniform =
         |n: &Expr| matches!(n.origin, Origin::Null) || (matches!(n.decimals, Decimals::Fixed) && digits(n).1 == scale);
     (numeric((whole + scale).min(LONG), scale), numbers.iter().all(is_uniform))
 }
 
-/// Type of a sum over rows.
+/// Returns the result type of the `sum` aggregate.
 pub fn total(number: &Expr) -> ColumnType {
     numeric(LONG, digits(number).1)
 }
 
-/// `round(number, decimals)`; both sides round halves away from zero.
+/// Deparses `round(number, decimals)`. PostgreSQL and the engine both round ties away from zero.
 pub fn rounded(number: &Expr, decimals: &Expr) -> Shippable<Expr> {
     let number = number.clone().firm();
     let (precision, scale) = digits(&number);
     let Origin::Constant(_, value) = decimals.origin else {
-        return not_shippable("round to a number of digits of the row's");
+        return not_shippable("round with a scale that is not constant");
     };
     match u8::try_from(value.value() as i32) {
-        // One more digit before the point: 9.9 becomes 10.
+        // Rounding can add an integer digit: 9.9 becomes 10.
         Ok(to) if to <= LONG && u32::from(precision - scale) + 1 + u32::from(to) <= u32::from(LONG) => {
             let ty = numeric(precision - scale + 1 + to, to);
             let sql = Template::format(&format!("CAST(round({{}}, {to}) AS {})", ty.storage_type()), &[&number.sql]);
             Ok(Expr::computed(sql, ty))
         }
-        _ => not_shippable("round to so many digits"),
+        _ => not_shippable("round with a negative scale or a result of more than 38 digits"),
     }
 }
 
-/// An integer as a numeric.
-pub fn of_integer(integer: &Expr) -> Expr {
+/// Casts an integer to `numeric`.
+pub fn from_integer(integer: &Expr) -> Expr {
     let precision = match integer.ty {
         ColumnType::Int2 => 5,
         ColumnType::Int4 => 10,
@@ -252,8 +254,8 @@ pub fn of_integer(integer: &Expr) -> Expr {
     )
 }
 
-/// `floor` and `ceil`.
-pub fn whole(function: &str, number: &Expr) -> Shippable<Expr> {
+/// Deparses `floor` and `ceil`.
+pub fn floor_or_ceil(function: &str, number: &Expr) -> Shippable<Expr> {
     let (precision, scale) = digits(number);
     match number.decimals {
         Decimals::Fixed if precision < LONG => {
@@ -261,6 +263,6 @@ pub fn whole(function: &str, number: &Expr) -> Shippable<Expr> {
             let sql = format!("CAST({function}({{}}) AS {})", ty.storage_type());
             Ok(Expr::computed(Template::format(&sql, &[&number.sql]), ty))
         }
-        _ => not_shippable(format!("{function} of such a number")),
+        _ => not_shippable(format!("{function} of a numeric value with 38 digits or a varying scale")),
     }
 }

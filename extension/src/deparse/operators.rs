@@ -1,35 +1,37 @@
-//! The whitelist: which operators the engine may evaluate, and under which condition.
+//! The whitelist of comparison operators, with the conditions under which each is shippable.
 //!
-//! An entry is here because the engine's answer was proven equal to PostgreSQL's on all values the lake can hold
-//! (`tests/twin/`, `ship-operators.sql` above all). Whatever is not here runs in PostgreSQL.
+//! Each entry has been tested to match PostgreSQL across the values that the lake can store (`tests/twin/`, especially
+//! `ship-operators.sql`). PostgreSQL evaluates all other comparisons.
 
 use std::{cell::OnceCell, collections::HashMap, ffi::CString};
 
 use pgrx::pg_sys;
 
-/// A comparison or match that the engine knows.
+/// A shippable comparison or pattern match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operator {
-    /// The engine's spelling.
+    /// The operator in the engine's SQL.
     pub symbol: &'static str,
     pub condition: Condition,
 }
 
-/// What has to hold beyond the operand types.
+/// What an operator requires in addition to its operand types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     Always,
-    /// Equality of text: the collation is deterministic.
+    /// String equality needs a deterministic collation.
     Deterministic,
-    /// Equality of `char(n)`: the same, without padding.
+    /// `char(n)` equality needs a deterministic collation, and ignores padding.
     Padded,
-    /// Order of text: the collation orders by bytes.
+    /// String ordering needs a bytewise collation.
     Bytewise,
-    /// LIKE: deterministic, and a constant pattern without backslash, which only PostgreSQL takes for an escape.
+    /// LIKE needs a deterministic collation and a constant pattern without backslashes, which only PostgreSQL treats as
+    /// escapes.
     Pattern,
-    /// Floats: column against finite constant, and NaN, which file statistics leave out, asked for by name.
+    /// A floating-point column must be compared with a finite constant. NaN is tested explicitly, because file
+    /// statistics omit it.
     Float,
-    /// Numerics: column against constant, so that both fit one decimal type.
+    /// A `numeric` column must be compared with a constant, and both must fit one decimal type.
     Numeric,
 }
 
@@ -40,7 +42,7 @@ thread_local! {
     static TABLE: OnceCell<HashMap<u32, Operator>> = const { OnceCell::new() };
 }
 
-/// The engine's operator for the function behind a PostgreSQL operator.
+/// Looks up the engine's operator by the function that implements a PostgreSQL operator.
 pub fn operator(function: pg_sys::Oid) -> Option<Operator> {
     TABLE.with(|table| table.get_or_init(build).get(&function.to_u32()).copied())
 }
@@ -78,7 +80,7 @@ fn build() -> HashMap<u32, Operator> {
     ] {
         add(name, symbol, condition);
     }
-    // timestamp and timestamptz have one C function, by whose name only one of them would be found.
+    // timestamp and timestamptz share their C functions, so a lookup by name would find only one of the two.
     for (function, symbol) in [
         (pg_sys::F_TIMESTAMP_EQ, "="),
         (pg_sys::F_TIMESTAMP_NE, "<>"),
@@ -98,10 +100,10 @@ fn build() -> HashMap<u32, Operator> {
     table
 }
 
-/// OID of a built-in function, which is the OID of its `pg_proc` row.
+/// Returns the `pg_proc` OID of a built-in function.
 fn builtin(name: &str) -> Option<u32> {
     let name = CString::new(name).ok()?;
-    // SAFETY: a valid C string; the function searches a static table.
+    // SAFETY: `name` is a valid C string, and the function only searches a static table.
     let function = unsafe { pg_sys::fmgr_internal_function(name.as_ptr()) };
     (function != pg_sys::InvalidOid).then(|| function.to_u32())
 }

@@ -1,4 +1,4 @@
-//! A query inside of the statement: FROM, WHERE, GROUP BY, and all of it for sub-queries.
+//! Deparses the clauses of a query, complete subqueries and set operations.
 
 use coldfront_core::types::ColumnType;
 use pgrx::{is_a, pg_sys};
@@ -8,29 +8,29 @@ use super::{
     correlation,
     expression::{Decimals, Expr, Shippable, TOO_LONG, not_shippable},
     functions, inspect, literal, number,
-    sources::refuse_entry,
-    statement::{Column, Shown, Source, Statement},
+    sources::check_entry,
+    statement::{Column, ColumnScale, Source, Statement},
     template::{Piece, Template},
 };
 use crate::pg::node;
 
-/// The engine applies the keys of a join, and the bound of a top-N sort, to the scans below LIMIT and below grouping sets, which
-/// changes their result. It does not look below a window function.
+/// The engine applies the keys of a join, and the bound of a top-N sort, to the scans below LIMIT and below grouping
+/// sets, which changes their result. It does not look below a window function.
 const FENCE: &str = "SELECT * FROM ({}) AS f QUALIFY row_number() OVER () > 0";
 
 impl Statement {
-    /// FROM, WHERE, GROUP BY and HAVING of the query at `at`, whose WITH clause was read.
+    /// Deparses FROM, WHERE, GROUP BY and HAVING. The query's WITH clause must have been deparsed already.
     ///
     /// # Safety
-    /// The query is the planner's.
+    /// The query at level `at` is a valid query tree.
     pub unsafe fn body(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: valid nodes of the query.
+        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
         unsafe {
             let query = self.levels[at].query;
             let mut sql = Template::default();
             for (i, item) in node::members::<pg_sys::Node>((*(*query).jointree).fromlist).into_iter().enumerate() {
                 sql.push(if i == 0 { " FROM " } else { ", " });
-                let item = self.source_of(item, at)?;
+                let item = self.join_item(item, at)?;
                 sql.append(item);
             }
             if !(*(*query).jointree).quals.is_null() {
@@ -49,42 +49,44 @@ impl Statement {
         }
     }
 
-    /// A term of ORDER BY.
+    /// Deparses one ORDER BY item. `key` is its expression or a reference to it.
     ///
     /// # Safety
-    /// A clause of the query at `at`; `key` is its expression, or stands for it.
+    /// `clause` is a valid sort clause of the query at level `at`.
     pub unsafe fn order(&self, clause: *mut pg_sys::SortGroupClause, at: usize, key: Expr) -> Shippable<Template> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `clause` is a valid sort clause of the query at level `at`.
         unsafe {
             let entry = pg_sys::get_sortgroupclause_tle(clause, (*self.levels[at].query).targetList);
             let expression: *mut pg_sys::Node = (*entry).expr.cast();
             if !functions::is_orderable(key.ty, pg_sys::exprCollation(expression)) {
-                return not_shippable("the order of texts, which is the database's and not that of bytes");
+                return not_shippable("ORDER BY on an unsupported type, or with a collation that is not bytewise");
             }
             let flags = (pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR) as i32;
             let operators = pg_sys::lookup_type_cache(pg_sys::exprType(expression), flags);
             let direction = match (*clause).sortop {
                 operator if operator == (*operators).lt_opr => "ASC",
                 operator if operator == (*operators).gt_opr => "DESC",
-                _ => return not_shippable("ORDER BY with an operator of its own"),
+                _ => return not_shippable("ORDER BY with a non-default sort operator"),
             };
             let nulls = if (*clause).nulls_first { "FIRST" } else { "LAST" };
             if let Decimals::Written { .. } = key.decimals {
                 return Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&number::order_key(&key)?]));
             }
-            // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would then return
-            // NULLs in place of the filtered rows, and they would sort first. DISTINCT reads all its input before the sort begins.
+            // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would
+            // then return NULLs in place of the filtered rows, and they would sort first. DISTINCT reads all its input
+            // before the sort begins.
             if (*clause).nulls_first && self.has_outer_join && (*self.levels[at].query).distinctClause.is_null() {
                 return Ok(Template::format(&format!("coalesce({{}}, NULL) {direction} NULLS FIRST"), &[&key.sql]));
             }
-            Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&key.pruning_rightly().sql]))
+            Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&key.with_safe_pruning().sql]))
         }
     }
 
-    /// ` LIMIT n`, where `n` includes the rows that OFFSET passes over, or ` LIMIT n OFFSET m`.
+    /// Returns ` LIMIT n OFFSET m` if `with_offset` is set. Otherwise returns ` LIMIT n`, where `n` includes the rows
+    /// that OFFSET skips.
     ///
     /// # Safety
-    /// A query of the statement.
+    /// `query` is a valid query tree.
     pub unsafe fn limit(&mut self, query: *mut pg_sys::Query, with_offset: bool) -> Shippable<Template> {
         // SAFETY: the query is valid, and each of the two expressions is null or has type bigint.
         let (count, offset) = unsafe {
@@ -110,7 +112,7 @@ impl Statement {
             Some(None) => {}
             Some(Some(rows @ 0..literal::LIMIT_MAX)) => sql.push(&format!(" OFFSET {rows}")),
             Some(Some(_)) => return not_shippable("an OFFSET that is out of range"),
-            None => return not_shippable("OFFSET in a sub-query, known when the statement runs"),
+            None => return not_shippable("a non-constant OFFSET in a subquery"),
         }
         Ok(sql)
     }
@@ -125,12 +127,13 @@ impl Statement {
         })
     }
 
-    /// The WITH clause of a query: `WITH q1 AS (…), q2 AS (…) `.
+    /// Deparses the WITH clause as `WITH q1 AS (…), q2 AS (…) `.
     ///
     /// # Safety
-    /// The query at `at` is the planner's.
+    /// The query at level `at` is a valid query tree.
     pub unsafe fn with_clause(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: valid nodes; the tag is checked before the cast.
+        // SAFETY: the query is valid, and `cteList` holds CommonTableExpr nodes. Each cast follows a check of the node
+        // tag.
         unsafe {
             let query = self.levels[at].query;
             let mut sql = Template::default();
@@ -139,7 +142,7 @@ impl Statement {
             }
             for entry in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
                 let Some(inner) = node::cast::<pg_sys::Query, _>((*entry).ctequery, pg_sys::NodeTag::T_Query) else {
-                    return not_shippable("WITH of something that is no query");
+                    return not_shippable("a WITH item that is not a query");
                 };
                 if !self.shape.is_used(inner) {
                     continue;
@@ -165,24 +168,23 @@ impl Statement {
         }
     }
 
-    /// A whole query, whose columns are called `c1`, `c2`, …. Behind them stand the decimals of those that have other ones in
-    /// each row, if `with_decimals`.
+    /// Deparses a complete subquery with the output columns `c1`, `c2` and so on. If `with_scales` is set, extra
+    /// columns follow for the numerics whose display scale varies by row.
     ///
     /// # Safety
-    /// A query of the planner.
+    /// `query` is a valid query tree.
     pub unsafe fn sub_query(
         &mut self,
         query: *mut pg_sys::Query,
         parent: Option<usize>,
-        with_decimals: bool,
+        with_scales: bool,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // The engine may compute a sub-query for rows that a CASE around it leaves out.
-        let results = std::mem::take(&mut self.results);
-        // SAFETY: the caller's promise.
-        let written = unsafe {
-            self.select(query, parent, with_decimals).or_else(|why| self.given_query(query).map_err(|_| why))
-        };
-        self.results = results;
+        // The engine may evaluate a subquery even for rows that an enclosing CASE excludes.
+        let case_depth = std::mem::take(&mut self.case_depth);
+        // SAFETY: `query` is a valid query tree.
+        let written =
+            unsafe { self.select(query, parent, with_scales).or_else(|why| self.local_query(query).map_err(|_| why)) };
+        self.case_depth = case_depth;
         written
     }
 
@@ -190,9 +192,9 @@ impl Statement {
         &mut self,
         query: *mut pg_sys::Query,
         parent: Option<usize>,
-        with_decimals: bool,
+        with_scales: bool,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: valid nodes of the query.
+        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
         unsafe {
             refuse_query(query)?;
             let at = self.enter(query, parent);
@@ -204,7 +206,7 @@ impl Statement {
             let is_distinct = !(*query).distinctClause.is_null() && !(*query).hasDistinctOn;
             sql.push(if is_distinct { "SELECT DISTINCT " } else { "SELECT " });
             let mut columns = Vec::new();
-            let mut beside = Template::default();
+            let mut extra_columns = Template::default();
             for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
                 if (*entry).resjunk {
                     continue;
@@ -214,29 +216,29 @@ impl Statement {
                 let is_comparable =
                     is_uniform && functions::is_groupable(value.ty, pg_sys::exprCollation((*entry).expr.cast()));
                 if is_distinct && !is_comparable {
-                    return not_shippable("DISTINCT of this type");
+                    return not_shippable("DISTINCT on an unsupported type or collation");
                 }
                 sql.push(if columns.is_empty() { "" } else { ", " });
                 sql.append(value.sql);
-                let shows = match &value.decimals {
-                    Decimals::Fixed => Shown::Same,
-                    Decimals::ByRow(decimals) if with_decimals => {
+                let display_scale = match &value.decimals {
+                    Decimals::Fixed => ColumnScale::Fixed,
+                    Decimals::ByRow(decimals) if with_scales => {
                         let column = columns.len() + 1;
-                        beside.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
-                        Shown::Beside
+                        extra_columns.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
+                        ColumnScale::ByRow
                     }
-                    Decimals::Written { text, is_close } if with_decimals => {
+                    Decimals::Written { text, is_close } if with_scales => {
                         let column = columns.len() + 1;
-                        beside.append(Template::format(&format!(", {{}} AS c{column}t"), &[text]));
-                        Shown::Written { is_close: *is_close }
+                        extra_columns.append(Template::format(&format!(", {{}} AS c{column}t"), &[text]));
+                        ColumnScale::Written { is_close: *is_close }
                     }
                     Decimals::Written { is_close: false, .. } => return not_shippable(TOO_LONG),
-                    _ => Shown::Unknown,
+                    _ => ColumnScale::Unknown,
                 };
-                columns.push(Column { ty: value.ty, shows });
+                columns.push(Column { ty: value.ty, display_scale });
                 sql.push(&format!(" AS c{}", columns.len()));
             }
-            sql.append(beside);
+            sql.append(extra_columns);
             if columns.is_empty() {
                 sql.push("TRUE AS c1");
             }
@@ -254,12 +256,13 @@ impl Statement {
         }
     }
 
-    /// The result of UNION and its kin as FROM clause.
+    /// Deparses UNION, INTERSECT and EXCEPT as a FROM clause. The target list refers to the leftmost branch.
     ///
     /// # Safety
-    /// The query at `at` has set operations.
+    /// The query at level `at` is valid and has set operations.
     pub unsafe fn set_operations(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: the target list refers to the leftmost query.
+        // SAFETY: a set operation tree consists of SetOperationStmt nodes, with RangeTblRefs to subqueries as its
+        // leaves.
         unsafe {
             let query = self.levels[at].query;
             let (sql, columns) = self.set_operation((*query).setOperations, at)?;
@@ -277,12 +280,13 @@ impl Statement {
     }
 
     unsafe fn set_operation(&mut self, item: *mut pg_sys::Node, at: usize) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: a tree of operations with queries as leaves.
+        // SAFETY: a set operation tree consists of SetOperationStmt nodes, with RangeTblRefs to subqueries as its
+        // leaves.
         unsafe {
             if is_a(item, pg_sys::NodeTag::T_RangeTblRef) {
                 let index = (*item.cast::<pg_sys::RangeTblRef>()).rtindex - 1;
                 let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index).cast::<pg_sys::RangeTblEntry>();
-                refuse_entry(entry)?;
+                check_entry(entry)?;
                 return self.sub_query((*entry).subquery, Some(at), true);
             }
             let operation = item.cast::<pg_sys::SetOperationStmt>();
@@ -296,27 +300,28 @@ impl Statement {
             // INTERSECT ALL and EXCEPT ALL compare rows; only UNION ALL does not.
             let is_append = (*operation).all && (*operation).op == pg_sys::SetOperation::SETOP_UNION;
             let (left, right) = match is_append {
-                true => (beside_each(left, &columns, &others), beside_each(right, &others, &columns)),
+                true => (with_scale_columns(left, &columns, &others), with_scale_columns(right, &others, &columns)),
                 false => (left, right),
             };
             let collations = node::oids((*operation).colCollations);
             let types = node::oids((*operation).colTypes);
             for (i, (column, other)) in columns.iter_mut().zip(&others).enumerate() {
-                let shows = shown(column, other);
-                let is_long = |column: &Column| matches!(column.shows, Shown::Written { is_close: false });
-                if shows == Shown::Unknown && (is_long(column) || is_long(other)) {
+                let display_scale = combined_scale(column, other);
+                let is_long =
+                    |column: &Column| matches!(column.display_scale, ColumnScale::Written { is_close: false });
+                if display_scale == ColumnScale::Unknown && (is_long(column) || is_long(other)) {
                     return not_shippable(TOO_LONG);
                 }
-                // Of equal numbers with other decimals, either may be left.
-                let is_same = is_append || shows == Shown::Same;
+                // If equal numbers have different scales, duplicate elimination could keep either one.
+                let is_same = is_append || display_scale == ColumnScale::Fixed;
                 let ty = number::wider(column.ty, other.ty).filter(|_| is_same);
                 let Some(ty) = ty else { return not_shippable(format!("{word} of columns with different types")) };
-                *column = Column { ty, shows };
+                *column = Column { ty, display_scale };
                 if !is_of_type(column, types[i]) {
                     return not_shippable(format!("{word} of columns with different types"));
                 }
                 if !is_append && !functions::is_groupable(column.ty, collations[i]) {
-                    return not_shippable(format!("{word} of this type"));
+                    return not_shippable(format!("{word} on an unsupported type or collation"));
                 }
             }
             let all = if (*operation).all { " ALL" } else { "" };
@@ -325,35 +330,37 @@ impl Statement {
     }
 }
 
-/// How many decimals a column shows that has the rows of two.
-fn shown(one: &Column, other: &Column) -> Shown {
-    match (one.shows, other.shows) {
-        (Shown::Unknown, _) | (_, Shown::Unknown) => Shown::Unknown,
-        (Shown::Written { is_close: one }, Shown::Written { is_close: other }) => {
-            Shown::Written { is_close: one && other }
+/// Returns the display scale of a column that combines two branches of a set operation.
+fn combined_scale(one: &Column, other: &Column) -> ColumnScale {
+    match (one.display_scale, other.display_scale) {
+        (ColumnScale::Unknown, _) | (_, ColumnScale::Unknown) => ColumnScale::Unknown,
+        (ColumnScale::Written { is_close: one }, ColumnScale::Written { is_close: other }) => {
+            ColumnScale::Written { is_close: one && other }
         }
-        (Shown::Written { is_close }, Shown::Same) | (Shown::Same, Shown::Written { is_close }) => {
-            Shown::Written { is_close }
+        (ColumnScale::Written { is_close }, ColumnScale::Fixed)
+        | (ColumnScale::Fixed, ColumnScale::Written { is_close }) => ColumnScale::Written { is_close },
+        (ColumnScale::Written { .. }, _) | (_, ColumnScale::Written { .. }) => ColumnScale::Unknown,
+        (ColumnScale::Fixed, ColumnScale::Fixed) if number::scale(one.ty) == number::scale(other.ty) => {
+            ColumnScale::Fixed
         }
-        (Shown::Written { .. }, _) | (_, Shown::Written { .. }) => Shown::Unknown,
-        (Shown::Same, Shown::Same) if number::scale(one.ty) == number::scale(other.ty) => Shown::Same,
-        _ => Shown::Beside,
+        _ => ColumnScale::ByRow,
     }
 }
 
-/// A branch of UNION ALL with what the union shows of each column beside it.
-fn beside_each(branch: Template, columns: &[Column], others: &[Column]) -> Template {
+/// Gives a UNION ALL branch exactly the extra scale and text columns that the union needs.
+fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -> Template {
     let mut names: Vec<String> = (1..=columns.len()).map(|number| format!("c{number}")).collect();
     for (number, (column, other)) in (1..).zip(columns.iter().zip(others)) {
-        names.push(match (shown(column, other), column.shows) {
-            (Shown::Beside, Shown::Same) => format!("{} AS c{number}s", number::scale(column.ty)),
-            (Shown::Beside, _) => format!("c{number}s"),
-            (Shown::Written { .. }, Shown::Same) => format!("CAST(c{number} AS VARCHAR) AS c{number}t"),
-            (Shown::Written { .. }, _) => format!("c{number}t"),
+        names.push(match (combined_scale(column, other), column.display_scale) {
+            (ColumnScale::ByRow, ColumnScale::Fixed) => format!("{} AS c{number}s", number::scale(column.ty)),
+            (ColumnScale::ByRow, _) => format!("c{number}s"),
+            (ColumnScale::Written { .. }, ColumnScale::Fixed) => format!("CAST(c{number} AS VARCHAR) AS c{number}t"),
+            (ColumnScale::Written { .. }, _) => format!("c{number}t"),
             _ => continue,
         });
     }
-    let has_more = columns.iter().any(|column| !matches!(column.shows, Shown::Same | Shown::Unknown));
+    let has_more =
+        columns.iter().any(|column| !matches!(column.display_scale, ColumnScale::Fixed | ColumnScale::Unknown));
     match has_more || names.len() > columns.len() {
         true => Template::format(&format!("SELECT {} FROM ({{}}) AS u", names.join(", ")), &[&branch]),
         false => branch,
@@ -367,27 +374,27 @@ fn is_of_type(column: &Column, type_oid: pg_sys::Oid) -> bool {
     }
 }
 
-/// Queries that never go to the engine, whatever they are made of.
+/// Rejects the kinds of query that are never shippable, whatever expressions they contain.
 ///
 /// # Safety
-/// A query of the planner.
+/// `query` is a valid query tree.
 pub unsafe fn refuse_query(query: *mut pg_sys::Query) -> Shippable<()> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         if (*query).commandType != pg_sys::CmdType::CMD_SELECT {
-            return not_shippable("a change of rows in WITH");
+            return not_shippable("a data-modifying statement in WITH");
         }
         if !(*query).rowMarks.is_null() {
             return not_shippable("row locks");
         }
         if (*query).hasTargetSRFs {
-            return not_shippable("a function that returns rows");
+            return not_shippable("a set-returning function in the select list");
         }
         if (*query).hasRowSecurity {
             return not_shippable("row security");
         }
         if !(*query).constraintDeps.is_null() {
-            return not_shippable("GROUP BY of a primary key, which other columns depend on");
+            return not_shippable("GROUP BY that relies on functional dependence on a primary key");
         }
         Ok(())
     }

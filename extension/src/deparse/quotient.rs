@@ -1,5 +1,5 @@
-//! Comparisons with quotients of numerics. These may have more digits than the engine's decimals, so what it compares are texts
-//! that are ordered like the numbers.
+//! Deparses `numeric` division. A quotient may have more digits than the engine's decimals, so comparisons use string
+//! keys that sort in numeric order.
 
 use coldfront_core::types::ColumnType;
 use pgrx::{
@@ -16,19 +16,20 @@ use super::{
 };
 use crate::pg::node;
 
-/// One by this has at most twenty decimals in PostgreSQL.
-const SMALLEST_QUOTIENT: u32 = 10_000;
+/// The largest constant divisor. PostgreSQL gives its reciprocal a scale of at most 20.
+const DIVISOR_MAX: u32 = 10_000;
 /// PostgreSQL counts digits in groups of four.
 const GROUP: u32 = 10_000;
-/// Digits of a dividend that the engine compares with any bound.
-const LONGEST_COMPARED: u8 = 28;
+/// The highest precision of a dividend that the engine can compare with every threshold in [`quotient_scale`].
+const DIVIDEND_PRECISION_MAX: u8 = 28;
 
 impl Statement {
-    /// `left operator right`, where `function` is PostgreSQL's for the operator; None unless one of them is a quotient.
+    /// Deparses a comparison whose operator is implemented by `function`. Returns `None` unless an operand is a
+    /// quotient.
     ///
     /// # Safety
-    /// Expressions of the query at `at`.
-    pub unsafe fn compared_quotients(
+    /// `left` and `right` are valid expressions of the query at level `at`.
+    pub unsafe fn compare_quotients(
         &mut self,
         function: pg_sys::Oid,
         left: *mut pg_sys::Node,
@@ -36,24 +37,24 @@ impl Statement {
         at: usize,
     ) -> Option<Shippable<Expr>> {
         let operator = operators::operator(function).filter(|operator| operator.condition == Condition::Numeric)?;
-        // SAFETY: the caller's promise.
+        // SAFETY: `left` and `right` are valid expressions of the query at level `at`.
         unsafe {
             if !is_quotient(left) && !is_quotient(right) {
                 return None;
             }
-            let both = self.ordered(left, at, false).and_then(|left| Ok((left, self.ordered(right, at, false)?)));
+            let both = self.sort_key(left, at, false).and_then(|left| Ok((left, self.sort_key(right, at, false)?)));
             let pattern = format!("({{}} {} {{}})", operator.symbol);
             Some(both.map(|(left, right)| Expr::boolean(Template::format(&pattern, &[&left, &right]))))
         }
     }
 
-    /// The text for a number. In a CASE, both sides divide for the same rows only; elsewhere the engine may do so before a
-    /// condition that leaves zeros out.
+    /// Returns the sort key of a number. Division is shippable only inside CASE, where the engine evaluates it for the
+    /// same rows as PostgreSQL. Elsewhere, the engine might divide before it applies a predicate that excludes zero.
     ///
     /// # Safety
-    /// As for [`Statement::compared_quotients`].
-    unsafe fn ordered(&mut self, number: *mut pg_sys::Node, at: usize, is_in_case: bool) -> Shippable<Template> {
-        // SAFETY: the caller's promise; tags are checked before the casts.
+    /// `number` is a valid expression of the query at level `at`.
+    unsafe fn sort_key(&mut self, number: *mut pg_sys::Node, at: usize, is_in_case: bool) -> Shippable<Template> {
+        // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
             if let Some(constant) = node::cast::<pg_sys::Const, _>(number, Tag::T_Const)
                 && (*constant).constisnull
@@ -64,16 +65,16 @@ impl Statement {
                 return number::order_key(&self.expression(number, at)?);
             }
             if let Some(case) = node::cast::<pg_sys::CaseExpr, _>(number, Tag::T_CaseExpr) {
-                return self.ordered_case(case, at);
+                return self.case_sort_key(case, at);
             }
             if !is_in_case {
-                return not_shippable("a quotient outside of CASE");
+                return not_shippable("numeric division by a non-constant value outside CASE");
             }
             let mut sides = Vec::new();
             for side in node::members::<pg_sys::Node>((*number.cast::<pg_sys::OpExpr>()).args) {
                 let Some(side) = number::as_text(&self.expression(side, at)?) else {
-                    // How many decimals a quotient has depends on theirs.
-                    return not_shippable("a quotient of numbers whose decimals depend on the row");
+                    // The scale of a quotient depends on the scales of its operands.
+                    return not_shippable("division of numeric values whose scale varies by row");
                 };
                 sides.push(side);
             }
@@ -82,14 +83,14 @@ impl Statement {
         }
     }
 
-    unsafe fn ordered_case(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
-        // SAFETY: a node of the query.
+    unsafe fn case_sort_key(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             if !(*case).arg.is_null() {
                 let compared = self.expression((*case).arg.cast(), at)?;
                 self.cases.push(compared);
             }
-            let sql = self.ordered_branches(case, at);
+            let sql = self.branches_sort_key(case, at);
             if !(*case).arg.is_null() {
                 self.cases.pop();
             }
@@ -97,17 +98,17 @@ impl Statement {
         }
     }
 
-    unsafe fn ordered_branches(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
-        // SAFETY: a node of the query.
+    unsafe fn branches_sort_key(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let mut sql = Template::text("CASE");
             for branch in node::members::<pg_sys::CaseWhen>((*case).args) {
                 let condition = self.condition((*branch).expr.cast(), at)?;
-                let result = self.ordered((*branch).result.cast(), at, true)?;
+                let result = self.sort_key((*branch).result.cast(), at, true)?;
                 sql.append(Template::format(" WHEN {} THEN {}", &[&condition, &result]));
             }
             if !(*case).defresult.is_null() {
-                sql.append(Template::format(" ELSE {}", &[&self.ordered((*case).defresult.cast(), at, true)?]));
+                sql.append(Template::format(" ELSE {}", &[&self.sort_key((*case).defresult.cast(), at, true)?]));
             }
             sql.push(" END");
             Ok(sql)
@@ -115,28 +116,28 @@ impl Statement {
     }
 }
 
-/// A quotient in a branch of a CASE, which PostgreSQL too computes for the rows of that branch only.
+/// Deparses a division in a CASE branch. Like PostgreSQL, the engine evaluates it only for the rows of that branch.
 pub fn in_case(dividend: &Expr, divisor: &Expr) -> Shippable<Expr> {
     match (number::as_text(dividend), number::as_text(divisor)) {
         (Some(dividend), Some(divisor)) => {
-            Ok(Expr::written(Template::format("coldfront_quotient({}, {})", &[&dividend, &divisor]), false))
+            Ok(Expr::exact_text(Template::format("coldfront_quotient({}, {})", &[&dividend, &divisor]), false))
         }
-        _ => not_shippable("a quotient of numbers whose decimals depend on the row"),
+        _ => not_shippable("division of numeric values whose scale varies by row"),
     }
 }
 
-/// A numeric divided by a constant, as far as the engine's decimals hold what PostgreSQL makes of it.
+/// Deparses a division by a constant, if the engine's decimals can hold PostgreSQL's result.
 pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shippable<Expr> {
     let (dividend, Origin::Constant(text, _)) = (dividend.firm(), &divisor.origin) else {
-        return not_shippable("a division by something that depends on the row");
+        return not_shippable("numeric division by a non-constant value");
     };
     let (ColumnType::Numeric { precision, scale }, Decimals::Fixed) = (dividend.ty, &dividend.decimals) else {
-        return not_shippable("a quotient of numbers whose decimals depend on the row");
+        return not_shippable("division of numeric values whose scale varies by row");
     };
-    let Some(by) = text.parse::<u32>().ok().filter(|by| (1..=SMALLEST_QUOTIENT).contains(by)) else {
+    let Some(by) = text.parse::<u32>().ok().filter(|by| (1..=DIVISOR_MAX).contains(by)) else {
         return not_shippable(format!("a division by {text}"));
     };
-    // 2, 4, 5, …: a product, which is much quicker.
+    // For divisors such as 2, 4 and 5, multiplying by the exact reciprocal is much faster.
     let decimals = (1..=4_u8).find(|decimals| 10_u32.pow((*decimals).into()) % by == 0);
     // PostgreSQL counts digits in groups of four.
     let largest_group = i32::from((precision - scale.unsigned_abs()).div_ceil(4)) - 1;
@@ -145,14 +146,14 @@ pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shippable<Expr> {
     {
         let reciprocal = format!("0.{:0>width$}", 10_u32.pow(decimals.into()) / by, width = decimals.into());
         let reciprocal = if by == 1 { "1.0".to_owned() } else { reciprocal };
-        let decimals = match precision <= LONGEST_COMPARED {
-            true => Decimals::ByRow(decimals_of_quotient(&dividend, precision, scale.unsigned_abs(), by)),
+        let decimals = match precision <= DIVIDEND_PRECISION_MAX {
+            true => Decimals::ByRow(quotient_scale(&dividend, precision, scale.unsigned_abs(), by)),
             false => Decimals::Unknown,
         };
         let quotient = number::product(dividend, number::constant(&reciprocal, Datum::null())?)?;
         return Ok(Expr { decimals, ..quotient });
     }
-    if 10_u64.saturating_pow(scale.unsigned_abs().into()).saturating_mul(by.into()) > SMALLEST_QUOTIENT.into() {
+    if 10_u64.saturating_pow(scale.unsigned_abs().into()).saturating_mul(by.into()) > DIVISOR_MAX.into() {
         return not_shippable(format!("a division by {text}"));
     }
     let pattern = format!("CAST(coldfront_quotient(CAST({{}} AS VARCHAR), '{by}') AS DECIMAL(38,20))");
@@ -160,15 +161,15 @@ pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shippable<Expr> {
     Ok(Expr { decimals: Decimals::Unknown, ..Expr::computed(Template::format(&pattern, &[&dividend.sql]), ty) })
 }
 
-/// How many decimals PostgreSQL gives the quotient (`select_div_scale` in its `numeric.c`): from 16 on, four more for each group of
-/// four digits by which the quotient is smaller.
-fn decimals_of_quotient(dividend: &Expr, precision: u8, scale: u8, by: u32) -> Template {
+/// Computes the scale that PostgreSQL gives a quotient (`select_div_scale` in `numeric.c`). It starts at 16 and grows
+/// by four each time the quotient is four digits smaller.
+fn quotient_scale(dividend: &Expr, precision: u8, scale: u8, by: u32) -> Template {
     let (first_group, place) = if by < GROUP { (by, 0) } else { (by / GROUP, 1) };
     let shown = |weight: i32| (16 - 4 * weight).max(scale.into());
     let mut sql = Template::format(&format!("CASE WHEN {{}} = 0 THEN {}", shown(-1 - place)), &[&dividend.sql]);
     let mut weight = i32::from((precision - scale).div_ceil(4)) - place;
     loop {
-        // The quotient has this weight from here on.
+        // This is the smallest dividend for which the quotient has this weight.
         let (least, power) = ((first_group + 1).to_string(), 4 * (weight + place));
         if power < 0 && least.len() as i32 + power <= -i32::from(scale) {
             sql.push(&format!(" ELSE {} END", shown(weight)));
@@ -187,13 +188,13 @@ fn decimals_of_quotient(dividend: &Expr, precision: u8, scale: u8, by: u32) -> T
     }
 }
 
-/// Whether an expression divides numerics at its top, or in a branch of a CASE that is there; by a constant it is a number like
-/// others.
+/// Whether an expression is a `numeric` division, or a CASE with one in a branch. Division by a constant does not
+/// count, because it yields an ordinary decimal.
 ///
 /// # Safety
-/// A node of the planner's, or null.
+/// `expression` is null or a valid expression tree.
 unsafe fn is_quotient(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's promise; tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         if expression.is_null() {
             return false;

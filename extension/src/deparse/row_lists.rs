@@ -1,21 +1,21 @@
-//! Long lists of value pairs: `(a, b) IN ((1, 2), …)`, which is an OR of as many ANDs.
+//! Long row-valued IN lists, such as `(a, b) IN ((1, 2), …)`, which the parser expands to an OR of ANDs.
 //!
-//! The engine needs time with the square of their number to plan them. So it gets one list for each column, which lets a few
-//! rows too many pass, and PostgreSQL looks at the pairs.
+//! The engine's planning time is quadratic in their length. It therefore receives one IN list per column, which matches
+//! a superset of the rows, and PostgreSQL rechecks the original condition.
 
 use pgrx::pg_sys;
 
 use crate::pg::node;
 
-/// Pairs that the engine gets as they are.
+/// The longest list that is sent unchanged.
 const PAIRS_MAX: usize = 50;
 
-/// What a long list of pairs says about each column; None for any other condition.
+/// Derives per-column lists from a long row-valued list. Returns `None` for any other condition.
 ///
 /// # Safety
-/// A condition of the planner.
+/// `condition` is a valid expression tree.
 pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Node>> {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let either: *mut pg_sys::BoolExpr = node::cast(condition, pg_sys::NodeTag::T_BoolExpr)?;
         let arms = (*either).args;
@@ -28,11 +28,11 @@ pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Nod
     }
 }
 
-/// `column = constant` in an AND: the comparison and its two sides.
+/// A conjunct of the form `column = constant`, with its two operands.
 type Equality = (*mut pg_sys::OpExpr, *mut pg_sys::Node, *mut pg_sys::Const);
 
 unsafe fn equalities(arm: *mut pg_sys::Node) -> Vec<Equality> {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let equality = |part: *mut pg_sys::Node| {
             let comparison: *mut pg_sys::OpExpr = node::cast(part, pg_sys::NodeTag::T_OpExpr)?;
@@ -45,9 +45,9 @@ unsafe fn equalities(arm: *mut pg_sys::Node) -> Vec<Equality> {
     }
 }
 
-/// `column = ANY (constants of all arms)`, if each arm compares the column in the same way.
+/// Builds `column = ANY (constants of all arms)`, if every arm compares the column in the same way.
 unsafe fn list(first: Equality, arms: &[Vec<Equality>]) -> Option<*mut pg_sys::Node> {
-    // SAFETY: the parts of valid nodes; the array has the constants' type.
+    // SAFETY: the nodes are valid, and all array elements are non-null constants of the same type.
     unsafe {
         let (comparison, column, like) = first;
         let same = |other: &&Equality| {

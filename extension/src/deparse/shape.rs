@@ -1,7 +1,7 @@
 //! The whitelist of query shapes.
 //!
-//! The other modules decide whether the engine computes an expression as PostgreSQL does. This one decides whether it also
-//! combines the queries of a statement in the same way. A statement cannot be written without a [`Shape`].
+//! The other modules decide whether the engine computes an expression as PostgreSQL does. This one decides whether it
+//! also combines the queries of a statement in the same way. A statement cannot be written without a [`Shape`].
 
 use pgrx::pg_sys::{self, Node, NodeTag as Tag, Query};
 
@@ -48,7 +48,7 @@ impl Shape {
         // SAFETY: the tree is valid, and it is only read.
         unsafe {
             if correlation::is_correlated(query) {
-                return not_shippable("a reference to the query around it");
+                return not_shippable("a reference to an outer query");
             }
             shape.add(Use { query, order: Order::Preserved, is_guarded: false }, &[])?;
         }
@@ -97,7 +97,7 @@ impl Shape {
                     pg_sys::RTEKind::RTE_CTE => {
                         let levels = &levels[..levels.len().saturating_sub((*entry).ctelevelsup as usize)];
                         let Some(with) = levels.last().and_then(|owner| with_query(*owner, entry)) else {
-                            return not_shippable("a reference to the query around it");
+                            return not_shippable("a reference to an outer query");
                         };
                         // The engine may materialize it, in any order.
                         let order = if order == Order::Ignored { order } else { Order::Lost };
@@ -123,7 +123,7 @@ unsafe fn check_clauses(query: *mut Query) -> Shippable<()> {
     // SAFETY: the query is valid, and its lists hold the node types that are named.
     unsafe {
         if (*query).commandType != pg_sys::CmdType::CMD_SELECT || (*query).hasModifyingCTE {
-            return not_shippable("a change of rows in WITH");
+            return not_shippable("a data-modifying statement in WITH");
         }
         row_count((*query).limitCount)?;
         row_count((*query).limitOffset)?;
@@ -155,7 +155,8 @@ unsafe fn check_conditions(query: *mut Query) -> Shippable<()> {
             if (*condition).boolop != pg_sys::BoolExprType::NOT_EXPR && filters.contains(&condition.cast()) {
                 filters.extend(node::members::<Node>((*condition).args));
             } else if (*condition).boolop == pg_sys::BoolExprType::OR_EXPR && has_null_pair(condition) {
-                // The engine rewrites `a = b OR (a IS NULL AND b IS NULL)` to IS NOT DISTINCT FROM, which is never NULL.
+                // The engine rewrites `a = b OR (a IS NULL AND b IS NULL)` to IS NOT DISTINCT FROM, which is never
+                // NULL.
                 return not_shippable("a comparison that treats NULLs as equal, outside WHERE and ON");
             }
         }

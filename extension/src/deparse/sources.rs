@@ -1,4 +1,4 @@
-//! FROM: tables, joins, sub-queries and sub-selects.
+//! Deparses the tables, joins and subqueries in FROM, and the subqueries in expressions.
 
 use pgrx::{is_a, pg_sys};
 
@@ -7,7 +7,7 @@ use super::{
     expression::{Decimals, Expr, Shippable, not_shippable},
     joins, number,
     query::refuse_query,
-    statement::{Shown, Source, Statement},
+    statement::{ColumnScale, Source, Statement},
     table_scan,
     template::{Piece, Template},
 };
@@ -18,29 +18,29 @@ use crate::{
 };
 
 impl Statement {
-    /// A member of FROM.
+    /// Deparses one FROM item.
     ///
     /// # Safety
-    /// It belongs to the query at `at`.
-    pub unsafe fn source_of(&mut self, item: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
-        // SAFETY: the tag is checked before the casts; a join tree has joins and references.
+    /// `item` is a node of the join tree of the query at level `at`.
+    pub unsafe fn join_item(&mut self, item: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
+        // SAFETY: a FROM item is a RangeTblRef or a JoinExpr, and the tag is checked before the cast.
         unsafe {
             if is_a(item, pg_sys::NodeTag::T_RangeTblRef) {
                 return self.source((*item.cast::<pg_sys::RangeTblRef>()).rtindex, at);
             }
             let join = item.cast::<pg_sys::JoinExpr>();
-            let left = self.source_of((*join).larg, at)?;
-            let right = self.source_of((*join).rarg, at)?;
+            let left = self.join_item((*join).larg, at)?;
+            let right = self.join_item((*join).rarg, at)?;
             let word = match (*join).jointype {
                 pg_sys::JoinType::JOIN_INNER => "JOIN",
                 pg_sys::JoinType::JOIN_LEFT => "LEFT JOIN",
                 pg_sys::JoinType::JOIN_RIGHT => "RIGHT JOIN",
                 pg_sys::JoinType::JOIN_FULL => "FULL JOIN",
-                _ => return not_shippable("a join of a rare kind"),
+                _ => return not_shippable("an unsupported join type"),
             };
             self.has_outer_join |= (*join).jointype != pg_sys::JoinType::JOIN_INNER;
-            if !(*join).quals.is_null() && joins::has_odd_sub_select(join) {
-                return not_shippable("a sub-select in the condition of an outer join");
+            if !(*join).quals.is_null() && joins::has_unsupported_sublink(join) {
+                return not_shippable("a subquery in the condition of an outer join");
             }
             let condition = match (*join).quals.is_null() {
                 true => Template::text("TRUE"),
@@ -51,13 +51,14 @@ impl Statement {
     }
 
     unsafe fn source(&mut self, index: i32, at: usize) -> Shippable<Template> {
-        // SAFETY: range table indexes count from one.
+        // SAFETY: `index` comes from the query's join tree, so it is a valid one-based range table index.
         unsafe {
             let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index - 1).cast::<pg_sys::RangeTblEntry>();
-            refuse_entry(entry)?;
+            check_entry(entry)?;
             let alias = self.alias('r');
             let (sql, source) = match (*entry).rtekind {
-                // Decoupled relations are read through their views, and what is not is a tier of another relation.
+                // Decoupled tables are read through their views, so a bare foreign table is the cold tier of a tiered
+                // table.
                 pg_sys::RTEKind::RTE_RELATION if (*entry).relkind as u8 == b'f' => {
                     if !self.may_read_tiers {
                         return not_shippable("a tiered relation");
@@ -70,7 +71,7 @@ impl Statement {
                 pg_sys::RTEKind::RTE_SUBQUERY => {
                     match plain_view((*entry).subquery).filter(|(of, _)| is_foreign(*of)) {
                         Some((table, attributes)) => {
-                            refuse_entry(table)?;
+                            check_entry(table)?;
                             self.table((*table).relid, alias, attributes)?
                         }
                         None => {
@@ -81,7 +82,7 @@ impl Statement {
                             let (before, reads_tier) = (self.sources(), self.reads_tier);
                             let (sql, columns) = self.sub_query((*entry).subquery, Some(at), true)?;
                             if is_tiered {
-                                // One source, and not half of one.
+                                // The whole tiered table counts as one source, rather than as separate tiers.
                                 self.in_tiered += self.sources() - before;
                                 self.reads_tier = reads_tier;
                                 self.has_halves |= Tiered::of_query((*entry).relid, (*entry).subquery).is_none();
@@ -105,10 +106,10 @@ impl Statement {
                     )
                 }
                 pg_sys::RTEKind::RTE_VALUES | pg_sys::RTEKind::RTE_FUNCTION => {
-                    let (sql, columns) = self.given_entry(entry, index, at)?;
+                    let (sql, columns) = self.local_entry(entry, index, at)?;
                     (Template::format(&format!("({{}}) AS {alias}"), &[&sql]), Source::Query { alias, columns })
                 }
-                _ => return not_shippable("something in FROM that is no table"),
+                _ => return not_shippable("an unsupported kind of FROM item"),
             };
             self.levels[at].sources[index as usize - 1] = Some(source);
             Ok(sql)
@@ -121,7 +122,7 @@ impl Statement {
         }
         let cold = catalog::cold_table(relation);
         if !alone::can_push_down(&cold.table) {
-            return not_shippable(format!("what the transaction has changed in {}", cold.relation));
+            return not_shippable(format!("this transaction's changes to {}", cold.relation));
         }
         let sql = Template(vec![Piece::Source { table: cold.table.to_string(), alias: alias.clone() }]);
         if !self.tables.contains(&cold.table) {
@@ -132,33 +133,33 @@ impl Statement {
         Ok((sql, Source::Table { alias, relation, attributes }))
     }
 
-    /// EXISTS, IN, NOT IN, and a sub-select that is one value.
+    /// Deparses EXISTS, IN, NOT IN and scalar subqueries.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn sub_select(&mut self, link: *mut pg_sys::SubLink, at: usize) -> Shippable<Expr> {
-        // SAFETY: valid nodes; tags are checked before the casts.
+        // SAFETY: `link` is a valid SubLink. Each cast follows a check of the node tag.
         unsafe {
             let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query) else {
-                return not_shippable("a sub-select");
+                return not_shippable("an unsupported subquery");
             };
             if (*link).subLinkId == LOOK_AT_HOT {
-                return not_shippable("a look at the hot rows, which may be enough");
+                return not_shippable("a check whether the hot tier alone can answer the query");
             }
             self.sub_selects += 1;
             let (sql, columns) = self.sub_query(query, Some(at), false)?;
             match (*link).subLinkType {
                 pg_sys::SubLinkType::EXISTS_SUBLINK => Ok(Expr::boolean(Template::format("EXISTS ({})", &[&sql]))),
                 pg_sys::SubLinkType::EXPR_SUBLINK => {
-                    let is_same = columns[0].shows == Shown::Same;
+                    let is_same = columns[0].display_scale == ColumnScale::Fixed;
                     let decimals = if is_same { Decimals::Fixed } else { Decimals::Unknown };
                     Ok(Expr { decimals, ..Expr::computed(Template::format("({})", &[&sql]), columns[0].ty) })
                 }
                 pg_sys::SubLinkType::ANY_SUBLINK => {
-                    let [column] = &columns[..] else { return not_shippable("IN of several columns") };
+                    let [column] = &columns[..] else { return not_shippable("a multi-column IN subquery") };
                     let Some(test) = node::cast::<pg_sys::OpExpr, _>((*link).testexpr, pg_sys::NodeTag::T_OpExpr)
                     else {
-                        return not_shippable("a comparison with a sub-select");
+                        return not_shippable("an unsupported comparison with a subquery");
                     };
                     let function = pg_sys::get_opcode((*test).opno);
                     let arguments = node::members::<pg_sys::Node>((*test).args);
@@ -171,33 +172,33 @@ impl Statement {
                         right = (*relabel).arg.cast();
                     }
                     if !is_equality || !is_a(right, pg_sys::NodeTag::T_Param) {
-                        return not_shippable("a comparison with a sub-select");
+                        return not_shippable("an unsupported comparison with a subquery");
                     }
                     let left = self.expression(arguments[0], at)?;
                     let right = Expr::column(Template::text("x.c1"), column.ty, Decimals::Fixed);
                     if !number::have_common_type(&left, &right) {
                         return not_shippable("IN of numbers with more than 38 digits");
                     }
-                    // The conditions are those of a comparison, which is not needed itself.
+                    // IN is shippable only if the equivalent comparison is. The SQL of that comparison is not needed.
                     compare::comparison(function, (*test).inputcollid, left.clone(), right.clone())?;
-                    if !table_scan::has_wrong_bounds(column.ty) && !table_scan::is_moment(column.ty) {
+                    if !table_scan::has_wrong_bounds(column.ty) && !table_scan::is_timestamp(column.ty) {
                         return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql])));
                     }
                     let pattern = "({} IN (SELECT {} FROM ({}) AS x))";
                     Ok(Expr::boolean(Template::format(pattern, &[&left.masked().sql, &right.masked().sql, &sql])))
                 }
-                _ => not_shippable("a sub-select that is an array or a row"),
+                _ => not_shippable("an ALL, ARRAY or row-valued subquery"),
             }
         }
     }
 }
 
-/// Entries of a range table that never go to the engine.
+/// Rejects the range table entries that are never shippable.
 ///
 /// # Safety
-/// An entry of the planner's.
-pub unsafe fn refuse_entry(entry: *mut pg_sys::RangeTblEntry) -> Shippable<()> {
-    // SAFETY: the caller's promise.
+/// `entry` is a valid range table entry.
+pub unsafe fn check_entry(entry: *mut pg_sys::RangeTblEntry) -> Shippable<()> {
+    // SAFETY: `entry` is a valid range table entry.
     unsafe {
         if (*entry).security_barrier || !(*entry).securityQuals.is_null() {
             return not_shippable("a view with security_barrier, or row security");
@@ -210,16 +211,16 @@ pub unsafe fn refuse_entry(entry: *mut pg_sys::RangeTblEntry) -> Shippable<()> {
 }
 
 unsafe fn is_foreign(entry: *mut pg_sys::RangeTblEntry) -> bool {
-    // SAFETY: an entry of the planner's.
+    // SAFETY: `entry` is a valid range table entry.
     unsafe { (*entry).relkind as u8 == b'f' }
 }
 
-/// The one table of a view that names its columns and nothing else, and the attributes behind the view's columns.
+/// If a view only selects columns from one table, returns that table and the attribute number of each column.
 ///
 /// # Safety
-/// A query of the planner.
+/// `query` is a valid query tree.
 pub unsafe fn plain_view(query: *mut pg_sys::Query) -> Option<(*mut pg_sys::RangeTblEntry, Vec<i16>)> {
-    // SAFETY: the caller's promise; tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         refuse_query(query).ok()?;
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };

@@ -1,4 +1,4 @@
-//! The statement that is being written for the engine: its queries, what their columns refer to, its run-time values.
+//! The state of the deparser for one engine statement: its query levels, name resolution and run-time values.
 
 use coldfront_core::{ident::TableRef, quote, types::ColumnType};
 use pgrx::pg_sys;
@@ -15,32 +15,32 @@ use crate::{
     pg::{catalog, node},
 };
 
-/// What an entry of a range table is in the engine.
+/// How a range table entry is represented in the engine's SQL.
 #[derive(Debug, Clone)]
 pub enum Source {
-    /// An Iceberg table behind its view, for each of whose columns `attributes` has the table's.
+    /// An Iceberg table. `attributes` maps the columns of its view to those of the foreign table.
     Table { alias: String, relation: pg_sys::Oid, attributes: Vec<i16> },
-    /// A heap table, the n-th of the statement.
+    /// A heap table, with its index in [`Statement::heaps`].
     Heap { alias: String, number: usize },
-    /// A sub-query, whose columns are `c1`, `c2`, ….
+    /// A subquery, whose columns are named `c1`, `c2` and so on.
     Query { alias: String, columns: Vec<Column> },
 }
 
-/// A column of a sub-query, `c1` for the first one.
+/// An output column of a subquery.
 #[derive(Debug, Clone)]
 pub struct Column {
     pub ty: ColumnType,
-    pub shows: Shown,
+    pub display_scale: ColumnScale,
 }
 
-/// How many decimals PostgreSQL shows of a column of a sub-query.
+/// How a subquery passes on the display scale of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shown {
-    /// The same number in all rows, which is that of the type.
-    Same,
-    /// What stands in another column, `c1s` for the first one.
-    Beside,
-    /// The number as text, in another column, `c1t` for the first one.
+pub enum ColumnScale {
+    /// All rows have the scale of the type.
+    Fixed,
+    /// An extra column holds the scale, such as `c1s` for `c1`.
+    ByRow,
+    /// An extra column holds the exact value as text, such as `c1t` for `c1`.
     Written {
         is_close: bool,
     },
@@ -48,15 +48,15 @@ pub enum Shown {
 }
 
 impl Column {
-    /// Its decimals where it is the column with this number, from one, of what has the alias.
+    /// Returns the display scale of a reference to this column, which has the one-based position `number` in `alias`.
     fn decimals(&self, alias: &str, number: i16) -> Decimals {
-        match self.shows {
-            Shown::Same => Decimals::Fixed,
-            Shown::Beside => Decimals::ByRow(Template::text(&format!("{alias}.c{number}s"))),
-            Shown::Written { is_close } => {
+        match self.display_scale {
+            ColumnScale::Fixed => Decimals::Fixed,
+            ColumnScale::ByRow => Decimals::ByRow(Template::text(&format!("{alias}.c{number}s"))),
+            ColumnScale::Written { is_close } => {
                 Decimals::Written { text: Template::text(&format!("{alias}.c{number}t")), is_close }
             }
-            Shown::Unknown => Decimals::Unknown,
+            ColumnScale::Unknown => Decimals::Unknown,
         }
     }
 }
@@ -64,10 +64,10 @@ impl Column {
 /// A query of the statement.
 pub struct Level {
     pub query: *mut pg_sys::Query,
-    /// The query around it.
+    /// The level of the enclosing query.
     pub parent: Option<usize>,
     pub sources: Vec<Option<Source>>,
-    /// Queries of its WITH clause: name, name in the engine, columns.
+    /// The name, engine alias and columns of each WITH query.
     pub with: Vec<(String, String, Vec<Column>)>,
 }
 
@@ -78,42 +78,42 @@ pub struct Statement {
     pub levels: Vec<Level>,
     /// Expressions whose values PostgreSQL supplies when the statement runs.
     pub values: Vec<*mut pg_sys::Node>,
-    /// Those of them for which no substitute will do, unlike for infinity in a comparison.
+    /// The values that must be sent exactly. Those that are only compared may use a substitute for infinity.
     pub exact_values: Vec<(usize, ColumnType)>,
     pub tables: Vec<TableRef>,
-    /// OIDs of their foreign tables.
+    /// The OIDs of the foreign tables for `tables`.
     pub foreign_tables: Vec<u32>,
-    /// The relations as users know them.
+    /// The user-visible names of `tables`.
     pub relations: Vec<String>,
-    /// Heap tables whose rows travel to the engine, and their pages.
+    /// The heap tables whose rows are sent to the engine.
     pub heaps: Vec<Heap>,
     pub heap_pages: u32,
     pub may_send_heaps: bool,
-    /// Cold halves of tiered relations may be read, and one is. So may heap tables.
+    /// Whether the statement may read heap tables and the cold tiers of tiered tables.
     pub may_read_tiers: bool,
     pub reads_tier: bool,
-    /// Tables and sub-queries that tiered relations consist of.
+    /// The number of sources that are internal to tiered tables.
     pub in_tiered: usize,
-    /// In one of them each tier has a part of the work already, such as an aggregate.
+    /// Work such as aggregation has already been pushed into the tiers of a tiered table.
     pub has_halves: bool,
     aliases: usize,
-    /// Among its values are sub-selects that the query did not have.
+    /// `values` contains subqueries that were not in the original query.
     pub has_new_sub_selects: bool,
-    /// A column is asked for as it is, not to compute with: then it may be one that the lake has as text.
-    takes_texts: bool,
-    /// What `CASE x WHEN …` compares with, innermost last.
+    /// The current column is only passed through, so its type may be one that the lake stores as text.
+    allows_stored_text: bool,
+    /// The operands of the enclosing `CASE x WHEN …` expressions, innermost last.
     pub cases: Vec<Expr>,
-    /// An outer join was written.
+    /// An outer join has been deparsed.
     pub has_outer_join: bool,
-    /// How many sub-selects were written.
+    /// The number of sublinks deparsed so far.
     pub sub_selects: usize,
-    /// Results of so many CASE around each other are being written.
-    pub results: usize,
+    /// The number of CASE results that enclose the current expression.
+    pub case_depth: usize,
 }
 
 impl Statement {
     pub fn new(shape: Shape, params: pg_sys::ParamListInfo, may_read_tiers: bool, may_send_heaps: bool) -> Self {
-        // SAFETY: fresh nodes; folding reads nothing but the parameters from them.
+        // SAFETY: both nodes are newly allocated and zeroed. Constant folding reads only the parameters from them.
         let root = unsafe {
             let root: *mut pg_sys::PlannerInfo = node::make(pg_sys::NodeTag::T_PlannerInfo);
             let global: *mut pg_sys::PlannerGlobal = node::make(pg_sys::NodeTag::T_PlannerGlobal);
@@ -138,67 +138,69 @@ impl Statement {
             in_tiered: 0,
             has_halves: false,
             aliases: 0,
-            takes_texts: false,
+            allows_stored_text: false,
             has_new_sub_selects: false,
             cases: Vec::new(),
             has_outer_join: false,
             sub_selects: 0,
-            results: 0,
+            case_depth: 0,
         }
     }
 
-    /// How many tables and sub-queries were written.
+    /// Returns the number of tables and subqueries deparsed so far.
     pub fn sources(&self) -> usize {
         self.levels.iter().map(|level| level.sources.iter().flatten().count()).sum()
     }
 
-    /// A name that nothing else in the statement has.
+    /// Returns an alias that is unique within the statement.
     pub fn alias(&mut self, letter: char) -> String {
         self.aliases += 1;
         format!("{letter}{}", self.aliases)
     }
 
     pub fn enter(&mut self, query: *mut pg_sys::Query, parent: Option<usize>) -> usize {
-        // SAFETY: a query of the planner.
+        // SAFETY: `query` is a valid query tree from the planner.
         let entries = unsafe { node::members::<pg_sys::RangeTblEntry>((*query).rtable).len() };
         self.levels.push(Level { query, parent, sources: vec![None; entries], with: Vec::new() });
         self.levels.len() - 1
     }
 
-    /// The query so many levels above.
+    /// Returns the query that is `levels` levels above `at`.
     pub fn above(&self, mut at: usize, levels: u32) -> Shippable<usize> {
         for _ in 0..levels {
             match self.levels[at].parent {
                 Some(parent) => at = parent,
-                None => return not_shippable("a reference to the query around it"),
+                None => return not_shippable("a reference to an outer query"),
             }
         }
         Ok(at)
     }
 
-    /// An expression that is returned, or asked whether it is NULL.
+    /// Deparses an expression that is only returned or tested for NULL.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn as_it_is(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `expression` is a valid expression of the query at level `at`.
         unsafe {
-            self.takes_texts = (*expression).type_ == pg_sys::NodeTag::T_Var;
+            self.allows_stored_text = (*expression).type_ == pg_sys::NodeTag::T_Var;
             let found = self.expression(expression, at);
-            self.takes_texts = false;
+            self.allows_stored_text = false;
             found
         }
     }
 
-    /// A column, or what stands behind it.
+    /// Deparses a column reference, resolving join aliases and grouping expressions.
     ///
     /// # Safety
     /// `var` belongs to the query at `at`.
     pub unsafe fn column(&mut self, var: *mut pg_sys::Var, at: usize) -> Shippable<Expr> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `var` is a valid Var of the query at level `at`.
         let column = unsafe { self.any_column(var, at) }?;
         match column.ty {
-            ColumnType::AsText { type_oid } if !self.takes_texts && convert::enumeration(type_oid.into()).is_none() => {
+            ColumnType::AsText { type_oid }
+                if !self.allows_stored_text && convert::enumeration(type_oid.into()).is_none() =>
+            {
                 not_shippable(format!("the type {}", type_name(type_oid.into())))
             }
             _ => Ok(column),
@@ -206,20 +208,20 @@ impl Statement {
     }
 
     unsafe fn any_column(&mut self, var: *mut pg_sys::Var, at: usize) -> Shippable<Expr> {
-        // SAFETY: the caller's promise; range table indexes count from one.
+        // SAFETY: `var` is valid, so `varno` is a one-based index into the range table of its query level.
         unsafe {
             let at = self.above(at, (*var).varlevelsup)?;
             let index = (*var).varno as usize - 1;
             let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index as i32).cast::<pg_sys::RangeTblEntry>();
             if (*var).varattno <= 0 {
-                return not_shippable(if (*var).varattno == 0 { "a whole row" } else { "a system column" });
+                return not_shippable(if (*var).varattno == 0 { "a whole-row reference" } else { "a system column" });
             }
-            if let Some(behind) = behind(entry, (*var).varattno) {
-                return self.expression(behind, at);
+            if let Some(underlying_expression) = underlying_expression(entry, (*var).varattno) {
+                return self.expression(underlying_expression, at);
             }
             match &self.levels[at].sources[index] {
                 Some(Source::Table { alias, relation, attributes }) => {
-                    stored(alias, *relation, attributes[(*var).varattno as usize - 1])
+                    iceberg_column(alias, *relation, attributes[(*var).varattno as usize - 1])
                 }
                 Some(Source::Heap { alias, number }) => {
                     let (alias, number) = (alias.clone(), *number);
@@ -227,7 +229,7 @@ impl Statement {
                 }
                 Some(Source::Query { alias, columns }) => {
                     let Some(column) = columns.get((*var).varattno as usize - 1) else {
-                        return not_shippable("a column");
+                        return not_shippable("an unresolved subquery column");
                     };
                     let decimals = column.decimals(alias, (*var).varattno);
                     Ok(Expr::column(Template::text(&format!("{alias}.c{}", (*var).varattno)), column.ty, decimals))
@@ -237,19 +239,20 @@ impl Statement {
         }
     }
 
-    /// How many rows a function returns, as far as PostgreSQL can tell.
+    /// Returns PostgreSQL's row estimate for a set-returning function.
     ///
     /// # Safety
-    /// A call of one that returns rows.
+    /// `call` is a valid call of a set-returning function.
     pub unsafe fn rows_returned(&self, call: *mut pg_sys::Node) -> f64 {
-        // SAFETY: the caller's promise; what PostgreSQL asks for are the parameters.
+        // SAFETY: `call` is valid, and the estimate needs only the bound parameters from `root`.
         unsafe { pg_sys::expression_returns_set_rows(self.root, call) }
     }
 }
 
-/// What a column of a join or, since PostgreSQL 18, of the grouped rows stands for, in the same query.
-unsafe fn behind(entry: *mut pg_sys::RangeTblEntry, attribute: i16) -> Option<*mut pg_sys::Node> {
-    // SAFETY: attributes of both kinds count from one.
+/// Returns the expression for a column of a join or, since PostgreSQL 18, of a grouping entry. It belongs to the same
+/// query level.
+unsafe fn underlying_expression(entry: *mut pg_sys::RangeTblEntry, attribute: i16) -> Option<*mut pg_sys::Node> {
+    // SAFETY: `entry` is valid, and `attribute` is a one-based index into its list of expressions.
     unsafe {
         let list = if (*entry).rtekind == pg_sys::RTEKind::RTE_JOIN {
             (*entry).joinaliasvars
@@ -260,13 +263,13 @@ unsafe fn behind(entry: *mut pg_sys::RangeTblEntry, attribute: i16) -> Option<*m
     }
 }
 
-/// A column of an Iceberg table.
-fn stored(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shippable<Expr> {
-    // The engine would narrow conditions to the type of each file.
+/// Deparses a column of an Iceberg table.
+fn iceberg_column(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shippable<Expr> {
+    // The engine would cast predicates to the narrower type that an older file has.
     if catalog::is_converted(relation, attribute) {
         return not_shippable("a column whose type was widened, or is nested");
     }
-    // SAFETY: syscache look-ups for a column that the parser found.
+    // SAFETY: the parser has resolved the column, and the output pointers refer to local variables.
     let (type_oid, typmod) = unsafe {
         let (mut type_oid, mut typmod, mut collation) = (pg_sys::InvalidOid, 0, pg_sys::InvalidOid);
         pg_sys::get_atttypetypmodcoll(relation, attribute, &raw mut type_oid, &raw mut typmod, &raw mut collation);
@@ -278,7 +281,7 @@ fn stored(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shippable<Expr>
             let sql = Template::text(&table_scan::unpadded(&name, true));
             Ok(Expr::computed(sql, ColumnType::Bpchar))
         }
-        Ok(ty) if table_scan::is_of_texts(ty) => {
+        Ok(ty) if table_scan::is_stored_as_string(ty) => {
             Ok(Expr::column(Template::text_column(alias, &name), ty, Decimals::Fixed))
         }
         Ok(ty) => Ok(Expr::column(Template::text(&name), ty, Decimals::Fixed)),
@@ -286,13 +289,13 @@ fn stored(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shippable<Expr>
     }
 }
 
-/// The type of a value that may travel with the statement, whatever it is.
+/// Returns the column type if every value of the type can be sent as a literal.
 pub fn value_type(type_oid: pg_sys::Oid) -> Option<ColumnType> {
     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok().filter(|ty| table_scan::renderable(*ty));
     ty.or_else(|| convert::enumeration(type_oid))
 }
 
-/// Name of a type for messages.
+/// Returns the name of a type, for use in messages.
 pub fn type_name(type_oid: pg_sys::Oid) -> String {
     // SAFETY: the result is palloc'd.
     unsafe { catalog::text(pg_sys::format_type_be(type_oid)) }

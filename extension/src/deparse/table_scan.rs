@@ -1,4 +1,4 @@
-//! PostgreSQL expressions to engine SQL, for what the whitelist allows.
+//! Deparses the whitelisted predicates of a foreign scan to engine SQL.
 
 use coldfront_core::{quote, types::ColumnType};
 use pgrx::{PgList, is_a, pg_sys};
@@ -30,7 +30,7 @@ impl Operand {
     }
 }
 
-/// A column of `char(n)` without its padding, which it has only where another program made the table.
+/// Strips the padding from a `char(n)` column. Padding is stored only in tables that another program created.
 pub fn unpadded(column: &str, is_padded: bool) -> String {
     if is_padded { format!("rtrim({column}, ' ')") } else { column.to_owned() }
 }
@@ -41,30 +41,30 @@ pub struct Deparser {
     /// Range table index of the relation.
     pub relid: pg_sys::Index,
     pub relation: pg_sys::Oid,
-    /// Expressions whose values the executor supplies; [`Piece::Value`] counts them.
+    /// The expressions that the executor evaluates. [`Piece::Value`] holds an index into this list.
     pub values: Vec<*mut pg_sys::Expr>,
 }
 
-/// An operand: its SQL and what the conditions ask about it.
+/// A deparsed operand, with the properties that decide whether a comparison is shippable.
 #[derive(Default)]
 struct Operand {
     sql: Template,
     is_column: bool,
-    /// Type of the column, or of the constant's declaration.
+    /// The type, if the operand is a column.
     ty: Option<ColumnType>,
-    /// A non-null constant's text form, where it is a constant.
+    /// The text form, if the operand is a non-null constant.
     constant: Option<String>,
-    /// A constant moment by which the engine prunes wrongly.
+    /// The operand is a timestamp constant for which the engine prunes incorrectly.
     is_misjudged: bool,
-    /// Number of the run-time value, if it is a moment.
+    /// The index of the run-time value, if it is a timestamp.
     moment: Option<usize>,
 }
 
 impl Deparser {
-    /// SQL of a boolean clause, or `None` when PostgreSQL has to evaluate it.
+    /// Deparses a boolean clause. Returns `None` if PostgreSQL must evaluate it.
     ///
     /// # Safety
-    /// `node` is an expression of the planner's tree for `root`.
+    /// `node` is a valid expression of the query that `root` plans.
     pub unsafe fn clause(&mut self, node: *mut pg_sys::Node) -> Option<Template> {
         let known = self.values.len();
         // SAFETY: `node` is a valid expression, and so are the values that were taken from it.
@@ -84,7 +84,7 @@ impl Deparser {
     }
 
     /// # Safety
-    /// As for [`Deparser::clause`].
+    /// `node` is a valid expression of the query that `root` plans.
     unsafe fn boolean(&mut self, node: *mut pg_sys::Node) -> Option<Template> {
         // SAFETY: each cast follows a check of the node's tag.
         unsafe {
@@ -193,7 +193,7 @@ impl Deparser {
                     None => comparison,
                 });
             }
-            // NaN is above every number and file statistics do not count it.
+            // NaN is greater than every number, but file statistics omit it.
             let nan_matches = match operator.symbol {
                 "<>" => true,
                 ">" | ">=" => left.is_column,
@@ -209,7 +209,7 @@ impl Deparser {
         }
     }
 
-    /// `x = ANY (array)` and `x <> ALL (array)`.
+    /// Deparses `x = ANY (array)` and `x <> ALL (array)`.
     ///
     /// # Safety
     /// `expr` is a ScalarArrayOpExpr.
@@ -246,16 +246,16 @@ impl Deparser {
             sql.0.push(Piece::Values(n, ty));
             sql.push(")");
             Some(match column.ty {
-                Some(column) => guarded(sql, column, is_moment(ty).then_some(n), true),
+                Some(column) => guarded(sql, column, is_timestamp(ty).then_some(n), true),
                 None => sql,
             })
         }
     }
 
-    /// A column, a constant, or (where `runtime` allows it) anything that does not depend on the relation's rows.
+    /// Deparses a column, a constant or, if `runtime` is set, any row-independent expression.
     ///
     /// # Safety
-    /// As for [`Deparser::clause`].
+    /// `node` is a valid expression of the query that `root` plans.
     unsafe fn operand(&mut self, node: *mut pg_sys::Node, runtime: bool) -> Option<Operand> {
         // SAFETY: each cast follows a check of the node's tag.
         unsafe {
@@ -278,7 +278,7 @@ impl Deparser {
                 } else {
                     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;
                     sql.push(&literal::render(ty, (*constant).constvalue)?);
-                    is_misjudged = is_moment(ty) && literal::is_misjudged((*constant).constvalue);
+                    is_misjudged = is_timestamp(ty) && literal::is_misjudged((*constant).constvalue);
                 }
                 return Some(Operand { sql, constant: Some(text), is_misjudged, ..Operand::default() });
             }
@@ -290,7 +290,7 @@ impl Deparser {
                 return None;
             }
             let n = self.value(node)?;
-            let moment = is_moment(ty).then_some(n);
+            let moment = is_timestamp(ty).then_some(n);
             Some(Operand { sql: Template(vec![Piece::Value(n, ty)]), moment, ..Operand::default() })
         }
     }
@@ -298,7 +298,7 @@ impl Deparser {
     /// Registers an expression for evaluation by the executor, if it depends on no row and is not volatile.
     ///
     /// # Safety
-    /// As for [`Deparser::clause`].
+    /// `node` is a valid expression of the query that `root` plans.
     pub unsafe fn value(&mut self, node: *mut pg_sys::Node) -> Option<usize> {
         // SAFETY: the functions walk a valid expression tree.
         unsafe {
@@ -313,11 +313,11 @@ impl Deparser {
         Some(self.values.len() - 1)
     }
 
-    /// The quoted name and type of a plain column of the relation; none for a widened one, whose filters the engine would
-    /// narrow to the type of each file.
+    /// Returns the quoted name and the type of a plain column. Returns `None` for a widened column, because the engine
+    /// would cast its filters to the narrower type that an older file has.
     ///
     /// # Safety
-    /// As for [`Deparser::clause`].
+    /// `node` is a valid expression of the query that `root` plans.
     pub unsafe fn column(&self, node: *mut pg_sys::Node) -> Option<(String, ColumnType)> {
         // SAFETY: each cast follows a check of the node's tag.
         unsafe {
@@ -357,7 +357,8 @@ pub unsafe fn is_too_large(condition: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// `IS [NOT] TRUE`, `FALSE` or `UNKNOWN`. Below OR, the engine's own IS NOT TRUE prunes row groups that hold only NULLs.
+/// `IS [NOT] TRUE`, `FALSE` or `UNKNOWN`. Below OR, the engine's own IS NOT TRUE prunes row groups that hold only
+/// NULLs.
 pub fn boolean_test(test: pg_sys::BoolTestType::Type, tested: &Template) -> Template {
     let pattern = match test {
         pg_sys::BoolTestType::IS_TRUE => "coalesce({}, FALSE)",
@@ -370,7 +371,7 @@ pub fn boolean_test(test: pg_sys::BoolTestType::Type, tested: &Template) -> Temp
     Template::format(pattern, &[tested])
 }
 
-/// Types that [`literal::render`] can render whatever the value.
+/// Whether [`literal::render`] can render every value of a type.
 pub fn renderable(ty: ColumnType) -> bool {
     matches!(
         ty,
@@ -388,32 +389,32 @@ pub fn renderable(ty: ColumnType) -> bool {
     )
 }
 
-/// Whether the lake keeps the type as a string or as bytes, which the engine prunes wrongly by.
+/// Whether the lake stores a type as a string or as binary. The engine prunes incorrectly by both.
 pub fn is_of_bytes(ty: ColumnType) -> bool {
     matches!(ty.storage_type().as_str(), "VARCHAR" | "BLOB")
 }
 
-/// Types that the lake has as strings.
-pub fn is_of_texts(ty: ColumnType) -> bool {
+/// Whether the lake stores a type as a string.
+pub fn is_stored_as_string(ty: ColumnType) -> bool {
     ty.storage_type() == "VARCHAR"
 }
 
-/// Whether the engine leaves out files, or parts of them, wrongly by a column: by the Bloom filters of bytes, and the bounds of
-/// floats, in which NaN does not count.
+/// Whether the engine prunes files or row groups incorrectly by a type. It misreads the Bloom filters of binary
+/// columns, and the bounds of floating-point columns omit NaN.
 pub fn has_wrong_bounds(ty: ColumnType) -> bool {
     matches!(ty, ColumnType::Bytea | ColumnType::Float4 | ColumnType::Float8)
 }
 
-/// Types of moments, some of which the engine misjudges: see [`literal::is_misjudged`].
-pub fn is_moment(ty: ColumnType) -> bool {
+/// Whether a type is `timestamp` or `timestamptz`. See [`literal::is_misjudged`] for their effect on pruning.
+pub fn is_timestamp(ty: ColumnType) -> bool {
     matches!(ty, ColumnType::Timestamp | ColumnType::Timestamptz)
 }
 
-/// Ends a condition on a column so that the engine prunes files by it only where it does so rightly.
+/// Adds a suffix to a predicate that disables pruning in the cases that the engine gets wrong:
 ///
-/// * It cuts the bounds of strings inside characters, and then any pruning on that column fails; and it looks for bytes in
-///   Bloom filters by how they are written down, so that `\x00` is found nowhere.
-/// * Partition values of files that the transaction has written itself are compared as texts: 10 is less than 9.
+/// * It truncates string bounds in the middle of a character, after which pruning on that column fails. It also probes
+///   Bloom filters with the escaped form of binary values, so it never finds `\x00`.
+/// * It compares the partition values of the transaction's own files as strings, so that 10 is less than 9.
 fn guarded(clause: Template, ty: ColumnType, moment: Option<usize>, is_array: bool) -> Template {
     match is_of_bytes(ty) {
         true => unpruned(clause),
@@ -446,7 +447,7 @@ fn fits_one_decimal(left: &Operand, right: &Operand) -> bool {
     whole.max(precision - scale) + fraction.len().max(scale) <= 38
 }
 
-/// A decimal literal that fits a decimal of 38 digits beside a column of any scale, or `None`.
+/// Renders a decimal literal. Returns `None` unless the number is finite and has at most 38 digits.
 fn numeric_constant(text: &str) -> Option<String> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));

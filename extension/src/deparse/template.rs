@@ -1,4 +1,4 @@
-//! Engine SQL with holes for values that are known only when the statement runs.
+//! Engine SQL with placeholders for values that are known only at execution time.
 
 use coldfront_core::{quote, types::ColumnType};
 use serde::{Deserialize, Serialize};
@@ -18,54 +18,54 @@ pub enum Piece {
         count: usize,
         offset: Option<usize>,
     },
-    /// A time zone by its name, or that of the session, in the text that the engine's functions take.
+    /// The rules of a named time zone, or of the session's, in the format that the engine's functions expect.
     Zone(Option<String>),
     /// The n-th run-time value, an array of rows, as a query with these columns.
     Rows {
         value: usize,
         columns: Vec<(String, ColumnType)>,
     },
-    /// [`UNPRUNED`], where the engine would prune wrongly: if the transaction has changed the table before, or the n-th
-    /// run-time value, or one in an array of them, is a moment that it misjudges.
+    /// Expands to [`UNPRUNED`] if the engine would prune incorrectly: the transaction has already changed the table, or
+    /// the given run-time value is or contains a timestamp that is unsafe for pruning.
     Unpruned {
         moment: Option<usize>,
         is_array: bool,
     },
-    /// A table among others, in the state that the statement reads, and its name in the statement.
+    /// A table of a pushed-down query, in the state that the statement reads, with its alias.
     Source {
         table: String,
         alias: String,
     },
-    /// The n-th heap table of the statement, whose rows travel to the engine.
+    /// The n-th heap table of the statement, whose rows are sent to the engine.
     Heap {
         number: usize,
         name: String,
         alias: String,
     },
-    /// Text that is only there in some executions.
+    /// Text that is included only under a run-time condition.
     When {
         when: When,
         text: String,
     },
 }
 
-/// In which executions.
+/// The condition under which a [`Piece::When`] is included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum When {
-    /// The engine failed at a number that was too long for it.
+    /// The statement is being retried after a decimal overflow.
     Wide,
-    /// It has not.
+    /// No decimal overflow has occurred.
     Short,
-    /// The n-th run-time value, or one in an array of them, is a moment that the engine misjudges.
+    /// The given run-time value is or contains a timestamp that is unsafe for pruning.
     Misjudged { moment: usize, is_array: bool },
-    /// Bounds of a text in a table's manifests may be cut inside a character, at which the engine fails.
+    /// A table's manifests may have string bounds that are truncated within a character, which the engine cannot read.
     Cut,
 }
 
-/// Behind a condition: keeps the engine from pruning files by it. `filename` is never NULL, so the meaning stays.
+/// A predicate suffix that disables file pruning. It does not change the result, because `filename` is never NULL.
 pub const UNPRUNED: &str = " OR filename IS NULL";
 
-/// A statement as the planner leaves it.
+/// A statement, or part of one, as it is stored in the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template(pub Vec<Piece>);
 
@@ -78,14 +78,14 @@ impl Template {
         Self(vec![Piece::When { when, text: text.to_owned() }])
     }
 
-    /// The pattern with these in the places of its `{}`. Text that comes from a user belongs in a hole, never in the pattern.
-    pub fn format(pattern: &str, holes: &[&Self]) -> Self {
-        assert!(pattern.matches("{}").count() <= holes.len(), "a pattern has more placeholders than values");
+    /// Replaces each `{}` in the pattern with the next argument. User-supplied text must never be part of the pattern.
+    pub fn format(pattern: &str, arguments: &[&Self]) -> Self {
+        assert!(pattern.matches("{}").count() <= arguments.len(), "a pattern has more placeholders than values");
         let mut out = Self::default();
         let mut parts = pattern.split("{}");
         out.push(parts.next().unwrap_or_default());
-        for (part, hole) in parts.zip(holes) {
-            out.append((*hole).clone());
+        for (part, argument) in parts.zip(arguments) {
+            out.append((*argument).clone());
             out.push(part);
         }
         out
@@ -107,13 +107,13 @@ impl Template {
         }
     }
 
-    /// Whether it may have to be run again with longer numbers.
+    /// Whether the statement can be retried with wide decimals.
     pub fn may_be_wide(&self) -> bool {
         self.0.iter().any(|piece| matches!(piece, Piece::When { when: When::Wide, .. }))
     }
 
-    /// A column of texts, which the engine does not compare with its bounds where these may be cut inside a character. That
-    /// takes an expression of two columns; the file's name is never NULL.
+    /// Returns a reference to a string column that disables pruning if its bounds may be truncated within a character.
+    /// That requires an expression over two columns, so it tests `filename`, which is never NULL.
     pub fn text_column(alias: &str, name: &str) -> Self {
         let mut out = Self::when(When::Cut, &format!("CASE WHEN {alias}.filename IS NOT NULL THEN "));
         out.push(name);
@@ -121,7 +121,7 @@ impl Template {
         out
     }
 
-    /// For people: holes as `$1`.
+    /// Formats the template for display, with placeholders such as `$1`.
     pub fn display(&self) -> String {
         let piece = |piece: &Piece| match piece {
             Piece::Text(text) | Piece::Table(text) | Piece::When { when: When::Short, text } => text.clone(),

@@ -1,4 +1,4 @@
-//! Functions of texts.
+//! Deparses string functions and pattern matching.
 
 use coldfront_core::{case_mapping::Case, quote, regex, types::ColumnType};
 use pgrx::pg_sys;
@@ -10,10 +10,10 @@ use super::{
 };
 use crate::pg::{collation, node};
 
-/// `upper` and `lower`.
-pub fn in_case(text: &Expr, case: Case, of: pg_sys::Oid) -> Shippable<Expr> {
-    let Some([unchanged, changed]) = collation::letter_exceptions(of, case) else {
-        return not_shippable("letters that this collation changes in its own way");
+/// Deparses `upper` and `lower`.
+pub fn convert_case(text: &Expr, case: Case, collation_oid: pg_sys::Oid) -> Shippable<Expr> {
+    let Some([unchanged, changed]) = collation::letter_exceptions(collation_oid, case) else {
+        return not_shippable("a collation with unsupported case conversion rules");
     };
     let function = match case {
         Case::Upper => "coldfront_upper",
@@ -23,8 +23,8 @@ pub fn in_case(text: &Expr, case: Case, of: pg_sys::Oid) -> Shippable<Expr> {
     Ok(Expr::computed(Template::format(&pattern, &[&text.sql]), ColumnType::Text))
 }
 
-/// `regexp_replace`, without flags or with `g`.
-pub fn replaced(arguments: &[Expr], of: pg_sys::Oid) -> Shippable<Expr> {
+/// Deparses `regexp_replace` with no flags or with `g`.
+pub fn regexp_replace(arguments: &[Expr], collation_oid: pg_sys::Oid) -> Shippable<Expr> {
     let constant = |at: usize| match arguments.get(at).map(|argument| &argument.origin) {
         Some(Origin::Constant(text, _)) => Some(text.as_str()),
         _ => None,
@@ -32,11 +32,12 @@ pub fn replaced(arguments: &[Expr], of: pg_sys::Oid) -> Shippable<Expr> {
     let flags = match (arguments.len(), constant(3)) {
         (3, _) | (4, Some("")) => "s",
         (4, Some("g")) => "gs",
-        _ => return not_shippable("regexp_replace with flags"),
+        _ => return not_shippable("regexp_replace with flags other than g"),
     };
     match (constant(1), constant(2)) {
         (Some(pattern), Some(replacement))
-            if regex::replaces_alike(pattern, replacement, flags == "gs") && collation::is_deterministic(of) =>
+            if regex::replaces_alike(pattern, replacement, flags == "gs")
+                && collation::is_deterministic(collation_oid) =>
         {
             let sqls: Vec<&Template> = arguments[..3].iter().map(|argument| &argument.sql).collect();
             Ok(Expr::computed(
@@ -44,36 +45,44 @@ pub fn replaced(arguments: &[Expr], of: pg_sys::Oid) -> Shippable<Expr> {
                 ColumnType::Text,
             ))
         }
-        _ => not_shippable(UNLIKE),
+        _ => not_shippable(UNSUPPORTED_REGEX),
     }
 }
 
-const UNLIKE: &str = "a regular expression that the engine might take otherwise";
+const UNSUPPORTED_REGEX: &str = "a regular expression that the engine might interpret differently";
 
-/// `~` and `!~`, if it is one of these.
-pub fn matched(function: pg_sys::Oid, of: pg_sys::Oid, text: &Expr, pattern: &Expr) -> Option<Shippable<Expr>> {
+/// Deparses `~` and `!~`. Returns `None` for any other operator.
+pub fn regexp_match(
+    function: pg_sys::Oid,
+    collation_oid: pg_sys::Oid,
+    text: &Expr,
+    pattern: &Expr,
+) -> Option<Shippable<Expr>> {
     let word = match function.to_u32() {
         pg_sys::F_TEXTREGEXEQ => "",
         pg_sys::F_TEXTREGEXNE => "NOT ",
         _ => return None,
     };
     Some(match &pattern.origin {
-        Origin::Constant(constant, _) if regex::matches_alike(constant) && collation::is_deterministic(of) => {
+        Origin::Constant(constant, _)
+            if regex::matches_alike(constant) && collation::is_deterministic(collation_oid) =>
+        {
             let call = format!("({word}regexp_matches({{}}, {{}}, 's'))");
             Ok(Expr::boolean(Template::format(&call, &[&text.sql, &pattern.sql])))
         }
-        _ => not_shippable(UNLIKE),
+        _ => not_shippable(UNSUPPORTED_REGEX),
     })
 }
 
-/// Functions of texts and constants. What they look for are letters, not what a collation takes for equal.
-pub fn function(function: pg_sys::Oid, arguments: &[Expr], of: pg_sys::Oid) -> Option<Shippable<Expr>> {
+/// Deparses a string function, or returns `None` for any other function. The engine searches for exact characters, so
+/// the collation must be deterministic.
+pub fn function(function: pg_sys::Oid, arguments: &[Expr], collation_oid: pg_sys::Oid) -> Option<Shippable<Expr>> {
     let number = |at: usize| match arguments[at].origin {
         Origin::Constant(_, value) => Some(value.value() as i32),
         _ => None,
     };
     let is_text = |at: usize| matches!(&arguments[at].origin, Origin::Constant(text, _) if !text.is_empty());
-    let (pattern, ty, is_alike) = match function.to_u32() {
+    let (pattern, ty, is_supported) = match function.to_u32() {
         pg_sys::F_SUBSTRING_TEXT_INT4 | pg_sys::F_SUBSTR_TEXT_INT4 => {
             ("substring({}, {})", ColumnType::Text, number(1).is_some_and(|from| from >= 1))
         }
@@ -96,9 +105,9 @@ pub fn function(function: pg_sys::Oid, arguments: &[Expr], of: pg_sys::Oid) -> O
         pg_sys::F_MD5_TEXT => ("md5({})", ColumnType::Text, true),
         _ => return None,
     };
-    if !is_alike || !collation::is_deterministic(of) {
+    if !is_supported || !collation::is_deterministic(collation_oid) {
         return Some(not_shippable(format!(
-            "{}, with such arguments",
+            "the function {} with unsupported arguments or collation",
             crate::deparse::compare::function_name(function)
         )));
     }
@@ -106,11 +115,11 @@ pub fn function(function: pg_sys::Oid, arguments: &[Expr], of: pg_sys::Oid) -> O
     Some(Ok(Expr::computed(Template::format(pattern, &sqls), ty)))
 }
 
-/// ILIKE, which is LIKE between texts in lower case.
+/// Deparses ILIKE as LIKE on the lower-case operands.
 ///
 /// # Safety
-/// An operator of the query with these operands.
-pub unsafe fn alike(
+/// `operator` is a valid OpExpr.
+pub unsafe fn ilike(
     function: pg_sys::Oid,
     operator: *mut pg_sys::OpExpr,
     text: &Expr,
@@ -121,26 +130,26 @@ pub unsafe fn alike(
         pg_sys::F_TEXTICNLIKE => "NOT LIKE",
         _ => return None,
     };
-    // SAFETY: the caller's promise.
-    let of = unsafe { (*operator).inputcollid };
+    // SAFETY: `operator` is a valid OpExpr.
+    let collation_oid = unsafe { (*operator).inputcollid };
     Some(match &pattern.origin {
-        Origin::Constant(constant, _) if !constant.contains('\\') && collation::is_deterministic(of) => {
-            in_case(text, Case::Lower, of).and_then(|text| {
-                let pattern = in_case(pattern, Case::Lower, of)?;
+        Origin::Constant(constant, _) if !constant.contains('\\') && collation::is_deterministic(collation_oid) => {
+            convert_case(text, Case::Lower, collation_oid).and_then(|text| {
+                let pattern = convert_case(pattern, Case::Lower, collation_oid)?;
                 Ok(Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&text.sql, &pattern.sql])))
             })
         }
-        _ => not_shippable("ILIKE with a pattern that is not a plain constant"),
+        _ => not_shippable("ILIKE with a non-constant pattern, a backslash or a nondeterministic collation"),
     })
 }
 
 impl Statement {
-    /// `concat (…)` of texts, for which NULL is nothing, and `char(n)` has its padding.
+    /// Deparses `concat (…)` of strings. It ignores NULL arguments and keeps the padding of `char(n)`.
     ///
     /// # Safety
-    /// A call of the query at `at`.
+    /// `call` is a valid call in the query at level `at`.
     pub unsafe fn concatenation(&mut self, call: *mut pg_sys::FuncExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             if (*call).funcvariadic {
                 return not_shippable("concat of an array");
@@ -163,7 +172,7 @@ impl Statement {
                     ColumnType::Bpchar if length > 0 => {
                         Template::format(&format!("rpad({{}}, {length}, ' ')"), &[&text.sql])
                     }
-                    _ => return not_shippable("concat of other things than texts"),
+                    _ => return not_shippable("concat with an argument that is not a string"),
                 });
             }
             sql.push(")");

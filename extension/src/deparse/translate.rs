@@ -1,5 +1,4 @@
-//! PostgreSQL's expressions as the engine's. What is not named here, or in `functions.rs` and `aggregate.rs`, stays in
-//! PostgreSQL.
+//! Deparses expressions by node type. PostgreSQL evaluates whatever this module and those that it calls do not support.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, NodeTag as Tag};
@@ -18,10 +17,10 @@ use super::{
 use crate::pg::node;
 
 impl Statement {
-    /// An expression of the query at `at`.
+    /// Deparses an expression.
     ///
     /// # Safety
-    /// The caller tells the truth about the query.
+    /// `expression` is a valid expression of the query at level `at`.
     pub unsafe fn expression(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
         // SAFETY: each cast follows a check of the node's tag.
         unsafe {
@@ -31,7 +30,7 @@ impl Statement {
             match (*expression).type_ {
                 Tag::T_Var => self.column(expression.cast(), at),
                 Tag::T_RelabelType => self.relabelled(expression.cast(), at),
-                // Who compares says by which collation.
+                // The consuming operator or function carries the collation.
                 Tag::T_CollateExpr => self.expression((*expression.cast::<pg_sys::CollateExpr>()).arg.cast(), at),
                 Tag::T_OpExpr => self.operator(expression.cast(), at),
                 Tag::T_FuncExpr => self.function(expression.cast(), at),
@@ -49,7 +48,7 @@ impl Statement {
                     None => not_shippable("an assignment"),
                 },
                 Tag::T_CoalesceExpr => self.coalesce(expression.cast(), at),
-                Tag::T_MinMaxExpr => self.extreme(expression.cast(), at),
+                Tag::T_MinMaxExpr => self.min_max(expression.cast(), at),
                 Tag::T_Aggref => self.aggregate(expression.cast(), at),
                 Tag::T_SubLink => self.sub_select(expression.cast(), at),
                 Tag::T_WindowFunc => self.window_function(expression.cast(), at),
@@ -59,12 +58,12 @@ impl Statement {
         }
     }
 
-    /// A condition.
+    /// Deparses a condition, which may be an implicitly ANDed list.
     ///
     /// # Safety
-    /// As for [`Statement::expression`].
+    /// `expression` is a valid expression of the query at level `at`.
     pub unsafe fn condition(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
-        // SAFETY: the caller's promise; WHERE may be an implicit AND.
+        // SAFETY: `expression` is a valid expression or list. Each cast follows a check of the node tag.
         unsafe {
             if let Some(list) = node::cast::<pg_sys::List, _>(expression, Tag::T_List) {
                 return self.joined(list, " AND ", at);
@@ -73,22 +72,22 @@ impl Statement {
         }
     }
 
-    /// Another name for the same type of text.
+    /// Deparses a binary-compatible cast that does not change the type in the engine.
     unsafe fn relabelled(&mut self, relabel: *mut pg_sys::RelabelType, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let inner = self.expression((*relabel).arg.cast(), at)?;
             match ((*relabel).resulttype, inner.ty) {
                 (pg_sys::TEXTOID | pg_sys::VARCHAROID, ColumnType::Text) => Ok(inner),
                 (pg_sys::BPCHAROID, ColumnType::Bpchar) => Ok(inner),
-                // The type below a domain.
+                // This is a cast from a domain to its base type.
                 (to, ty) if ColumnType::from_postgres(to.to_u32(), -1).is_ok_and(|below| below == ty) => Ok(inner),
-                (to, _) => not_shippable(format!("a conversion to {}", statement::type_name(to))),
+                (to, _) => not_shippable(format!("a cast to {}", statement::type_name(to))),
             }
         }
     }
 
-    /// The operands of a comparison within one type.
+    /// Deparses the operands of a comparison within one type.
     ///
     /// # Safety
     /// Both are expressions of the query at `at`.
@@ -109,7 +108,7 @@ impl Statement {
     }
 
     unsafe fn operands(&mut self, expression: *mut pg_sys::OpExpr, at: usize) -> Shippable<(pg_sys::Oid, Expr, Expr)> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let function = pg_sys::get_opcode((*expression).opno);
             match node::members::<pg_sys::Node>((*expression).args)[..] {
@@ -117,13 +116,13 @@ impl Statement {
                     self.comparands(left, right, at).map(|(left, right)| (function, left, right))
                 }
                 [left, right] => Ok((function, self.expression(left, at)?, self.expression(right, at)?)),
-                _ => not_shippable(format!("the operator behind {}", compare::function_name(function))),
+                _ => not_shippable(format!("the operator implemented by {}", compare::function_name(function))),
             }
         }
     }
 
     unsafe fn operator(&mut self, expression: *mut pg_sys::OpExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let function = pg_sys::get_opcode((*expression).opno);
             let arguments = node::members::<pg_sys::Node>((*expression).args);
@@ -131,7 +130,7 @@ impl Statement {
                 return result;
             }
             if let [left, right] = arguments[..]
-                && let Some(result) = self.compared_quotients(function, left, right, at)
+                && let Some(result) = self.compare_quotients(function, left, right, at)
             {
                 return result;
             }
@@ -140,11 +139,11 @@ impl Statement {
             }
             let (function, left, right) = self.operands(expression, at)?;
             let others =
-                || json::member(function, &left, &right).or_else(|| text::alike(function, expression, &left, &right));
+                || json::member(function, &left, &right).or_else(|| text::ilike(function, expression, &left, &right));
             if let Some(result) = datetime::function(function, &[left.clone(), right.clone()]).or_else(others) {
                 return result;
             }
-            match text::matched(function, (*expression).inputcollid, &left, &right) {
+            match text::regexp_match(function, (*expression).inputcollid, &left, &right) {
                 Some(result) => result,
                 None => compare::comparison(function, (*expression).inputcollid, left, right),
             }
@@ -152,7 +151,7 @@ impl Statement {
     }
 
     unsafe fn connective(&mut self, expression: *mut pg_sys::BoolExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let sql = match (*expression).boolop {
                 pg_sys::BoolExprType::NOT_EXPR => {
@@ -167,14 +166,14 @@ impl Statement {
     }
 
     unsafe fn joined(&mut self, conditions: *mut pg_sys::List, word: &str, at: usize) -> Shippable<Template> {
-        // SAFETY: a list of conditions.
+        // SAFETY: `conditions` is a list of valid expressions of the query at level `at`.
         unsafe {
             let mut sql = Template::text("(");
             for (i, condition) in node::members::<pg_sys::Node>(conditions).into_iter().enumerate() {
                 sql.push(if i == 0 { "" } else { word });
                 let operand = self.condition(condition, at)?;
-                // As in PostgreSQL, the operands after a decisive constant are not evaluated. Aggregates stay, because the
-                // engine would otherwise not know that the query is grouped.
+                // As in PostgreSQL, the operands after a decisive constant are not evaluated. Aggregates stay, because
+                // the engine would otherwise not know that the query is grouped.
                 let is_decisive = operand == Template::text(if word == " OR " { "TRUE" } else { "FALSE" });
                 sql.append(operand);
                 if is_decisive && !pg_sys::contain_aggs_of_level(conditions.cast(), 0) {
@@ -187,19 +186,19 @@ impl Statement {
     }
 
     unsafe fn null_test(&mut self, test: *mut pg_sys::NullTest, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             if (*test).argisrow {
                 return not_shippable("IS NULL of a row");
             }
-            let tested = self.as_it_is((*test).arg.cast(), at)?.pruning_rightly();
+            let tested = self.as_it_is((*test).arg.cast(), at)?.with_safe_pruning();
             let word = if (*test).nulltesttype == pg_sys::NullTestType::IS_NULL { "IS NULL" } else { "IS NOT NULL" };
             Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[&tested.sql])))
         }
     }
 
     unsafe fn boolean_test(&mut self, test: *mut pg_sys::BooleanTest, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let tested = self.condition((*test).arg.cast(), at)?;
             Ok(Expr::boolean(table_scan::boolean_test((*test).booltesttype, &tested)))
@@ -207,7 +206,7 @@ impl Statement {
     }
 
     unsafe fn case(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             if !(*case).arg.is_null() {
                 let compared = self.expression((*case).arg.cast(), at)?;
@@ -233,9 +232,9 @@ impl Statement {
         }
     }
 
-    /// Conditions, and their results with that of ELSE.
+    /// Deparses the WHEN conditions and the results of a CASE. The ELSE result comes last.
     unsafe fn branches(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<(Vec<Template>, Vec<Expr>)> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let (mut conditions, mut results) = (Vec::new(), Vec::new());
             for branch in node::members::<pg_sys::CaseWhen>((*case).args) {
@@ -245,17 +244,17 @@ impl Statement {
             if !(*case).defresult.is_null() {
                 results.push((*case).defresult);
             }
-            self.results += 1;
+            self.case_depth += 1;
             let results: Shippable<Vec<Expr>> =
                 results.into_iter().map(|result| self.expression(result.cast(), at)).collect();
-            self.results -= 1;
+            self.case_depth -= 1;
             Ok((conditions, results?))
         }
     }
 
-    /// `greatest` and `least`, for which NULL is nothing on both sides.
-    unsafe fn extreme(&mut self, extreme: *mut pg_sys::MinMaxExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+    /// Deparses `greatest` and `least`. PostgreSQL and the engine both ignore NULL arguments.
+    unsafe fn min_max(&mut self, extreme: *mut pg_sys::MinMaxExpr, at: usize) -> Shippable<Expr> {
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let mut values = Vec::new();
             for argument in node::members::<pg_sys::Node>((*extreme).args) {
@@ -265,7 +264,7 @@ impl Statement {
             let is_alike = values.iter().all(|value| value.ty == ty && functions::is_uniform(value));
             let is_float = matches!(ty, ColumnType::Float4 | ColumnType::Float8);
             if !is_alike || is_float || !functions::is_orderable(ty, (*extreme).inputcollid) {
-                return not_shippable("greatest or least of this type");
+                return not_shippable("greatest or least on an unsupported type or collation");
             }
             let is_greatest = (*extreme).op == pg_sys::MinMaxOp::IS_GREATEST;
             let mut sql = Template::text(if is_greatest { "greatest(" } else { "least(" });
@@ -279,7 +278,7 @@ impl Statement {
     }
 
     unsafe fn coalesce(&mut self, coalesce: *mut pg_sys::CoalesceExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
             let mut results = Vec::new();
             for argument in node::members::<pg_sys::Node>((*coalesce).args) {
@@ -308,7 +307,8 @@ impl Statement {
     }
 }
 
-/// One of several values: `text` says which, and `decimals` how many decimals it has.
+/// Builds a CASE or COALESCE. `text` builds the SQL that selects the value, and `decimals` the SQL that selects its
+/// scale.
 fn one_of(
     results: Vec<Expr>,
     text: impl Fn(&[Template]) -> Template,
@@ -320,7 +320,7 @@ fn one_of(
     };
     if !matches!(ty, ColumnType::Numeric { .. }) {
         if results.iter().any(|result| result.ty != ty && !is_null(result)) {
-            return not_shippable("alternatives of different types");
+            return not_shippable("CASE or COALESCE results of different types");
         }
         let values: Vec<Template> = results.into_iter().map(|result| result.sql).collect();
         return Ok(Expr::computed(text(&values), ty).loose());
@@ -346,7 +346,7 @@ fn one_as_text(results: &[Expr], text: impl Fn(&[Template]) -> Template) -> Ship
         _ => number::as_text(result),
     };
     match results.iter().map(as_text).collect::<Option<Vec<_>>>() {
-        Some(texts) => Ok(Expr::written(text(&texts), results.iter().all(Expr::is_close))),
-        None => not_shippable("alternatives whose decimals depend on the row"),
+        Some(texts) => Ok(Expr::exact_text(text(&texts), results.iter().all(Expr::is_close))),
+        None => not_shippable("CASE or COALESCE results whose scale varies by row"),
     }
 }

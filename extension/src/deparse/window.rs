@@ -1,4 +1,4 @@
-//! Window functions: ranks, and aggregates over a window.
+//! Deparses ranking functions and aggregates over a window.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::pg::node;
 
-/// What a window function's frame may be made of.
+/// The supported frame options, apart from offsets.
 const PLAIN: u32 = pg_sys::FRAMEOPTION_NONDEFAULT
     | pg_sys::FRAMEOPTION_RANGE
     | pg_sys::FRAMEOPTION_ROWS
@@ -24,14 +24,14 @@ const PLAIN: u32 = pg_sys::FRAMEOPTION_NONDEFAULT
 const OFFSETS: u32 = pg_sys::FRAMEOPTION_START_OFFSET | pg_sys::FRAMEOPTION_END_OFFSET;
 
 impl Statement {
-    /// A window function of the query at `at`.
+    /// Deparses a window function call.
     ///
     /// # Safety
-    /// An expression of that query.
+    /// The node is a valid expression of the query at level `at`.
     pub unsafe fn window_function(&mut self, call: *mut pg_sys::WindowFunc, at: usize) -> Shippable<Expr> {
-        // SAFETY: a node of the query.
+        // SAFETY: the node and its children are valid expressions of the query at level `at`.
         unsafe {
-            let over = self.window_of(call, at)?;
+            let over = self.window_definition(call, at)?;
             if (*call).winagg {
                 return self.aggregate_over(call, over, at);
             }
@@ -49,12 +49,12 @@ impl Statement {
         }
     }
 
-    /// What stands in the parentheses behind OVER.
+    /// Deparses the window definition of a call, without the enclosing `OVER (…)`.
     ///
     /// # Safety
-    /// An expression of the query at `at`.
-    pub unsafe fn window_of(&mut self, call: *mut pg_sys::WindowFunc, at: usize) -> Shippable<Template> {
-        // SAFETY: a node of the query, which has the window.
+    /// The node is a valid expression of the query at level `at`.
+    pub unsafe fn window_definition(&mut self, call: *mut pg_sys::WindowFunc, at: usize) -> Shippable<Template> {
+        // SAFETY: `call` and the window clauses are valid nodes of the query at level `at`.
         unsafe {
             let windows = node::members::<pg_sys::WindowClause>((*self.levels[at].query).windowClause);
             let Some(window) = windows.into_iter().find(|window| (**window).winref == (*call).winref) else {
@@ -62,20 +62,20 @@ impl Statement {
             };
             let mut sql = self.window_order((*window).partitionClause, (*window).orderClause, at)?;
             if (*window).partitionClause.is_null() && (*window).orderClause.is_null() {
-                // The engine may end over an empty table in a UNION, which a new one with waiting rows is, if there is neither
-                // (DuckDB 1.5.5).
+                // DuckDB 1.5.5 can crash on a window with neither clause if a UNION below it has an empty table. That
+                // is the case for a new table whose rows are all in the delta.
                 sql.push("PARTITION BY TRUE");
             }
             let options = (*window).frameOptions as u32;
             if options & pg_sys::FRAMEOPTION_NONDEFAULT == 0 {
                 return Ok(sql);
             }
-            let is_of_rows = options & pg_sys::FRAMEOPTION_ROWS != 0;
-            if options & !(PLAIN | OFFSETS) != 0 || (options & OFFSETS != 0 && !is_of_rows) {
-                return not_shippable("a window with GROUPS, EXCLUDE, or RANGE of values");
+            let is_rows_frame = options & pg_sys::FRAMEOPTION_ROWS != 0;
+            if options & !(PLAIN | OFFSETS) != 0 || (options & OFFSETS != 0 && !is_rows_frame) {
+                return not_shippable("a window frame with GROUPS, EXCLUDE or a RANGE offset");
             }
-            sql.push(if is_of_rows { " ROWS BETWEEN " } else { " RANGE BETWEEN " });
-            sql.push(&end(
+            sql.push(if is_rows_frame { " ROWS BETWEEN " } else { " RANGE BETWEEN " });
+            sql.push(&frame_bound(
                 options,
                 (*window).startOffset,
                 [
@@ -86,7 +86,7 @@ impl Statement {
                 ],
             )?);
             sql.push(" AND ");
-            sql.push(&end(
+            sql.push(&frame_bound(
                 options,
                 (*window).endOffset,
                 [
@@ -100,17 +100,17 @@ impl Statement {
         }
     }
 
-    /// `PARTITION BY … ORDER BY …`, for lists of SortGroupClauses.
+    /// Deparses `PARTITION BY … ORDER BY …`.
     ///
     /// # Safety
-    /// They are of the query at `at`.
+    /// `partition` and `order` are lists of SortGroupClause nodes of the query at level `at`.
     pub unsafe fn window_order(
         &mut self,
         partition: *mut pg_sys::List,
         order: *mut pg_sys::List,
         at: usize,
     ) -> Shippable<Template> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `partition` and `order` are lists of SortGroupClause nodes of the query at level `at`.
         unsafe {
             let targets = (*self.levels[at].query).targetList;
             let (mut keys, mut terms) = (Template::default(), 0);
@@ -121,7 +121,7 @@ impl Statement {
                     continue;
                 }
                 if !key.is_close() || !functions::is_groupable(key.ty, pg_sys::exprCollation(expression)) {
-                    return not_shippable("PARTITION BY of this type");
+                    return not_shippable("PARTITION BY on an unsupported type or collation");
                 }
                 keys.push(if terms == 0 { "" } else { ", " });
                 keys.append(key.sql);
@@ -130,7 +130,8 @@ impl Statement {
             let windows = node::members::<pg_sys::WindowClause>((*self.levels[at].query).windowClause).len();
             let mut sql = match (terms, windows) {
                 (0, _) => keys,
-                // The engine takes the key lists (a, a) and (a, b) for equal, and its optimizer can turn two keys into one.
+                // The engine treats the key lists (a, a) and (a, b) as equal, and its optimizer can merge two keys into
+                // one.
                 (2.., 2..) => Template::format("PARTITION BY row({})", &[&keys]),
                 _ => Template::format("PARTITION BY {}", &[&keys]),
             };
@@ -150,10 +151,10 @@ impl Statement {
     }
 }
 
-/// One end of a frame: the first of the choices that the options have.
-unsafe fn end(options: u32, offset: *mut pg_sys::Node, choices: [(u32, &str); 4]) -> Shippable<String> {
+/// Deparses one frame bound, using the first of `choices` that is set in `options`.
+unsafe fn frame_bound(options: u32, offset: *mut pg_sys::Node, choices: [(u32, &str); 4]) -> Shippable<String> {
     let Some((option, text)) = choices.into_iter().find(|(option, _)| options & option != 0) else {
-        return not_shippable("a window of a rare kind");
+        return not_shippable("an unsupported window frame");
     };
     if option & OFFSETS == 0 {
         return Ok(text.to_owned());
@@ -166,6 +167,6 @@ unsafe fn end(options: u32, offset: *mut pg_sys::Node, choices: [(u32, &str); 4]
     };
     match rows {
         Some(rows) if rows >= 0 => Ok(format!("{rows} {text}")),
-        _ => not_shippable("a window whose size is known when the statement runs"),
+        _ => not_shippable("a window frame offset that is not a non-negative constant"),
     }
 }
