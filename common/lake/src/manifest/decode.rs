@@ -37,7 +37,7 @@ pub fn decode_list(url: &str, bytes: &[u8]) -> Result<Vec<ManifestFile>> {
     manifests.ok_or_else(|| LakeError::damaged(url, "it is not a valid manifest list"))
 }
 
-fn list_entry(tokens: Tokens<'_>) -> Option<ManifestFile> {
+fn list_entry(tokens: &[(i32, Token<'_>)]) -> Option<ManifestFile> {
     let value = |id| tokens.iter().find(|(found, token)| *found == id && !matches!(token, Branch(_)));
     let long = |id| if let Some((_, Long(number))) = value(id) { Some(*number) } else { None };
     let bytes = |id| if let Some((_, Bytes(bytes))) = value(id) { Some(bytes.to_vec()) } else { None };
