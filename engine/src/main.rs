@@ -37,6 +37,7 @@ const EXIT_IN_USE: u8 = 4;
 const OPEN_FILES_ADVISED: u64 = 16_384;
 
 fn main() -> ExitCode {
+    exempt_gateway_from_proxy();
     let cli = Cli::parse();
     if let Err(error) = coldfront_telemetry::log::start("engine") {
         tracing::warn!("{error}; using the default log settings");
@@ -47,6 +48,16 @@ fn main() -> ExitCode {
             tracing::error!("{error:#}");
             ExitCode::from(exit_code(&error))
         }
+    }
+}
+
+/// DuckDB's HTTP client would otherwise send its requests for the gateway, including their token, to a configured proxy.
+fn exempt_gateway_from_proxy() {
+    let hosts =
+        ["no_proxy", "NO_PROXY"].iter().find_map(|name| std::env::var(name).ok().filter(|hosts| !hosts.is_empty()));
+    if hosts.as_deref() != Some("*") {
+        // SAFETY: this is the first call in `main`, so no other thread is reading the environment.
+        unsafe { std::env::set_var("no_proxy", format!("127.0.0.1,{}", hosts.unwrap_or_default())) };
     }
 }
 

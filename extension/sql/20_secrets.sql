@@ -2,7 +2,7 @@
 -- read them and, unlike rows of a table, they appear in no dump or publication. The engine keeps them in memory only.
 
 CREATE OR REPLACE VIEW coldfront.storage_secret AS
-    -- 'storage' or 'catalog'
+    -- 'storage', 'catalog' or 'properties'
     SELECT o.option_name AS purpose, o.option_value::pg_catalog.jsonb AS payload
       FROM pg_catalog.pg_foreign_server AS s JOIN pg_catalog.pg_user_mapping AS m ON m.umserver = s.oid AND m.umuser = 0
      CROSS JOIN LATERAL pg_catalog.pg_options_to_table(m.umoptions) AS o
@@ -26,8 +26,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_url(what text, url text, may_be_host
 CREATE OR REPLACE FUNCTION coldfront._keep_secret(p_purpose text, p_payload jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF p_purpose NOT IN ('storage', 'catalog') THEN
-        RAISE EXCEPTION 'coldfront: credential purpose must be "storage" or "catalog", not %', quote_literal(p_purpose) USING ERRCODE = '23514';
+    IF p_purpose NOT IN ('storage', 'catalog', 'properties') THEN
+        RAISE EXCEPTION 'coldfront: credential purpose must be "storage", "catalog" or "properties", not %', quote_literal(p_purpose) USING ERRCODE = '23514';
     END IF;
     UPDATE pg_user_mapping
        SET umoptions = nullif(ARRAY(SELECT o FROM unnest(umoptions) AS o WHERE NOT starts_with(o, p_purpose || '=')
@@ -42,6 +42,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._store_secret(p_purpose text, p_payload jsonb) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    -- The identity belongs to the server's machine and usually grants more than access to the lake.
+    IF p_payload ? 'Identity' AND current_setting('is_superuser') <> 'on' THEN
+        RAISE EXCEPTION 'coldfront: permission denied to use the machine identity' USING ERRCODE = '42501',
+            DETAIL = 'Only superusers may configure it.';
+    END IF;
     PERFORM coldfront._keep_secret(p_purpose, p_payload);
     IF p_payload IS NOT NULL THEN
         PERFORM coldfront._share_secret(p_purpose, p_payload);
@@ -70,9 +75,8 @@ $$;
 CREATE OR REPLACE TRIGGER announce INSTEAD OF INSERT OR UPDATE OR DELETE ON coldfront.storage_secret
     FOR EACH ROW EXECUTE FUNCTION coldfront._on_secret_change();
 
-CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
-    key text, secret text, endpoint text DEFAULT NULL, region text DEFAULT 'us-east-1',
-    url_style text DEFAULT 'path', use_ssl boolean DEFAULT NULL) RETURNS void
+-- Validates the arguments of an S3 credential and returns its payload.
+CREATE OR REPLACE FUNCTION coldfront._s3_secret(key text, secret text, endpoint text, region text, url_style text, use_ssl boolean) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF key IS NULL OR secret IS NULL THEN
@@ -82,10 +86,17 @@ BEGIN
         RAISE EXCEPTION 'coldfront: url_style must be "path" or "vhost"' USING ERRCODE = '22023';
     END IF;
     PERFORM coldfront._check_url('endpoint', endpoint, true, 'Pass the credentials in the arguments "key" and "secret".');
-    PERFORM coldfront._store_secret('storage', jsonb_build_object('S3', jsonb_build_object(
+    RETURN jsonb_build_object('S3', jsonb_build_object(
         'key', key, 'secret', secret, 'endpoint', endpoint, 'region', region, 'url_style', url_style,
-        'use_ssl', coalesce(use_ssl, endpoint IS NULL OR endpoint NOT LIKE 'http://%'))));
+        'use_ssl', coalesce(use_ssl, endpoint IS NULL OR endpoint NOT LIKE 'http://%')));
 END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
+    key text, secret text, endpoint text DEFAULT NULL, region text DEFAULT 'us-east-1',
+    url_style text DEFAULT 'path', use_ssl boolean DEFAULT NULL) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._store_secret('storage', coldfront._s3_secret(key, secret, endpoint, region, url_style, use_ssl));
 $$;
 COMMENT ON FUNCTION coldfront.set_storage_secret IS 'Sets the S3 credentials of the lake''s object store';
 

@@ -33,6 +33,9 @@ BEGIN
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, metadata_location)
         SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), coldfront._marked_uuid(p_ref), m
           FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
+    ELSIF NOT p_purge AND coldfront._is_table_bucket() THEN
+        RAISE EXCEPTION 'coldfront: cannot drop Iceberg table % and keep its files', p_ref USING ERRCODE = '0A000',
+            DETAIL = 'Amazon S3 Tables always deletes the files of a dropped table.';
     ELSE
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, token)
             VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref));

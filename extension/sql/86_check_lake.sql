@@ -38,13 +38,31 @@ CREATE OR REPLACE FUNCTION coldfront._storage_secret_remedy(p_endpoint text, p_r
 RETURN format('SELECT coldfront.set_storage_secret(''<access key>'', ''<secret key>'', %L, %L);',
               coalesce(p_endpoint, '<endpoint of the object store>'), coalesce(p_region, 'us-east-1'));
 
+CREATE OR REPLACE FUNCTION coldfront._certificate_remedy() RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
+RETURN 'cp <certificate of the CA> /usr/local/share/ca-certificates/lake.crt && update-ca-certificates';
+
+-- Checks that the machine has an identity and that the store accepts it. Without p_location the probed bucket is
+-- arbitrary, so it does not matter whether access to it is allowed.
+CREATE OR REPLACE FUNCTION coldfront._check_identity(p_cloud text, p_location text, p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
+           CASE WHEN concat(e.message, e.detail) ~ 'peer certificate' THEN coldfront._certificate_remedy()
+                WHEN e.state IN ('28000', '42501') THEN 'Assign an identity to this machine, and grant it access to the warehouse.'
+                ELSE 'Check coldfront.warehouse and the arguments of coldfront.set_storage_secret_identity.' END
+      FROM coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
+               coalesce(rtrim(p_location, '/'), CASE p_cloud WHEN 'aws' THEN 's3' WHEN 'gcp' THEN 'gs' ELSE 'az' END || '://coldfront-check')
+                   || '/coldfront-check/*')), p_wait) AS e
+     WHERE e.state IN ('08001', '28000', '57014') OR (e.state IS NOT NULL AND p_location IS NOT NULL);
+$$;
+
 -- p_warehouse is NULL with a REST catalog. In that case only the catalog knows the container, so the one probed here
 -- may not exist or may not be covered by a shared access signature.
 CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
-           CASE WHEN e.detail ~ 'SSL (CA cert|peer certificate)'
-                THEN 'cp <certificate of the CA> /usr/local/share/ca-certificates/lake.crt && update-ca-certificates'
+           CASE WHEN concat(e.message, e.detail) ~ 'peer certificate' THEN coldfront._certificate_remedy()
                 WHEN e.state = '42704' THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''az://<container>/<path>'';', current_database())
                 ELSE 'SELECT coldfront.set_storage_secret_azure(''<connection string>'');' END
       FROM coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
@@ -61,6 +79,8 @@ DECLARE
     v_store     jsonb := (SELECT payload -> 'S3' FROM coldfront.storage_secret WHERE purpose = 'storage');
     v_warehouse text := coldfront._embedded_warehouse();
     v_error     record;
+    v_secrets   jsonb := (SELECT jsonb_object_agg(purpose, payload) FROM coldfront.storage_secret);
+    v_location  text := coalesce(v_warehouse, v_secrets #>> '{properties,default-base-location}');
     v_token_url text := (SELECT payload #>> '{OAuth2,token_url}' FROM coldfront.storage_secret WHERE purpose = 'catalog');
     v_set_token_url text := 'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'', ''<URL of the token endpoint>'');';
     v_set_endpoint  text := format('ALTER DATABASE %I SET coldfront.lakekeeper_endpoint = ''http://<host>:<port>'';', current_database());
@@ -79,12 +99,21 @@ BEGIN
             WHEN v_error.state = '58000' AND current_setting('coldfront.supervise') !~ '(^|[, ])engine([, ]|$)'
                 THEN format(E'ALTER SYSTEM SET coldfront.supervise = %L;\nSELECT pg_reload_conf();',
                             concat_ws(', ', 'engine', nullif(btrim(current_setting('coldfront.supervise')), '')))
+            WHEN problem ~ 'peer certificate' THEN coldfront._certificate_remedy()
+            WHEN problem ~ 'rest.signing-region'
+                THEN 'SELECT coldfront.set_catalog_properties(''{"rest.signing-name": "<service>", "rest.signing-region": "<region>"}'');'
+            WHEN problem ~ 'rest.sigv4-enabled' OR (v_error.state IN ('28000', '42501') AND v_secrets -> 'catalog' ? 'Aws')
+                THEN 'SELECT coldfront.set_catalog_secret_aws(''<access key>'', ''<secret key>'');'
+            WHEN v_error.state IN ('28000', '42501') AND v_secrets -> 'catalog' ? 'Identity'
+                THEN 'Assign an identity to this machine, and grant it access to the catalog.'
+            WHEN problem ~ 'invalid_scope'
+                THEN 'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'', scope => ''<scope>'');'
             WHEN problem LIKE '%its token endpoint%' AND v_token_url IS NOT NULL THEN v_set_token_url
             -- Without an explicit token URL, it is derived from the catalog endpoint, so either may be wrong.
             WHEN problem ~ 'its token endpoint .* (answered|responded|returned)' THEN v_set_endpoint || E'\n' || v_set_token_url
             WHEN v_error.state = '28000' THEN 'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'');'
             -- An object store responds to a catalog request with status 501.
-            WHEN v_error.state IN ('08001', '57014') OR problem LIKE '%failed with 501%' THEN v_set_endpoint
+            WHEN v_error.state IN ('08001', '57014') OR problem LIKE ANY ('{%failed with 501%,%answered 501%}') THEN v_set_endpoint
             WHEN v_error.state = '42704' AND v_warehouse IS NOT NULL THEN coldfront._storage_secret_remedy(NULL, NULL)
             WHEN v_error.state = '42704' THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';', current_database())
             ELSE v_error.hint END;
@@ -106,11 +135,20 @@ BEGIN
         RETURN NEXT;
     ELSIF EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = 'storage' AND payload ? 'Azure') THEN
         RETURN QUERY SELECT * FROM coldfront._check_azure(v_warehouse, p_wait);
+    ELSIF v_secrets -> 'storage' ? 'Identity' THEN
+        RETURN QUERY SELECT * FROM coldfront._check_identity(v_secrets #>> '{storage,Identity,cloud}', v_location, p_wait);
+    ELSIF v_secrets -> 'storage' ? 'Vended' AND v_warehouse IS NOT NULL THEN
+        problem := 'the embedded catalog does not vend credentials for the object store';
+        RETURN NEXT;
     ELSIF v_store IS NOT NULL THEN
+        IF v_store ? 'session_token' THEN
+            RETURN QUERY SELECT 'warning', 'the credentials for the object store are temporary and are not renewed automatically',
+                format('SELECT coldfront.set_storage_secret_identity(''aws'', %L);', v_store ->> 'region');
+        END IF;
         -- Only the catalog knows whether its warehouse name is also a bucket name. This tests only that the store
         -- responds and accepts the key.
         v_error := coldfront._error_of(format('SELECT coldfront.query(%L)', format('SELECT count(*) FROM glob(%L)',
-            coalesce(v_warehouse, 's3://' || regexp_replace(lower(current_setting('coldfront.warehouse')), '[^a-z0-9.-]', '-', 'g'))
+            coalesce(rtrim(v_location, '/'), 's3://' || substring(lower(current_setting('coldfront.warehouse')) FROM '^[a-z0-9.-]{3,63}$'), 's3://coldfront-check')
                 || '/coldfront-check/*')), p_wait);
         IF v_error.detail ~ 'RequestTimeTooSkewed' THEN
             problem := 'the clock skew between this server and the object store exceeds the store''s limit';
@@ -118,7 +156,9 @@ BEGIN
             RETURN NEXT;
         ELSIF v_error.state IN ('08001', '28000', '57014') OR v_error.detail ~ 'InvalidAccessKeyId|SignatureDoesNotMatch' THEN
             problem := concat_ws(': ', v_error.message, nullif(v_error.detail, ''));
-            IF v_error.message LIKE '%does not speak TLS' THEN
+            IF problem ~ 'peer certificate' THEN
+                remedy := coldfront._certificate_remedy();
+            ELSIF v_error.message LIKE '%does not speak TLS' THEN
                 remedy := coldfront._storage_secret_remedy('http://' || regexp_replace(v_store ->> 'endpoint', '^https://', ''), v_store ->> 'region');
             ELSIF v_error.state IN ('08001', '57014') THEN
                 remedy := coldfront._storage_secret_remedy(NULL, v_store ->> 'region');

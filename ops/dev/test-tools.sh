@@ -31,3 +31,6 @@ add_azurite() {
     npm install --silent --no-audit --no-fund --prefix "$LOCAL/azurite.new" "azurite@$AZURITE" && mv "$LOCAL/azurite.new" "$LOCAL/azurite-$AZURITE"
 }
 [ -d "$LOCAL/azurite-$AZURITE" ] || add_azurite || die "could not install azurite"
+
+# An S3 store that issues temporary credentials and supports SSE-KMS.
+[ -x "$LOCAL/minio/bin/minio" ] || conda_packages "$LOCAL/minio" minio-server=2025.01.20.14.49.07

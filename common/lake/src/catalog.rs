@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
-use http::Method;
 use iceberg::spec::{SnapshotReference, TableMetadata};
 use serde::Deserialize;
 use serde_json::json;
@@ -190,10 +189,15 @@ impl Catalog {
 
     /// Removes a table from the catalog. With `purge`, the catalog is asked to remove its files too.
     pub async fn drop_table(&self, table: &TableId, purge: bool) -> Result<()> {
-        let path = format!("{}?purgeRequested={purge}", self.client.table_path(table).await?);
-        self.client.call(Method::DELETE, path, Bytes::new(), &table.to_string()).await?;
-        self.client.acknowledged.dropped(&table.namespace, &table.name);
-        Ok(())
+        self.client.drop_table(table, purge).await
+    }
+
+    /// Must be called when a staged creation is rolled back. If the catalog cannot stage creations, the table already
+    /// exists and is dropped here.
+    pub async fn abandon_creation(&self, table: &TableId) {
+        if let Err(error) = self.client.abandon_creation(table).await {
+            tracing::warn!(%table, %error, "could not drop the empty table of a transaction that was rolled back");
+        }
     }
 
     /// Lists all tables of the warehouse.

@@ -30,7 +30,7 @@ pub enum LakeError {
     NotFound { at: String, what: String, said: String },
     #[error("{at} has another {what} in place of the one that the relation was created for{OTHER_TABLE_ADVICE}")]
     OtherTable { at: String, what: String },
-    #[error("the Iceberg catalog at {at} failed with {status} on a request for {what}: {said}")]
+    #[error("the Iceberg catalog at {at} answered {status} to a request for {what}: {said}")]
     Status { at: String, what: String, status: u16, said: String },
     #[error("the Iceberg catalog at {at} still returns an outdated state of {what}: its read replicas lag behind")]
     Behind { at: String, what: String },

@@ -60,6 +60,7 @@ pub async fn read(connection: &mut PgConnection) -> Result<Lake, LakeSettingsErr
             "catalog" if !lake.is_embedded() => {
                 lake.catalog_auth = serde_json::from_str::<CatalogAuth>(&payload).map_err(unreadable)?
             }
+            "properties" => lake.properties = serde_json::from_str(&payload).map_err(unreadable)?,
             _ => {}
         }
     }

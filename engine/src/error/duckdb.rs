@@ -292,7 +292,7 @@ fn store_name(lake: &Lake) -> String {
         }
         Some(Storage::S3 { region, .. }) => format!("the object store (S3, region {region})"),
         Some(Storage::Azure { .. }) => "the object store (Azure)".to_owned(),
-        Some(Storage::Vended { .. }) | None => "the object store".to_owned(),
+        Some(Storage::Vended { .. } | Storage::Identity { .. }) | None => "the object store".to_owned(),
     }
 }
 
@@ -302,6 +302,7 @@ mod tests {
 
     fn map(text: &str) -> Failure {
         let storage = Storage::S3 {
+            session_token: None,
             key: "k".into(),
             secret: "s".into(),
             endpoint: Some("http://127.0.0.1:9000".into()),

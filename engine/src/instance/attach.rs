@@ -36,7 +36,7 @@ pub fn confine(lake: &Lake) -> String {
 /// Creates the secrets for the object store, if the lake has any.
 pub fn storage_secrets(lake: &Lake) -> Vec<String> {
     match &lake.storage {
-        Some(Storage::S3 { key, secret, endpoint, region, url_style, use_ssl }) => {
+        Some(Storage::S3 { key, secret, endpoint, region, url_style, use_ssl, .. }) => {
             let mut shared = format!("KEY_ID {}, SECRET {}, USE_SSL {use_ssl}", literal(key), literal(secret));
             if let Some(endpoint) = endpoint {
                 shared += &format!(", ENDPOINT {}", literal(without_scheme(endpoint)));
@@ -53,7 +53,7 @@ pub fn storage_secrets(lake: &Lake) -> Vec<String> {
             "CREATE OR REPLACE SECRET coldfront_storage (TYPE azure, CONNECTION_STRING {})",
             literal(connection_string)
         )],
-        Some(Storage::Vended { .. }) | None => Vec::new(),
+        Some(Storage::Vended { .. } | Storage::Identity { .. }) | None => Vec::new(),
     }
 }
 
@@ -128,6 +128,7 @@ mod tests {
         let lake = Lake {
             warehouse: "wh'1".into(),
             storage: Some(Storage::S3 {
+                session_token: None,
                 key: "k".into(),
                 secret: "s'x".into(),
                 endpoint: Some("http://127.0.0.1:9000/".into()),

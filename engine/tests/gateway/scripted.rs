@@ -67,7 +67,7 @@ impl Scripted {
             warehouse: "lake".to_owned(),
             catalog_uri: format!("http://{}", self.address),
             catalog_auth,
-            storage: None,
+            ..Lake::default()
         }
     }
 }

@@ -102,7 +102,7 @@ impl SeaweedFs {
                 token_url: None,
                 scope: None,
             },
-            storage: None,
+            ..Lake::default()
         }
     }
 }

@@ -28,6 +28,7 @@ pub fn ports() -> (u16, u16) {
 
 pub fn storage(key: &str, secret: &str, endpoint: String) -> Option<Storage> {
     Some(Storage::S3 {
+        session_token: None,
         key: key.into(),
         secret: secret.into(),
         endpoint: Some(endpoint),
@@ -49,6 +50,7 @@ pub fn lake() -> Lake {
         catalog_uri: format!("http://127.0.0.1:{catalog}"),
         catalog_auth: login(SECRET),
         storage: storage(KEY, SECRET, format!("http://127.0.0.1:{s3}")),
+        ..Lake::default()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The secrets are read as the bootstrap superuser in a single guarded call, and are passed only to the engine.
 
-use std::cell::Cell;
+use std::{cell::Cell, collections::BTreeMap};
 
 use coldfront_core::{
     frame::{CatalogAuth, EMBEDDED, Lake, Storage},
@@ -59,7 +59,7 @@ pub fn current() -> Result<Lake> {
         }
         // Without a secret, the engine would contact the cloud provider's default endpoint.
         return match stored.storage {
-            Some(storage) => Ok(Lake { storage: Some(storage), ..lake }),
+            Some(storage) => Ok(Lake { storage: Some(storage), properties: stored.properties, ..lake }),
             None => Err(Error::refused(
                 sqlstate::UNDEFINED_OBJECT,
                 format!("coldfront: this database has no credentials for its warehouse {}", lake.warehouse),
@@ -72,6 +72,7 @@ pub fn current() -> Result<Lake> {
         catalog_uri: gucs::lakekeeper_endpoint(),
         catalog_auth: stored.catalog.unwrap_or_default(),
         storage: stored.storage,
+        properties: stored.properties,
     })
 }
 
@@ -101,6 +102,7 @@ pub fn require_configured() -> Result<()> {
 struct Stored {
     storage: Option<Storage>,
     catalog: Option<CatalogAuth>,
+    properties: BTreeMap<String, String>,
 }
 
 fn read_secrets() -> Result<Stored> {
@@ -118,6 +120,7 @@ fn read_secrets() -> Result<Stored> {
     for (purpose, payload) in rows.map_err(|e| unreadable(&e.to_string()))? {
         match purpose.as_str() {
             "storage" => stored.storage = Some(serde_json::from_str(&payload).map_err(|_| unreadable("storage"))?),
+            "properties" => stored.properties = serde_json::from_str(&payload).map_err(|_| unreadable("properties"))?,
             _ => stored.catalog = Some(serde_json::from_str(&payload).map_err(|_| unreadable("catalog"))?),
         }
     }

@@ -60,7 +60,7 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
         let is_known = match catalog {
             pg_sys::ForeignTableRelationId => matches!(name, "namespace" | "table_name" | "relation" | "padded"),
             pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),
-            pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog"),
+            pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog" | "properties"),
             _ => false,
         };
         if !is_known {

@@ -1,5 +1,7 @@
 //! The JSON payloads of the frames.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ident::TableRef;
@@ -27,6 +29,9 @@ pub struct Lake {
     pub catalog_auth: CatalogAuth,
     /// None: the catalog vends credentials or the store needs none.
     pub storage: Option<Storage>,
+    /// The properties given to `coldfront.set_catalog_properties`.
+    #[serde(default)]
+    pub properties: BTreeMap<String, String>,
 }
 
 /// The catalog URI that selects the embedded catalog.
@@ -47,6 +52,24 @@ pub enum CatalogAuth {
     Bearer {
         token: String,
     },
+    /// An AWS key for SigV4 signatures.
+    Aws {
+        key: String,
+        secret: String,
+        session_token: Option<String>,
+    },
+    /// The identity that a cloud has assigned to the machine.
+    Identity {
+        cloud: Cloud,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cloud {
+    Aws,
+    Gcp,
+    Azure,
 }
 
 /// Object store credentials.
@@ -55,6 +78,7 @@ pub enum Storage {
     S3 {
         key: String,
         secret: String,
+        session_token: Option<String>,
         /// `scheme://host:port`, `host:port`, or none for the provider's own.
         endpoint: Option<String>,
         region: String,
@@ -68,6 +92,15 @@ pub enum Storage {
     /// The catalog hands out credentials with each table (`s3`, `azure`, `gcs`).
     Vended {
         kind: String,
+    },
+    /// The identity that a cloud has assigned to the machine.
+    Identity {
+        cloud: Cloud,
+        endpoint: Option<String>,
+        /// Applies to AWS.
+        region: String,
+        /// The storage account on Azure.
+        account: Option<String>,
     },
 }
 
@@ -86,15 +119,24 @@ impl Lake {
     pub fn secrets(&self) -> Vec<String> {
         let mut out = Vec::new();
         match &self.catalog_auth {
-            CatalogAuth::None => {}
+            CatalogAuth::None | CatalogAuth::Identity { .. } => {}
+            CatalogAuth::Aws { secret, session_token, .. } => out.extend(session_token.iter().chain([secret]).cloned()),
             CatalogAuth::OAuth2 { client_secret, .. } => out.push(client_secret.clone()),
             CatalogAuth::Bearer { token } => out.push(token.clone()),
         }
         match &self.storage {
-            Some(Storage::S3 { secret, .. }) => out.push(secret.clone()),
+            Some(Storage::S3 { secret, session_token, .. }) => {
+                out.extend(session_token.iter().chain([secret]).cloned())
+            }
             Some(Storage::Azure { connection_string }) => out.push(connection_string.clone()),
-            Some(Storage::Vended { .. }) | None => {}
+            Some(Storage::Vended { .. } | Storage::Identity { .. }) | None => {}
         }
+        let is_secret = |name: &str| {
+            ["auth", "cookie", "key", "password", "secret", "token"].iter().any(|word| name.contains(word))
+        };
+        out.extend(
+            self.properties.iter().filter(|(name, _)| is_secret(&name.to_lowercase())).map(|(_, value)| value.clone()),
+        );
         out
     }
 }

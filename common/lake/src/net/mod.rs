@@ -3,6 +3,7 @@
 //! Every client is built here, so that private certificate authorities and proxies apply to all of them alike.
 
 pub(crate) mod credential;
+pub(crate) mod identity;
 
 use std::error::Error;
 use std::sync::LazyLock;

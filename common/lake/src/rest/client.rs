@@ -1,12 +1,10 @@
-//! Sends requests to one catalog, and passes the storage credentials in its responses on to the object stores.
+//! Sends requests to one catalog.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use coldfront_core::frame::Storage;
 use coldfront_core::redact;
 use futures::future::BoxFuture;
 use http::header::{ACCEPT, CONTENT_TYPE};
@@ -17,10 +15,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use super::acknowledged::{Acknowledged, CatchingUp, TableVersion};
-use super::auth::{Auth, parse_url};
+use super::auth::{Authenticator, parse_url};
 use super::config::{self, Config};
+use super::delegation::StagedRequests;
 use super::error::{ConfigError, SendError, message};
+use super::lifecycle::EarlyTables;
 use super::oauth::TokenError;
+use super::options::Options;
 use super::percent;
 use super::retry::Backoff;
 use super::transport::{self, Request, Response, TransportError};
@@ -29,7 +30,6 @@ use crate::net::{self, Profile};
 use crate::store::Stores;
 use crate::store::vended::Vendor;
 
-const DELEGATION_HEADER: &str = "x-iceberg-access-delegation";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The name of a table in the catalog.
@@ -61,7 +61,10 @@ pub struct Client {
     /// The catalog's URL without a trailing slash.
     base: String,
     address: String,
-    auth: Auth,
+    auth: Authenticator,
+    pub(super) options: Options,
+    pub(super) early_tables: EarlyTables,
+    pub(super) staged: StagedRequests,
     secrets: Vec<String>,
     config: OnceCell<Config>,
     local: Option<LocalCatalog>,
@@ -72,11 +75,16 @@ impl Client {
     /// Creates a client for the catalog of the lake that `stores` belongs to. Sends no request.
     pub fn new(stores: Arc<Stores>, local: Option<LocalCatalog>) -> Result<Arc<Self>, ConfigError> {
         let lake = &stores.lake;
+        let options = Options::new(lake)?;
         let (base, address, auth) = if lake.is_embedded() {
-            (String::new(), "PostgreSQL".to_owned(), Auth::None)
+            (String::new(), "PostgreSQL".to_owned(), Authenticator::None)
         } else {
             let url = parse_url(lake.catalog_uri.trim()).map_err(ConfigError::Catalog)?;
-            (url.as_str().trim_end_matches('/').to_owned(), net::address(&url), Auth::new(&stores, &url)?)
+            (
+                url.as_str().trim_end_matches('/').to_owned(),
+                net::address(&url),
+                Authenticator::new(&stores, &url, &options)?,
+            )
         };
         let client = Arc::new(Self {
             secrets: lake.secrets(),
@@ -85,6 +93,9 @@ impl Client {
             base,
             address,
             auth,
+            options,
+            early_tables: EarlyTables::default(),
+            staged: StagedRequests::default(),
             config: OnceCell::new(),
             local,
             requests: AtomicU64::new(0),
@@ -123,18 +134,14 @@ impl Client {
         if let Some(local) = &self.local {
             return Ok(local(request).await);
         }
-        let table_path = returned_table(&request);
-        let storage = &self.stores.lake.storage;
-        let is_vended = matches!(storage, Some(Storage::Vended { .. }));
-        if table_path.is_some() && is_vended {
-            request.headers.insert(DELEGATION_HEADER, HeaderValue::from_static("vended-credentials"));
-        }
+        let table_path = self.request_delegation(&mut request);
+        let early_table = self.adapt_creation(&mut request);
         let response = self.send_with_retries(&request).await?;
-        // With configured credentials only the encryption settings matter, so most responses need not be parsed.
-        if let Some(table_path) = table_path.filter(|_| response.status().is_success())
-            && (is_vended || storage.is_none() || str::from_utf8(response.body()).is_ok_and(|b| b.contains("s3.sse.")))
-        {
-            self.stores.vended.record(&table_path, response.body());
+        if let Some(table) = early_table.filter(|_| response.status().is_success()) {
+            self.early_tables.record(table, response.body());
+        }
+        if let Some(table_path) = table_path.filter(|_| response.status().is_success()) {
+            self.record_delegation(table_path, &request, response.body());
         }
         Ok(response)
     }
@@ -162,7 +169,7 @@ impl Client {
 
     fn outgoing(&self, request: &Request) -> Result<HttpRequest, SendError> {
         // URL parsers resolve these segments, so the request would apply to a different resource.
-        if path_of(request).split('/').any(|segment| matches!(&*percent::decode(segment), "." | "..")) {
+        if request.path().split('/').any(|segment| matches!(&*percent::decode(segment), "." | "..")) {
             return Err(self.not_sent("the names \".\" and \"..\" cannot be used in a URL"));
         }
         let mut outgoing = HttpRequest::new(request.body.clone().into());
@@ -170,6 +177,7 @@ impl Client {
         *outgoing.uri_mut() = url.parse().map_err(|_| self.not_sent("the request path is not valid in a URL"))?;
         *outgoing.method_mut() = request.method.clone();
         *outgoing.headers_mut() = request.headers.clone();
+        outgoing.headers_mut().extend(self.options.headers.clone());
         Ok(outgoing)
     }
 
@@ -210,7 +218,9 @@ impl Client {
         let (at, what) = (self.address.clone(), what.to_owned());
         match status {
             404 => LakeError::NotFound { at, what, said },
-            401 | 403 if self.local.is_none() && matches!(self.auth, Auth::None) => LakeError::Anonymous { at, said },
+            401 | 403 if self.local.is_none() && matches!(self.auth, Authenticator::None) => {
+                LakeError::Anonymous { at, said }
+            }
             401 | 419 => LakeError::Unauthorized { at, said },
             403 => LakeError::Forbidden { at, what, said },
             _ => LakeError::Status { at, what, status, said },
@@ -270,37 +280,6 @@ impl Client {
             }
         }
     }
-}
-
-#[async_trait]
-impl Vendor for Client {
-    async fn reload(&self, table_path: &str) -> Result<(), String> {
-        let what = format!("table \"{}\"", percent::decode(table_path.rsplit('/').next().unwrap_or_default()));
-        let result = match self.get(table_path.to_owned(), &what).await {
-            // A staged table cannot be loaded until it is committed, but may have a credentials endpoint.
-            Err(LakeError::NotFound { .. }) => self.get(format!("{table_path}/credentials"), &what).await,
-            result => result,
-        };
-        result.map(drop).map_err(|error| error.message())
-    }
-}
-
-fn path_of(request: &Request) -> &str {
-    request.path_and_query.split('?').next().unwrap_or_default()
-}
-
-/// Returns the path of the table whose storage properties the response to `request` will contain, if there is one.
-fn returned_table(request: &Request) -> Option<String> {
-    let (base, rest) = path_of(request).split_once("/namespaces/")?;
-    let segments: Vec<&str> = rest.split('/').collect();
-    let name = match (request.method.as_str(), &segments[1..]) {
-        ("GET", ["tables", name] | ["tables", name, "credentials"]) => (*name).to_owned(),
-        ("POST", ["tables" | "register"]) => {
-            percent::encode(serde_json::from_slice::<serde_json::Value>(&request.body).ok()?["name"].as_str()?)
-        }
-        _ => return None,
-    };
-    Some(format!("{base}/namespaces/{}/tables/{name}", segments[0]))
 }
 
 #[cfg(test)]

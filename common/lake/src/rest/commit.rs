@@ -32,7 +32,10 @@ pub type OnSend<'a> = &'a (dyn Fn() + Sync);
 impl Client {
     /// Returns true if the catalog can commit several tables atomically.
     pub(crate) async fn commits_together(&self) -> Result<bool> {
-        Ok(self.config().await?.commits_together())
+        match self.options.has_transactions {
+            Some(configured) if !self.stores.lake.is_embedded() => Ok(configured),
+            _ => Ok(self.config().await?.commits_together()),
+        }
     }
 
     /// Commits to several tables atomically.
@@ -43,8 +46,13 @@ impl Client {
 
     /// Commits to one table, and returns a response that contains its metadata.
     pub(crate) async fn commit_table(&self, commit: &TableCommit, on_send: OnSend<'_>) -> Result<Bytes> {
-        self.commit_at(self.table_path(&commit.table).await?, json!(commit), std::slice::from_ref(commit), on_send)
-            .await
+        let adapted = self.early_tables.adapt(commit);
+        let (path, commit) = (self.table_path(&commit.table).await?, adapted.as_ref().unwrap_or(commit));
+        let result = self.commit_at(path, json!(commit), std::slice::from_ref(commit), on_send).await;
+        if matches!(result, Ok(_) | Err(LakeError::InDoubt { .. })) {
+            self.early_tables.forget(&commit.table);
+        }
+        result
     }
 
     async fn commit_at(&self, path: String, body: Value, tables: &[TableCommit], on_send: OnSend<'_>) -> Result<Bytes> {

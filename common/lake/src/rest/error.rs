@@ -11,6 +11,10 @@ pub enum ConfigError {
     TokenUrl(AddressError),
     #[error("the catalog token is not a valid HTTP header value: call coldfront.set_catalog_token again")]
     Token,
+    #[error("catalog property \"{0}\" is missing or invalid: see coldfront.set_catalog_properties")]
+    Property(String),
+    #[error("rest.sigv4-enabled requires AWS credentials: set them with coldfront.set_catalog_secret_aws")]
+    NoSigningCredentials,
 }
 
 /// Why a request has no response. `at` is the catalog's `host:port`.

@@ -28,7 +28,7 @@ pub enum TokenError {
 pub struct OAuth {
     endpoint: Url,
     /// Additional headers for the token endpoint.
-    pub headers: HeaderMap,
+    headers: HeaderMap,
     form: String,
     client_secret: String,
     /// When the last fetch ended, and its result.
@@ -49,15 +49,9 @@ pub fn bearer(token: &str) -> Option<HeaderValue> {
 }
 
 impl OAuth {
-    pub fn new(endpoint: Url, client_id: &str, client_secret: &str, scope: Option<&str>) -> Self {
+    pub fn new(endpoint: Url, headers: HeaderMap, client_id: &str, client_secret: &str, scope: Option<&str>) -> Self {
         let form = token::form(client_id, client_secret, scope);
-        Self {
-            endpoint,
-            headers: HeaderMap::new(),
-            form,
-            client_secret: client_secret.to_owned(),
-            last: Mutex::default(),
-        }
+        Self { endpoint, headers, form, client_secret: client_secret.to_owned(), last: Mutex::default() }
     }
 
     /// Returns a valid `Authorization` value. The cached one is not used if it equals `rejected`.

@@ -23,6 +23,12 @@ pub struct Request {
     pub limit: Duration,
 }
 
+impl Request {
+    pub(super) fn path(&self) -> &str {
+        self.path_and_query.split('?').next().unwrap_or_default()
+    }
+}
+
 pub type Response = http::Response<Bytes>;
 
 /// The cause is one line without a URL or a credential.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use coldfront_core::frame::Lake;
+use coldfront_core::frame::{Lake, Storage};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::buffered::BufWriter;
@@ -18,6 +18,8 @@ use super::bucket::Bucket;
 use super::vended::Vended;
 use super::{ObjectUrl, StoreError, reason};
 use crate::error::{LakeError, Result};
+use crate::net::credential::{Credential, Source};
+use crate::net::identity::Identity;
 use crate::net::{self, Http, Profile};
 
 /// The size of each part of a multipart upload, and how many parts are sent concurrently.
@@ -33,6 +35,8 @@ pub struct Stores {
     pub lake: Lake,
     pub(crate) profile: Profile,
     pub(crate) http: Arc<Http>,
+    /// The configured S3 key or machine identity.
+    pub(crate) source: Option<Arc<dyn Source>>,
     pub(crate) vended: Arc<Vended>,
     pub(super) requests: AtomicU64,
 }
@@ -40,7 +44,15 @@ pub struct Stores {
 impl Stores {
     /// Sends no request.
     pub fn new(lake: &Lake, profile: Profile) -> Self {
-        Self { lake: lake.clone(), profile, http: Arc::default(), vended: Arc::default(), requests: AtomicU64::new(0) }
+        let http = Arc::default();
+        let source: Option<Arc<dyn Source>> = match &lake.storage {
+            Some(Storage::S3 { key, secret, session_token, .. }) => {
+                Some(Arc::new(Credential::aws(key, secret, session_token.as_deref())))
+            }
+            Some(Storage::Identity { cloud, region, .. }) => Some(Identity::new(*cloud, region, &http)),
+            _ => None,
+        };
+        Self { lake: lake.clone(), profile, http, source, vended: Arc::default(), requests: AtomicU64::new(0) }
     }
 
     /// Returns the number of requests that the methods of this type have made, not counting retries.
@@ -113,9 +125,12 @@ impl Stores {
         Ok(BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(PARTS_AT_ONCE))
     }
 
-    /// Lists the objects below a location, each with its URL.
+    /// Lists the objects below a location, each with its URL. A managed bucket appears to be empty.
     pub fn list(self: &Arc<Self>, location: &str) -> Result<BoxStream<'static, Result<(String, ObjectMeta)>>> {
         let parsed = ObjectUrl::parse(location);
+        if parsed.is_managed() {
+            return Ok(futures::stream::empty().boxed());
+        }
         let (store, path) = self.locate(location)?;
         let base = match (parsed.scheme, location.contains("://")) {
             ("file", true) => "file:///".to_owned(),

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coldfront_core::frame::Storage;
+use coldfront_core::frame::{Cloud, Storage};
 use object_store::azure::{AzureAccessKey, AzureCredential};
 
-use super::vended::{Properties, VendedSource};
+use super::vended::VendedSource;
 use super::{ObjectUrl, StoreError, Stores};
 use crate::net::credential::{Credential, Source};
 
@@ -43,10 +43,26 @@ impl Stores {
         let host = parsed.bucket.split_once('@').map_or("", |(_, host)| host);
         let grant = self.vended.find(url);
         let mut endpoint = match (family, &self.lake.storage) {
-            ("s3" | "gs", Some(Storage::S3 { key, secret, endpoint, region, url_style, use_ssl })) => {
+            ("s3" | "gs", Some(Storage::S3 { endpoint, region, url_style, use_ssl, .. })) => {
                 let base = endpoint.as_deref().map(|endpoint| with_scheme(endpoint, *use_ssl));
-                let source = Arc::new(Credential::aws(key, secret, None));
+                let source = self.source.clone().ok_or_else(foreign)?;
                 Endpoint::s3(&parsed, base.as_deref(), region, url_style != "path", source)
+            }
+            (_, Some(Storage::Identity { cloud, endpoint, region, account })) => {
+                let (base, source) = (endpoint.as_deref(), self.source.clone().ok_or_else(foreign)?);
+                match (family, cloud, account) {
+                    ("s3", Cloud::Aws, _) => Endpoint::s3(&parsed, base, region, base.is_none(), source),
+                    ("gs", Cloud::Gcp, _) => {
+                        Endpoint::new(Protocol::Google, base.unwrap_or(GCS_ENDPOINT), bucket, "", source)
+                    }
+                    // The token is sent only to the configured account, whatever host the URL names.
+                    ("az", Cloud::Azure, Some(account))
+                        if host.is_empty() || host.split('.').next() == Some(account) =>
+                    {
+                        Endpoint::azure(account, base, bucket, source)
+                    }
+                    _ => return Err(foreign()),
+                }
             }
             ("az", Some(Storage::Azure { connection_string })) => from_connection_string(connection_string, bucket)?,
             ("s3" | "gs" | "az", Some(Storage::Vended { .. }) | None) => {
@@ -85,10 +101,12 @@ impl Stores {
             }
             _ => return Err(foreign()),
         };
-        let encryption =
-            |from: &Properties| Some((from.get("s3.sse.type")?.to_lowercase(), from.get("s3.sse.key").cloned()));
-        let of_table = grant.filter(|(location, _)| !location.is_empty());
-        endpoint.encryption = of_table.and_then(|(_, grant)| encryption(&grant.properties));
+        // The catalog's settings for a table take precedence over the configured ones.
+        let of_table = grant.as_ref().filter(|(location, _)| !location.is_empty()).map(|(_, grant)| &grant.properties);
+        endpoint.encryption = of_table
+            .into_iter()
+            .chain([&self.lake.properties])
+            .find_map(|from| Some((from.get("s3.sse.type")?.to_lowercase(), from.get("s3.sse.key").cloned())));
         endpoint.validated()
     }
 }

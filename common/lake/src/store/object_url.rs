@@ -32,6 +32,12 @@ impl<'a> ObjectUrl<'a> {
         Path::parse(key).map_err(|source| StoreError::Name { path: self.key.to_owned(), source })
     }
 
+    /// Returns true for an object of Amazon S3 Tables. That service removes unreferenced files itself, and does not
+    /// let clients list or delete objects.
+    pub fn is_managed(&self) -> bool {
+        self.bucket.ends_with("--table-s3")
+    }
+
     /// Returns a value that is equal for all spellings of one object's URL, such as `s3://` and `s3a://`.
     pub fn identity(&self) -> (&'a str, &'a str, &'a str) {
         let family = match self.scheme {

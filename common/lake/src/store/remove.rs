@@ -34,7 +34,8 @@ impl Stores {
             tracing::warn!(objects, %error, "could not remove objects; the next pass will try again");
             failed += objects as u64;
         }
-        Ok(Removed { objects: urls.len() as u64 - failed, failed })
+        let attempted = urls.iter().filter(|url| !ObjectUrl::parse(url).is_managed()).count();
+        Ok(Removed { objects: attempted as u64 - failed, failed })
     }
 
     /// Removes as many of the objects as possible, and returns an error if any remain.
@@ -42,10 +43,10 @@ impl Stores {
         self.remove_in_batches(urls).await?.pop().map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Splits URLs into groups that share a bucket and credentials.
+    /// Splits URLs into groups that share a bucket and credentials. Objects in managed buckets are omitted.
     pub(super) fn grouped<'a>(&self, urls: &'a [String]) -> Vec<Vec<&'a str>> {
         let mut groups: HashMap<_, Vec<&str>> = HashMap::new();
-        for url in urls {
+        for url in urls.iter().filter(|url| !ObjectUrl::parse(url).is_managed()) {
             let ObjectUrl { scheme, bucket, .. } = ObjectUrl::parse(url);
             groups.entry((scheme, bucket, self.vended.find(url).map(|(location, _)| location))).or_default().push(url);
         }

@@ -1,7 +1,7 @@
 //! The storage properties that the catalog returns with each table, indexed by location. They include temporary
 //! credentials, which are renewed by loading the table again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 const EVICTION_THRESHOLD: usize = 4096;
 const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-pub type Properties = HashMap<String, String>;
+type Properties = BTreeMap<String, String>;
 
 /// The catalog, as the issuer of credentials.
 #[async_trait]

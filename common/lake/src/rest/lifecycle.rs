@@ -1,0 +1,138 @@
+//! Adapts the creation and removal of tables to catalogs that implement only part of the protocol.
+//!
+//! Glue and S3 Tables cannot stage a creation. There the table is created immediately and empty, the commit that would
+//! have created it becomes an ordinary commit, and a rollback drops the table again.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{Client, Request, TableCommit, TableId, percent};
+use crate::error::{LakeError, Result};
+use crate::store::object_url;
+
+/// A part of a table's definition that one update adds and another one makes current.
+struct Definition {
+    add_action: &'static str,
+    /// The key of the definition in the update that adds it.
+    key: &'static str,
+    set_action: &'static str,
+    /// The key of the list of these definitions in the table's metadata.
+    list: &'static str,
+}
+
+const DEFINITIONS: [Definition; 3] = [
+    Definition { add_action: "add-schema", key: "schema", set_action: "set-current-schema", list: "schemas" },
+    Definition { add_action: "add-spec", key: "spec", set_action: "set-default-spec", list: "partition-specs" },
+    Definition {
+        add_action: "add-sort-order",
+        key: "sort-order",
+        set_action: "set-default-sort-order",
+        list: "sort-orders",
+    },
+];
+
+/// The initial metadata of the tables that were created ahead of their transaction's commit.
+#[derive(Default)]
+pub(super) struct EarlyTables(Mutex<HashMap<TableId, Value>>);
+
+impl EarlyTables {
+    fn lock(&self) -> MutexGuard<'_, HashMap<TableId, Value>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn record(&self, table: TableId, response: &[u8]) {
+        if let Ok(response) = serde_json::from_slice::<Value>(response) {
+            self.lock().insert(table, response["metadata"].clone());
+        }
+    }
+
+    pub fn forget(&self, table: &TableId) -> Option<Value> {
+        self.lock().remove(table)
+    }
+
+    /// Rewrites a commit that would create one of these tables, omitting what the table already has.
+    pub fn adapt(&self, commit: &TableCommit) -> Option<TableCommit> {
+        let created = self.lock().get(&commit.table).filter(|_| commit.creates())?.clone();
+        let mut updates = commit.updates.clone();
+        updates.retain(|update| match update["action"].as_str() {
+            Some("assign-uuid" | "set-location") => false,
+            Some("upgrade-format-version") => update["format-version"] != created["format-version"],
+            _ => true,
+        });
+        for Definition { add_action, key, set_action, list } in DEFINITIONS {
+            let mut is_changed = false;
+            updates.retain(|update| {
+                let adds = update["action"] == add_action;
+                is_changed |= adds && update[key]["fields"] != created[list][0]["fields"];
+                is_changed || !(adds || update["action"] == set_action)
+            });
+        }
+        let requirements = vec![
+            json!({"type": "assert-table-uuid", "uuid": created["table-uuid"]}),
+            json!({"type": "assert-current-schema-id", "current-schema-id": created["current-schema-id"]}),
+            json!({"type": "assert-ref-snapshot-id", "ref": "main", "snapshot-id": null}),
+        ];
+        Some(TableCommit { table: commit.table.clone(), requirements, updates })
+    }
+}
+
+impl Client {
+    /// Adapts `request` if it creates a table. Returns the table if a staged creation became an immediate one.
+    pub(super) fn adapt_creation(&self, request: &mut Request) -> Option<TableId> {
+        let options = &self.options;
+        if request.method != Method::POST || (options.stages_creation && options.base_location.is_none()) {
+            return None;
+        }
+        let namespace = request.path().split_once("/namespaces/")?.1.strip_suffix("/tables")?;
+        let mut body: Value = serde_json::from_slice(&request.body).ok()?;
+        let table =
+            TableId { namespace: percent::decode_namespace(namespace), name: body["name"].as_str()?.to_owned() };
+        if let (Some(base), None | Some("")) = (&options.base_location, body["location"].as_str()) {
+            // The random suffix keeps the table apart from a dropped or renamed one of the same name.
+            let plain = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+            let (namespace, name) = (plain(&table.namespace.join("_")), plain(&table.name));
+            body["location"] =
+                object_url::join(base, &format!("{namespace}/{name}-{}", uuid::Uuid::new_v4().simple())).into();
+        }
+        let is_early = !options.stages_creation && body["stage-create"] == true;
+        if is_early {
+            body["stage-create"] = false.into();
+        }
+        request.body = body.to_string().into();
+        is_early.then_some(table)
+    }
+
+    pub(crate) async fn abandon_creation(&self, table: &TableId) -> Result<()> {
+        let Some(created) = self.early_tables.forget(table) else { return Ok(()) };
+        let now = &self.parse::<Value>(&table.to_string(), &self.load(table).await?)?["metadata"];
+        // Other clients could see the table, and may have replaced it or written to it.
+        if now["table-uuid"] == created["table-uuid"] && now["snapshots"][0].is_null() {
+            self.drop_table(table, true).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn drop_table(&self, table: &TableId, purge: bool) -> Result<()> {
+        let (path, what) = (self.table_path(table).await?, table.to_string());
+        let send =
+            |purge: bool| self.call(Method::DELETE, format!("{path}?purgeRequested={purge}"), Bytes::new(), &what);
+        match send(purge).await {
+            // Glue never purges, and Polaris does so only if it is configured to.
+            Err(LakeError::Status { status: 400, said, .. } | LakeError::Forbidden { said, .. })
+                if purge && said.to_lowercase().contains("purge") =>
+            {
+                let loaded = self.parse::<Value>(&what, &self.load(table).await?)?;
+                send(false).await?;
+                let location = loaded["metadata"]["location"].as_str();
+                tracing::warn!(%table, location, reason = said, "the catalog does not purge; the dropped table's files remain");
+            }
+            result => drop(result?),
+        }
+        self.acknowledged.dropped(&table.namespace, &table.name);
+        Ok(())
+    }
+}
