@@ -105,6 +105,10 @@ impl Client {
             let found = tokio::time::timeout(READ_BACK_LIMIT, self.read_back(tables)).await.ok().and_then(Result::ok);
             should_send = match found {
                 Some((Evidence::Applied, table)) => return Ok(table),
+                Some((Evidence::Partial, _)) => {
+                    doubt = Some("the catalog shows it in only some of its tables".to_owned());
+                    break;
+                }
                 Some((Evidence::Superseded, _)) => return Err(LakeError::Conflict { what }),
                 Some((Evidence::Inconclusive, _)) if doubt.is_none() => return Err(LakeError::Conflict { what }),
                 // A batch program has much work at stake, so it retries a conflict that the table does not confirm.
@@ -142,10 +146,11 @@ impl Client {
         let has = |evidence| found.contains(&evidence);
         let combined = match (has(Evidence::Applied), has(Evidence::Pending), has(Evidence::Superseded)) {
             (true, false, false) => Evidence::Applied,
+            (true, ..) => Evidence::Partial,
             _ if has(Evidence::Inconclusive) => Evidence::Inconclusive,
             (false, _, true) => Evidence::Superseded,
             (false, true, false) => Evidence::Pending,
-            // Either no table is traceable, or only some of them show the commit.
+            // No table is traceable.
             _ => Evidence::Inconclusive,
         };
         Ok((combined, body))

@@ -38,6 +38,8 @@ pub(super) enum Evidence {
     Superseded,
     /// The commit leaves no recognizable trace, or the history that would contain it has a gap.
     Inconclusive,
+    /// Only some tables of a transaction show the commit.
+    Partial,
 }
 
 impl TableCommit {

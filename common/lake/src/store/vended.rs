@@ -206,6 +206,43 @@ mod tests {
 
     use super::*;
 
+    /// A catalog that counts renewals and returns their number as the token.
+    #[derive(Default)]
+    struct Counter(Arc<Vended>, std::sync::atomic::AtomicU32);
+
+    #[async_trait]
+    impl Vendor for Counter {
+        async fn reload(&self, table_path: &str) -> Result<(), String> {
+            tokio::task::yield_now().await;
+            let token = self.1.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
+            let expiry = (std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() + 3_600_000).to_string();
+            let config = json!({"gcs.oauth2.token": token, "gcs.oauth2.token-expires-at": expiry});
+            self.0.record(
+                table_path,
+                json!({"metadata": {"location": "gs://b"}, "config": config}).to_string().as_bytes(),
+            );
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn credentials_are_renewed_once_when_rejected_and_before_they_expire() {
+        let counter = Counter::default();
+        let (vended, vendor): (_, Arc<dyn Vendor>) = (counter.0.clone(), Arc::new(counter));
+        vended.vendor.get_or_init(|| Arc::downgrade(&vendor));
+        vendor.reload("t").await.unwrap();
+        let (location, grant) = vended.find("gs://b").unwrap();
+        assert!((3200..=3300).contains(&(grant.renew_at.unwrap() - grant.received).as_secs()));
+        let source = VendedSource { vended, location, family: "gs".into(), account: String::new() };
+        let tokens = ["0", "1", "2"].map(|token| Credential::Google(Arc::new(GcpCredential { bearer: token.into() })));
+        assert!(source.get(None).await.unwrap() == tokens[0]);
+        let renewed = futures::future::join_all((0..8).map(|_| source.get(Some(&tokens[0])))).await;
+        assert!(renewed.into_iter().all(|credential| credential.unwrap() == tokens[1]));
+        let due = Grant { renew_at: Some(Instant::now()), ..Grant::new("t", grant.properties.clone()) };
+        source.vended.grants.write().unwrap().insert(source.location.clone(), Arc::new(due));
+        assert!(source.get(None).await.unwrap() == tokens[2]);
+    }
+
     #[test]
     fn each_object_gets_the_properties_of_its_own_table() {
         let vended = Vended::default();
