@@ -1,9 +1,9 @@
-//! What a WHERE clause says about a tier: conditions without columns that must hold for the tier to have a row.
+//! Tier pruning. Derives from a WHERE clause a row-independent condition that must hold for a tier to have matching
+//! rows.
 //!
-//! A tier's rows have `key < C` (cold) or `key >= C` (hot). Together with `key >= X`, a cold row needs `X < C`. Such a
-//! condition is a constant at planning, or is evaluated when the executor starts; a tier whose condition is not true
-//! has no row for the statement. The conditions follow from the clauses, so a clause that is not understood only means
-//! that nothing is known.
+//! Cold rows satisfy `key < C` and hot rows `key >= C`, so `key >= X` can match a cold row only if `X < C`. The
+//! condition is folded during planning or evaluated at executor startup, and the tier is skipped unless it is true. An
+//! unrecognized clause yields no condition, and therefore prunes nothing.
 
 use pgrx::{is_a, pg_sys};
 
@@ -19,10 +19,10 @@ const GREATER: i16 = 5;
 /// The part of a relation that lies on one side of a cutoff.
 pub struct Bound {
     key: *mut pg_sys::Var,
-    /// B-tree family of the key's comparison with the cutoff.
+    /// The B-tree operator family that compares the key with the cutoff.
     family: pg_sys::Oid,
     cutoff: *mut pg_sys::Const,
-    /// `key < C`; otherwise `key >= C`.
+    /// True for `key < C`, and false for `key >= C`.
     below: bool,
 }
 
@@ -32,7 +32,7 @@ impl Bound {
     /// # Safety
     /// `clause` is an expression.
     pub unsafe fn of_clause(clause: *mut pg_sys::Node) -> Option<Self> {
-        // SAFETY: tags are checked before the casts.
+        // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
             let op: *mut pg_sys::OpExpr = node::cast(clause, pg_sys::NodeTag::T_OpExpr)?;
             let [key, cutoff] = node::members::<pg_sys::Node>((*op).args)[..] else { return None };
@@ -60,9 +60,9 @@ impl Bound {
         self.key
     }
 
-    /// The same side of the same cutoff.
+    /// Whether both bounds describe the same side of the same cutoff.
     pub fn equals(&self, other: &Self) -> bool {
-        // SAFETY: nodes of the statement, which are only read.
+        // SAFETY: both bounds point to valid nodes of the statement, which are only read.
         unsafe {
             self.below == other.below
                 && pg_sys::equal(self.key.cast(), other.key.cast())
@@ -70,13 +70,14 @@ impl Bound {
         }
     }
 
-    /// `key >= C` of a cold bound.
+    /// Returns `key >= C`, the complement of a cold bound.
     pub fn beyond(&self) -> Option<*mut pg_sys::Node> {
         // SAFETY: the operator is looked up for the types of both operands.
         unsafe { self.compare(node::copy(self.key).cast(), GREATER_EQUAL) }
     }
 
-    /// What has to hold, apart from any row, for a row of this part to pass `clause`; `None` when that is unknown.
+    /// Returns a row-independent condition that must hold for any row of this tier to satisfy `clause`, if one can be
+    /// derived.
     ///
     /// # Safety
     /// `clause` is null or an expression.
@@ -118,7 +119,7 @@ impl Bound {
     }
 
     unsafe fn needs_comparison(&self, op: *mut pg_sys::OpExpr) -> Option<*mut pg_sys::Node> {
-        // SAFETY: an OpExpr of the statement.
+        // SAFETY: `op` is a valid node, and the number of its arguments is checked.
         unsafe {
             let [left, right] = node::members::<pg_sys::Node>((*op).args)[..] else { return None };
             let (value, operator) = if self.is_key(left) {
@@ -128,11 +129,11 @@ impl Bound {
             } else {
                 return None;
             };
-            if !is_free_of_rows(value) {
+            if !is_row_independent(value) {
                 return None;
             }
             let strategy = pg_sys::get_op_opfamily_strategy(operator, self.family) as i16;
-            // What the value has to be, seen from the cutoff.
+            // Choose how the value must compare with the cutoff.
             let needed = match (self.below, strategy) {
                 (true, EQUAL | GREATER_EQUAL | GREATER) => LESS,
                 (false, EQUAL | LESS_EQUAL) => GREATER_EQUAL,
@@ -143,7 +144,7 @@ impl Bound {
         }
     }
 
-    /// `value needed C`.
+    /// Compares `value` with the cutoff, using the B-tree strategy `needed`.
     unsafe fn compare(&self, value: *mut pg_sys::Node, needed: i16) -> Option<*mut pg_sys::Node> {
         // SAFETY: both operands have the types the operator was looked up for.
         unsafe {
@@ -153,13 +154,13 @@ impl Bound {
         }
     }
 
-    /// `key = ANY (array)`: some element lies on this side.
+    /// For `key = ANY (array)`, requires that some element is on this side of the cutoff.
     unsafe fn needs_any(&self, op: *mut pg_sys::ScalarArrayOpExpr) -> Option<*mut pg_sys::Node> {
-        // SAFETY: a ScalarArrayOpExpr of the statement.
+        // SAFETY: `op` is a valid node, and the number of its arguments is checked.
         unsafe {
             let [key, array] = node::members::<pg_sys::Node>((*op).args)[..] else { return None };
             let strategy = pg_sys::get_op_opfamily_strategy((*op).opno, self.family) as i16;
-            if !(*op).useOr || strategy != EQUAL || !self.is_key(key) || !is_free_of_rows(array) {
+            if !(*op).useOr || strategy != EQUAL || !self.is_key(key) || !is_row_independent(array) {
                 return None;
             }
             let element = pg_sys::get_element_type(pg_sys::exprType(array));
@@ -189,12 +190,12 @@ impl Bound {
     }
 }
 
-/// `left op right`, a comparison without collation.
+/// Builds `left op right` without a collation.
 ///
 /// # Safety
 /// The operands have the operator's types.
 unsafe fn comparison(operator: pg_sys::Oid, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the caller's promise.
+    // SAFETY: both operands are valid expressions of the operator's input types.
     unsafe {
         let clause = pg_sys::make_opclause(
             operator,
@@ -210,9 +211,9 @@ unsafe fn comparison(operator: pg_sys::Oid, left: *mut pg_sys::Node, right: *mut
     }
 }
 
-/// No columns, no sub-selects, and the same value for the whole statement.
-unsafe fn is_free_of_rows(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: an expression of the statement.
+/// Whether an expression has no columns, subqueries or volatile functions.
+unsafe fn is_row_independent(expression: *mut pg_sys::Node) -> bool {
+    // SAFETY: `expression` is a valid tree, and it is only read.
     unsafe {
         !pg_sys::contain_var_clause(expression)
             && !pg_sys::contain_subplans(expression)

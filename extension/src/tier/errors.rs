@@ -1,6 +1,6 @@
-//! Errors of the hot table that a user of the unified view would not understand: a row that no partition takes.
+//! Rewords the hot table's "no partition found" error in terms of the tiered table that the user named.
 //!
-//! The error is put into other words while PostgreSQL reports it, so that everything else about it stays.
+//! An error context callback replaces the message and the hint, so that all other fields of the error are preserved.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
@@ -9,15 +9,14 @@ use pgrx::{pg_guard, pg_sys};
 use super::{route, view::Tiered};
 use crate::pg::{catalog, node};
 
-/// `executor/execPartition.c`.
+/// The untranslated message in `executor/execPartition.c`.
 const NO_PARTITION: &CStr = c"no partition of relation \"%s\" found for row";
 
-const NO_PARTITION_HINT: &CStr = c"Create a partition of the hot table, which coldfront.tiered_views names. Those of the future coldfront-archiver makes ahead of time: set --premake.";
-/// ON CONFLICT goes to the hot table alone.
-const COLD_OR_NO_PARTITION: &CStr = c"ON CONFLICT does not work for cold rows: UPDATE, then INSERT … WHERE NOT EXISTS, in one transaction. A hot row needs a partition of the hot table.";
+const NO_PARTITION_HINT: &CStr = c"Create a partition of the hot table, which is listed in coldfront.tiered_views. To make coldfront-archiver create more future partitions, increase --premake.";
+/// The hint for INSERT with ON CONFLICT, which is always routed to the hot table.
+const COLD_OR_NO_PARTITION: &CStr = c"ON CONFLICT is not supported for cold rows. Use UPDATE and then INSERT … WHERE NOT EXISTS in one transaction. If the row is hot, create a partition of the hot table for it.";
 
-/// `utils/elog.h`, without the guards of the generated bindings: errors only pass through here,
-/// and the reporting functions run inside PostgreSQL's own error handling.
+/// Functions from `utils/elog.h`, declared without pgrx's guards because they run inside PostgreSQL's error reporting.
 mod raw {
     use std::ffi::{c_char, c_int};
 
@@ -35,33 +34,33 @@ mod raw {
 
 pub fn reword_errors_of(description: *mut pg_sys::QueryDesc) -> pg_sys::ErrorContextCallback {
     pg_sys::ErrorContextCallback {
-        // SAFETY: a plain read of process-local state.
+        // SAFETY: only the backend's single thread accesses this variable.
         previous: unsafe { pg_sys::error_context_stack },
         callback: Some(reword),
         arg: description.cast(),
     }
 }
 
-/// Whether the statement writes to a tiered relation, by a look at its range table.
+/// Whether the range table suggests that the statement writes to a tiered table.
 pub unsafe fn writes_tiered_table(description: *mut pg_sys::QueryDesc) -> bool {
-    // SAFETY: a description of the executor.
+    // SAFETY: `description` is a valid QueryDesc, and a plan with result relations has a range table.
     unsafe {
         let planned = (*description).plannedstmt;
         !(*planned).resultRelations.is_null() && route::has_view((*planned).rtable)
     }
 }
 
-unsafe fn looks_for_conflicts(description: *mut pg_sys::QueryDesc) -> bool {
-    // SAFETY: a description of the executor; the tag is checked before the cast.
+unsafe fn has_on_conflict(description: *mut pg_sys::QueryDesc) -> bool {
+    // SAFETY: `description` is a valid QueryDesc. Each cast follows a check of the node tag.
     unsafe {
         node::cast::<pg_sys::ModifyTable, _>((*(*description).plannedstmt).planTree, pg_sys::NodeTag::T_ModifyTable)
             .is_some_and(|change| (*change).onConflictAction != pg_sys::OnConflictAction::ONCONFLICT_NONE)
     }
 }
 
-/// Called while an error is reported.
+/// The error context callback.
 unsafe extern "C-unwind" fn reword(description: *mut c_void) {
-    // SAFETY: PostgreSQL calls this with an error on its stack; texts are copied by the reporting functions.
+    // SAFETY: PostgreSQL calls this while an error is being reported, and the reporting functions copy the strings.
     unsafe {
         if raw::geterrcode() != pgrx::PgSqlErrorCode::ERRCODE_CHECK_VIOLATION as c_int {
             return;
@@ -70,7 +69,7 @@ unsafe extern "C-unwind" fn reword(description: *mut c_void) {
         in_terms_of_view(description.cast(), &raw mut message);
         if !message.is_null() {
             raw::errmsg_internal(c"%s".as_ptr(), message);
-            raw::errhint(match looks_for_conflicts(description.cast()) {
+            raw::errhint(match has_on_conflict(description.cast()) {
                 true => COLD_OR_NO_PARTITION.as_ptr(),
                 false => NO_PARTITION_HINT.as_ptr(),
             });
@@ -78,10 +77,10 @@ unsafe extern "C-unwind" fn reword(description: *mut c_void) {
     }
 }
 
-/// The new message in `out`, if the error is the one about partitions.
+/// Stores the new message in `out` if the current error is about a missing hot partition.
 #[pg_guard]
 unsafe extern "C-unwind" fn in_terms_of_view(description: *mut pg_sys::QueryDesc, out: *mut *mut c_char) {
-    // SAFETY: valid nodes of the plan; the error is copied outside of the context that errors are made in.
+    // SAFETY: the executor state is valid, and `CopyErrorData` is called outside ErrorContext, as it requires.
     unsafe {
         let before = pg_sys::MemoryContextSwitchTo((*(*description).estate).es_query_cxt);
         let error = raw::CopyErrorData();
@@ -98,13 +97,13 @@ unsafe extern "C-unwind" fn in_terms_of_view(description: *mut pg_sys::QueryDesc
     }
 }
 
-/// The partitioned table that no partition takes a row of, if the error is this one: the root, also where a part of a
-/// two-level tree says it. The message is known by its untranslated form.
+/// If the error is [`NO_PARTITION`], returns the root of the partition tree, even if the error names a subpartitioned
+/// table.
 ///
-/// The catalogue is read while the error is reported, which is safe because PostgreSQL reports this one from the executor,
-/// in a valid transaction and without locks on buffers.
+/// This reads the catalogs during error reporting. That is safe because the executor raises this error in a valid
+/// transaction and holds no buffer locks.
 unsafe fn partitioned_by(error: *mut pg_sys::ErrorData) -> Option<pg_sys::Oid> {
-    // SAFETY: a copied error, whose texts are null or valid.
+    // SAFETY: `error` is a copy whose string fields are null or valid.
     unsafe {
         if (*error).message_id.is_null() || CStr::from_ptr((*error).message_id) != NO_PARTITION {
             return None;

@@ -1,7 +1,8 @@
-//! What a statement computes once, although each of its parts contains it: sub-selects and items of FROM that call volatile
-//! functions, lock rows, or may choose other rows the next time. They become entries of the WITH clause, which the parts read.
+//! Hoists the subqueries and FROM items that must be evaluated only once out of a statement that is split into parts.
+//! These call volatile functions, lock rows or have a nondeterministic result. Each becomes a WITH query that all parts
+//! read.
 //!
-//! A sub-select that depends on the row it stands by is computed for each row, and each row is in one part only.
+//! A correlated subquery stays in place, because it is evaluated per row and each row belongs to only one part.
 
 use pgrx::{is_a, pg_sys};
 
@@ -18,34 +19,34 @@ use crate::{
     },
 };
 
-const REMEDY: &str = "Compute it first, in a WITH clause or a temporary table, and read it from there.";
+const REMEDY: &str = "Compute the rows first, in a WITH query or a temporary table.";
 
-/// Takes out of an UPDATE or DELETE what it computes once, and returns the entries of the WITH clause.
+/// Hoists such items out of an UPDATE or DELETE, and returns the new WITH queries.
 ///
 /// # Safety
-/// A statement on a tiered relation that is going to be cut into parts.
-pub unsafe fn of_statement(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
-    // SAFETY: the caller's promise.
+/// `query` is a valid data-modifying query that is about to be split into parts.
+pub unsafe fn hoist_all(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
+    // SAFETY: `query` is a valid query tree.
     unsafe {
-        let mut parts = items_of_from(query, names, &|what, remedy| tiered.refused(what, remedy))?;
+        let mut parts = hoist_from_items(query, names, &|what, remedy| tiered.refused(what, remedy))?;
         for list in [(*query).targetList.cast(), (*query).jointree.cast(), (*query).returningList.cast()] {
-            of_sub_selects(query, list, tiered, names, &mut parts)?;
+            hoist_sublinks(query, list, tiered, names, &mut parts)?;
         }
         refuse_volatile_choices((*query).jointree.cast(), (*query).resultRelation, tiered)?;
         Ok(parts)
     }
 }
 
-/// The same for its items of FROM alone. `refused` makes an error of what does not work and the remedy.
+/// Hoists only the FROM items. `refused` builds an error from a message and a hint.
 ///
 /// # Safety
-/// A statement that is going to be cut into parts.
-pub unsafe fn items_of_from(
+/// `query` is a valid data-modifying query that is about to be split into parts.
+pub unsafe fn hoist_from_items(
     query: *mut pg_sys::Query,
     names: &mut Names,
     refused: &dyn Fn(&str, &str) -> Error,
 ) -> Result<Vec<Part>> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         let mut parts = Vec::new();
         for (i, entry) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().enumerate() {
@@ -63,15 +64,14 @@ pub unsafe fn items_of_from(
                 continue;
             }
             if depends {
-                let what = "an item of FROM that calls volatile functions or locks rows, and depends on another item, \
-                            does not work";
+                let what = "a volatile or row-locking FROM item that refers to another FROM item is not supported";
                 return Err(refused(what, REMEDY));
             }
             if names_whole_row(query, i as i32 + 1) {
-                let what = "the whole row of an item of FROM that calls volatile functions or locks rows does not work";
-                return Err(refused(what, "Name its columns."));
+                let what = "a whole-row reference to a volatile or row-locking FROM item is not supported";
+                return Err(refused(what, "List the columns individually."));
             }
-            let (name, part) = entry_of_with(query, node::copy(entry), names);
+            let (name, part) = as_cte(query, node::copy(entry), names);
             let columns = node::members::<pg_sys::TargetEntry>((*part.query).targetList);
             let reference = parts::reference(&name, &columns, 0);
             (*reference).alias = (*entry).alias;
@@ -83,9 +83,10 @@ pub unsafe fn items_of_from(
     }
 }
 
-/// A volatile condition on other relations than the target chooses rows of those, and would choose anew in each part.
+/// Rejects a volatile condition that refers only to other relations, because it would select different rows in each
+/// part.
 unsafe fn refuse_volatile_choices(tree: *mut pg_sys::Node, target: i32, tiered: &Tiered) -> Result<()> {
-    // SAFETY: tags are checked before the casts; a join tree of FromExprs, JoinExprs and references.
+    // SAFETY: `tree` is a valid join tree. Each cast follows a check of the node tag.
     unsafe {
         let (inner, condition) =
             if let Some(from) = node::cast::<pg_sys::FromExpr, _>(tree, pg_sys::NodeTag::T_FromExpr) {
@@ -99,7 +100,7 @@ unsafe fn refuse_volatile_choices(tree: *mut pg_sys::Node, target: i32, tiered: 
             let relations = pg_sys::pull_varnos(std::ptr::null_mut(), term);
             let is_choice = !relations.is_null() && !pg_sys::bms_is_member(target, relations);
             if is_choice && pg_sys::contain_volatile_functions(term) {
-                let what = "a volatile condition on other relations than the one that is changed does not work";
+                let what = "a volatile condition that refers only to relations other than the target is not supported";
                 return Err(tiered.refused(what, REMEDY));
             }
         }
@@ -107,7 +108,7 @@ unsafe fn refuse_volatile_choices(tree: *mut pg_sys::Node, target: i32, tiered: 
     }
 }
 
-/// Whether an item of FROM is read as a whole row of a named type: as an entry of a WITH clause it has no such type.
+/// Whether a FROM item has a whole-row reference with a named row type, which it would lose as a WITH query.
 unsafe fn names_whole_row(query: *mut pg_sys::Query, varno: i32) -> bool {
     // SAFETY: the tag is checked before the cast.
     unsafe {
@@ -122,20 +123,20 @@ unsafe fn names_whole_row(query: *mut pg_sys::Query, varno: i32) -> bool {
     }
 }
 
-/// The same for the RETURNING clause of an INSERT, whose source is one part as it is.
+/// Hoists the subqueries in the RETURNING list of an INSERT. The source of an INSERT is already a single part.
 ///
 /// # Safety
-/// As for [`of_statement`].
-pub unsafe fn of_returning(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
+/// `query` is a valid data-modifying query that is about to be split into parts.
+pub unsafe fn hoist_returning(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
     let mut parts = Vec::new();
-    // SAFETY: the caller's promise.
-    unsafe { of_sub_selects(query, (*query).returningList.cast(), tiered, names, &mut parts)? };
+    // SAFETY: `query` is a valid query tree.
+    unsafe { hoist_sublinks(query, (*query).returningList.cast(), tiered, names, &mut parts)? };
     Ok(parts)
 }
 
-/// What an item of FROM computes, if it is not a relation.
+/// Returns the query or expressions of a FROM item, or null for a relation.
 unsafe fn source(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Node {
-    // SAFETY: each kind has its field.
+    // SAFETY: `entry` is valid, and only the field for its kind is read.
     unsafe {
         match (*entry).rtekind {
             pg_sys::RTEKind::RTE_SUBQUERY => (*entry).subquery.cast(),
@@ -148,12 +149,12 @@ unsafe fn source(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Node {
 }
 
 unsafe fn is_computed_once(source: *mut pg_sys::Node) -> bool {
-    // SAFETY: an expression, a list of them or a Query.
+    // SAFETY: `source` is a valid expression, expression list or query.
     unsafe { pg_sys::contain_volatile_functions(source) || locks_rows(source) }
 }
 
-/// Whether a query may answer otherwise when it is asked again: which rows a LIMIT leaves, and what some aggregates and window
-/// functions make of rows, depends on an order that nobody promises.
+/// Whether a query might return a different result when it is run again. LIMIT, DISTINCT ON, some aggregates and window
+/// functions depend on a row order that is not guaranteed.
 unsafe fn depends_on_order(tree: *mut pg_sys::Node) -> bool {
     // SAFETY: the tag is checked before the cast.
     unsafe {
@@ -178,15 +179,15 @@ unsafe fn locks_rows(tree: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// Sub-selects of an expression, of a list of them, or of a join tree.
-unsafe fn of_sub_selects(
+/// Hoists the subqueries in an expression, an expression list or a join tree.
+unsafe fn hoist_sublinks(
     query: *mut pg_sys::Query,
     expression: *mut pg_sys::Node,
     tiered: &Tiered,
     names: &mut Names,
     parts: &mut Vec<Part>,
 ) -> Result<()> {
-    // SAFETY: the links are those of the query; what they point to is changed in place.
+    // SAFETY: the sublinks belong to `query`, and they are modified only after the walk has finished.
     unsafe {
         let mut links: Vec<*mut pg_sys::SubLink> = Vec::new();
         node::walk(expression, &mut |found, _| {
@@ -203,8 +204,7 @@ unsafe fn of_sub_selects(
                 if !is_required || is_computed_by_row(inner) {
                     continue;
                 }
-                let what = "a sub-select that depends on the row, and has in it another one that calls volatile functions, \
-                            or locks rows, does not work";
+                let what = "a correlated subquery that locks rows or has a volatile subquery is not supported";
                 return Err(tiered.refused(what, REMEDY));
             }
             let entry: *mut pg_sys::RangeTblEntry = node::make(pg_sys::NodeTag::T_RangeTblEntry);
@@ -218,7 +218,7 @@ unsafe fn of_sub_selects(
                 pg_sys::makeString(if name.is_null() { node::c_string(&format!("column{}", i + 1)) } else { name })
             });
             (*entry).eref = pg_sys::makeAlias(c"once".as_ptr(), node::list(labels));
-            let (name, part) = entry_of_with(query, entry, names);
+            let (name, part) = as_cte(query, entry, names);
             let columns = node::members::<pg_sys::TargetEntry>((*part.query).targetList);
             (*link).subselect = parts::read(&name, &columns, &parts::all(&columns), 1).cast();
             parts.push(part);
@@ -227,9 +227,9 @@ unsafe fn of_sub_selects(
     }
 }
 
-/// Whether a sub-select that depends on the row has what is volatile at its own level, and locks nothing.
+/// Whether a correlated subquery locks no rows and has volatile functions only at its own query level.
 unsafe fn is_computed_by_row(inner: *mut pg_sys::Query) -> bool {
-    // SAFETY: a Query.
+    // SAFETY: the argument is a valid query tree.
     unsafe {
         let has_volatile_query = node::walk(inner.cast(), &mut |found, queries| match queries > 0
             && is_a(found, pg_sys::NodeTag::T_Query)
@@ -242,13 +242,9 @@ unsafe fn is_computed_by_row(inner: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// `SELECT` of all columns of a range table entry of the query, as an entry of its WITH clause.
-unsafe fn entry_of_with(
-    query: *mut pg_sys::Query,
-    entry: *mut pg_sys::RangeTblEntry,
-    names: &mut Names,
-) -> (String, Part) {
-    // SAFETY: fresh nodes.
+/// Builds a WITH query that selects all columns of a range table entry.
+unsafe fn as_cte(query: *mut pg_sys::Query, entry: *mut pg_sys::RangeTblEntry, names: &mut Names) -> (String, Part) {
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         (*entry).lateral = false;
         let out = parts::select_from(entry);

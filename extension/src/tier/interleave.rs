@@ -1,8 +1,8 @@
 //! Makes an INSERT into both tiers write its rows in source order, if a volatile function could observe the difference.
 //!
-//! The two parts scan one source with complementary filters. Normally the first part reads the whole source before the second
-//! starts, so a function that computes a row would not see the earlier rows of the other tier. Here a part that rejects a row
-//! lets the other part insert it at once.
+//! The two parts scan one source with complementary filters. Normally the first part reads the whole source before the
+//! second starts, so a function that computes a row would not see the earlier rows of the other tier. Here a part that
+//! rejects a row lets the other part insert it at once.
 
 use pgrx::{
     PgMemoryContexts, pg_guard,
@@ -29,7 +29,8 @@ pub unsafe fn mark(part: &Part, source: i32, statement: *mut pg_sys::Query) {
         });
         (*quals::entry(part.query, source)).inFromCl = !is_observed;
         if is_observed && let Some(positions) = part.positions {
-            // The query that orders RETURNING must not read the source ahead of the part, so it first skips all of the part's rows.
+            // The query that orders RETURNING must not read the source ahead of the part, so it first skips all of the
+            // part's rows.
             let skip = parts::read(&part.name, &parts::columns_of(part.query), &[], 2);
             let all = pg_sys::Datum::from(i64::MAX);
             (*skip).limitOffset =
@@ -56,7 +57,8 @@ struct Filter {
     part: *mut pg_sys::PlanState,
     /// The scan that owns the store of the part's RETURNING rows, or null if nothing reads them.
     reader: *mut pg_sys::CteScanState,
-    /// A read pointer of our own in that store. Appending moves the active pointer past the new row if it is at the end.
+    /// A read pointer of our own in that store. Appending moves the active pointer past the new row if it is at the
+    /// end.
     pointer: i32,
     other: *mut Filter,
     /// The part is running on behalf of the other one.
@@ -84,7 +86,8 @@ pub unsafe extern "C-unwind" fn connect(estate: *mut pg_sys::EState) {
 
 /// Creates the filter for a WITH query that is a marked part.
 unsafe fn filter(estate: *mut pg_sys::EState, query: *mut pg_sys::SubPlan) -> Option<*mut Filter> {
-    // SAFETY: tags are checked before the casts. A data-modifying SubPlan is a WITH query, whose one parameter holds its first scan.
+    // SAFETY: tags are checked before the casts. A data-modifying SubPlan is a WITH query, whose one parameter holds
+    // its first scan.
     unsafe {
         let part = pg_sys::list_nth((*estate).es_subplanstates, (*query).plan_id - 1).cast::<pg_sys::PlanState>();
         node::cast::<pg_sys::ModifyTableState, _>(part, Tag::T_ModifyTableState)?;
@@ -111,8 +114,8 @@ unsafe extern "C-unwind" fn accepts(
     context: *mut pg_sys::ExprContext,
     is_null: *mut bool,
 ) -> pg_sys::Datum {
-    // SAFETY: `connect` installed the state. The source is not running while a filter is, and `is_called` keeps the parts from
-    // re-entering each other. No value with a destructor is alive, so an error may jump out.
+    // SAFETY: `connect` installed the state. The source is not running while a filter is, and `is_called` keeps the
+    // parts from re-entering each other. No value with a destructor is alive, so an error may jump out.
     unsafe {
         let filter = state.cast::<Filter>();
         let (original, other) = ((*filter).original, (*filter).other);

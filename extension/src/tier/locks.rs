@@ -1,18 +1,18 @@
-//! FOR UPDATE and its kin on a tiered relation: hot rows are locked, and for cold rows the table's write lock is taken.
+//! Locking clauses on a tiered table. Hot rows get row locks, and cold rows are protected by the table's write lock.
 //!
-//! PostgreSQL does not carry a row lock into a view that is a union.
+//! PostgreSQL does not propagate a locking clause into a view that is a union.
 
 use pgrx::pg_sys;
 
 use super::{quals, view};
 use crate::pg::node;
 
-/// Gives both sides of every tiered relation that the query locks the same lock.
+/// Copies each locking clause on a tiered table into both branches of its view.
 ///
 /// # Safety
-/// `query` is a Query of the planner, with its views expanded.
+/// `query` is a valid query tree whose views have been expanded.
 pub unsafe fn push_down(query: *mut pg_sys::Query) {
-    // SAFETY: valid nodes of the planner's tree.
+    // SAFETY: `query` is a valid query tree that the planner owns.
     unsafe {
         for mark in node::members::<pg_sys::RowMarkClause>((*query).rowMarks) {
             let entry = quals::entry(query, (*mark).rti as i32);
@@ -31,9 +31,9 @@ pub unsafe fn push_down(query: *mut pg_sys::Query) {
     }
 }
 
-/// `SELECT … FROM relation` becomes `… FOR UPDATE`.
+/// Adds a locking clause to the query of one tier.
 unsafe fn lock(side: *mut pg_sys::Query, like: *mut pg_sys::RowMarkClause) {
-    // SAFETY: the side reads one relation, as `Tiered::of_query` saw.
+    // SAFETY: `Tiered::of_query` has checked that the query reads exactly one relation.
     unsafe {
         let rows = node::members::<pg_sys::RangeTblRef>((*(*side).jointree).fromlist)[0];
         let entry = quals::entry(side, (*rows).rtindex);

@@ -1,12 +1,13 @@
-//! MERGE on a relation whose rows all live in Iceberg: an UPDATE, DELETE or INSERT for each action, as parts of one statement.
+//! MERGE on a decoupled table. Each action becomes an UPDATE, DELETE or INSERT, and together they form one statement.
 //!
-//! PostgreSQL takes MERGE neither for a foreign table nor for a view of one. So analysis aims the statement at the foreign table
-//! ([`aim`]), the rewriter adds defaults as ever, and the planner gets the parts. All of them see the state before the statement.
-//! An action is for the rows that its kind of match has and no earlier action of that kind took. A row that is changed for a second
-//! time is an error, as in a heap: parts are marked ([`OtherActions`]), so that the wrapper knows.
+//! PostgreSQL supports MERGE neither on a foreign table nor on a view of one. Parse analysis therefore makes the
+//! foreign table the target ([`retarget`]), the rewriter adds defaults as usual, and the planner receives the parts. All
+//! parts see the state before the statement. An action applies to the rows of its match kind that no earlier action has
+//! taken. As on a heap table, changing a row twice is an error; the parts are marked ([`OtherActions`]) so that the
+//! wrapper can detect it.
 //!
-//! If the MERGE was written on a view of the relation, the rewriter has put the view's condition into the WHERE clause, or for a
-//! security barrier into the target's range table entry. Rows that fail it do not exist for any action.
+//! If the MERGE was written on a view of the relation, the rewriter has put the view's condition into the WHERE clause,
+//! or for a security barrier into the target's range table entry. Rows that fail it do not exist for any action.
 
 use coldfront_core::sqlstate;
 use pgrx::{IntoDatum, pg_guard, pg_sys};
@@ -28,12 +29,12 @@ use crate::{
     },
 };
 
-/// Makes the foreign table the target in place of its view, which stays in the range table with the privileges that the user needs.
+/// Makes the foreign table the target. Its view stays in the range table for the privilege check.
 ///
 /// # Safety
-/// A MERGE on the view of `cold`, as the parser made it.
-pub unsafe fn aim(query: *mut pg_sys::Query, cold: &Side) {
-    // SAFETY: the caller's promise; the relation is locked as a target before anything of it is read.
+/// `query` is an analyzed MERGE on the view of `cold`.
+pub unsafe fn retarget(query: *mut pg_sys::Query, cold: &Side) {
+    // SAFETY: `query` is a valid MERGE, and the foreign table is locked before its definition is read.
     unsafe {
         pg_sys::LockRelationOid(cold.relation, pg_sys::RowExclusiveLock as i32);
         let view: *mut pg_sys::RangeTblEntry = node::copy(quals::entry(query, (*query).resultRelation));
@@ -43,12 +44,12 @@ pub unsafe fn aim(query: *mut pg_sys::Query, cold: &Side) {
     }
 }
 
-/// The relation that a MERGE was aimed at the foreign table of.
+/// Returns the user-visible table name if the query is a MERGE whose target is a cold foreign table.
 ///
 /// # Safety
-/// A Query.
+/// `query` is a valid query tree.
 pub unsafe fn target(query: *mut pg_sys::Query) -> Option<String> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         if (*query).commandType != pg_sys::CmdType::CMD_MERGE || !compat::KNOWS_MERGE {
             return None;
@@ -62,17 +63,17 @@ pub unsafe fn target(query: *mut pg_sys::Query) -> Option<String> {
 pub fn refused(relation: &str, how: &str) -> Error {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
-        format!("coldfront: MERGE {how} does not work on {relation}"),
-        "Compute it first, in a WITH clause or a temporary table, and merge from there.",
+        format!("coldfront: MERGE {how} is not supported on {relation}"),
+        "Compute the source rows first, in a top-level WITH query or a temporary table.",
     )
 }
 
-/// The statement's parts.
+/// Splits a MERGE into parts.
 ///
 /// # Safety
-/// [`target`] found the relation.
+/// [`target`] has returned `relation` for `query`.
 pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names) -> Result<Parts> {
-    // SAFETY: the caller's promise; copies are changed.
+    // SAFETY: `query` is a valid MERGE, and each part is built from its own deep copy.
     unsafe {
         let actions = node::members::<pg_sys::MergeAction>((*query).mergeActionList);
         let condition = compat::merge_condition(query);
@@ -85,7 +86,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
         }
         let mut parts = match actions.len() {
             1 => Vec::new(),
-            _ => evaluate_once::items_of_from(query, names, &|what, remedy| {
+            _ => evaluate_once::hoist_from_items(query, names, &|what, remedy| {
                 let message = format!("coldfront: in a MERGE on {relation}, {what}");
                 Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, remedy)
             })?,
@@ -95,7 +96,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
             parts.push(Part::result(names.make(change.label), split::detached(change.query)));
         }
         if !parts.iter().any(|part| part.returned.is_some()) {
-            // Whoever does nothing says so.
+            // If all actions are DO NOTHING, a part is still needed to report zero rows.
             let nothing: *mut pg_sys::MergeAction = node::make(pg_sys::NodeTag::T_MergeAction);
             (*nothing).commandType = pg_sys::CmdType::CMD_DELETE;
             let part = part(query, nothing, condition);
@@ -115,12 +116,12 @@ pub struct Change {
     pub when: When,
 }
 
-/// What there is to do for each action, without the rows that an earlier one of its kind took.
+/// Returns a statement for each action, excluding the rows that an earlier action of the same match kind takes.
 ///
 /// # Safety
-/// A MERGE, without volatile conditions if it has several actions.
+/// `query` is a valid MERGE. If it has several actions, none of its conditions is volatile.
 pub unsafe fn changes(query: *mut pg_sys::Query) -> Vec<Change> {
-    // SAFETY: the caller's promise; copies are changed.
+    // SAFETY: `query` is a valid MERGE, and each part is built from its own deep copy.
     unsafe {
         let condition = compat::merge_condition(query);
         let mut taken: Vec<(Match, *mut pg_sys::Node)> = Vec::new();
@@ -144,17 +145,17 @@ pub unsafe fn changes(query: *mut pg_sys::Query) -> Vec<Change> {
     }
 }
 
-/// The condition that a row of the source has no match among the `visible` rows of the target of `merge`, which are those of
-/// range table entry 1, for `query`, which has the same source.
+/// Builds a condition for `query` that is true if a source row matches no target row of `merge`. Only the rows that
+/// satisfy `visible` count, which refers to the target as range table entry 1.
 ///
 /// # Safety
-/// A Query and a MERGE with the same range table.
+/// `query` and the MERGE `merge` are valid and have the same range table.
 pub unsafe fn has_no_target(
     query: *mut pg_sys::Query,
     merge: *mut pg_sys::Query,
     visible: *mut pg_sys::Node,
 ) -> *mut pg_sys::Node {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` and the MERGE `merge` are valid and have the same range table.
     unsafe {
         let rows = target_side(merge, compat::merge_condition(merge), (*merge).resultRelation);
         quals::restrict(rows, visible);
@@ -163,7 +164,7 @@ pub unsafe fn has_no_target(
 }
 
 unsafe fn label(action: *mut pg_sys::MergeAction) -> &'static str {
-    // SAFETY: a MergeAction.
+    // SAFETY: `action` is a valid MergeAction.
     match unsafe { (*action).commandType } {
         pg_sys::CmdType::CMD_INSERT => "insert",
         pg_sys::CmdType::CMD_UPDATE => "update",
@@ -171,13 +172,13 @@ unsafe fn label(action: *mut pg_sys::MergeAction) -> &'static str {
     }
 }
 
-/// One action on all rows of its kind of match.
+/// Builds the statement that applies one action to all rows of its match kind.
 unsafe fn part(
     query: *mut pg_sys::Query,
     action: *mut pg_sys::MergeAction,
     condition: *mut pg_sys::Node,
 ) -> *mut pg_sys::Query {
-    // SAFETY: a copy is changed; the jointree of a MERGE has its source alone.
+    // SAFETY: only a copy is modified, and the join tree of a MERGE has exactly one item, its source.
     unsafe {
         let out: *mut pg_sys::Query = node::copy(query);
         let target = (*out).resultRelation;
@@ -201,13 +202,13 @@ unsafe fn part(
         }
         let mut context = Returning {
             action: label(action).to_ascii_uppercase(),
-            alone: (kind == Match::TargetOnly).then_some(target),
+            target_only: (kind == Match::TargetOnly).then_some(target),
             depth: 0,
         };
         (*out).returningList = returned((*out).returningList.cast(), (&raw mut context).cast()).cast();
         if (*action).commandType == pg_sys::CmdType::CMD_INSERT && !(*out).returningList.is_null() {
-            // RETURNING may read the source, which no other INSERT can. PostgreSQL's executor finds the new row beside such columns
-            // only where the node beneath it hands on what it gets, as that of a LIMIT does.
+            // Unlike in an ordinary INSERT, RETURNING may refer to the source. The executor can then find the new row
+            // only if the subplan's top node does not project, so add a LIMIT.
             let all = pg_sys::Datum::from(i64::MAX);
             (*out).limitCount = pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, all, false, true).cast();
         }
@@ -230,7 +231,7 @@ unsafe fn part(
 /// # Safety
 /// `rows` is a SELECT whose references count their levels from a subquery of `query`.
 pub unsafe fn is_absent(query: *mut pg_sys::Query, rows: *mut pg_sys::Query) -> *mut pg_sys::Node {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let link: *mut pg_sys::SubLink = node::make(pg_sys::NodeTag::T_SubLink);
         (*link).subLinkType = pg_sys::SubLinkType::EXISTS_SUBLINK;
@@ -241,9 +242,9 @@ pub unsafe fn is_absent(query: *mut pg_sys::Query, rows: *mut pg_sys::Query) -> 
     }
 }
 
-/// `SELECT FROM source WHERE condition`, for a row of the target.
+/// Builds `SELECT FROM source WHERE condition`, correlated with the target row.
 unsafe fn source_side(query: *mut pg_sys::Query, condition: *mut pg_sys::Node, target: i32) -> *mut pg_sys::Query {
-    // SAFETY: a copy is changed.
+    // SAFETY: `query` is valid, and only a deep copy of it is modified.
     unsafe {
         let out: *mut pg_sys::Query = select(query, node::copy((*query).jointree), condition);
         (*out).rtable = node::copy((*query).rtable);
@@ -254,9 +255,9 @@ unsafe fn source_side(query: *mut pg_sys::Query, condition: *mut pg_sys::Node, t
     }
 }
 
-/// `SELECT FROM target WHERE condition`, for a row of the source.
+/// Builds `SELECT FROM target WHERE condition`, correlated with the source row.
 unsafe fn target_side(query: *mut pg_sys::Query, condition: *mut pg_sys::Node, target: i32) -> *mut pg_sys::Query {
-    // SAFETY: copies are changed.
+    // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
     unsafe {
         let from = pg_sys::makeFromExpr(node::list([node::table_ref(1)]), std::ptr::null_mut());
         let out = select(query, from, pg_sys::make_and_qual((*(*query).jointree).quals, condition));
@@ -280,7 +281,7 @@ unsafe fn select(
     from: *mut pg_sys::FromExpr,
     condition: *mut pg_sys::Node,
 ) -> *mut pg_sys::Query {
-    // SAFETY: fresh nodes around copies.
+    // SAFETY: the input trees are valid, and the new nodes refer to copies of the conditions.
     unsafe {
         let out: *mut pg_sys::Query = node::make(pg_sys::NodeTag::T_Query);
         (*out).commandType = pg_sys::CmdType::CMD_SELECT;
@@ -292,7 +293,7 @@ unsafe fn select(
     }
 }
 
-/// Columns that belong to the query around this one, from now on.
+/// Turns the selected columns into references to the enclosing query.
 unsafe fn move_up(condition: *mut pg_sys::Node, is_outer: impl Fn(&pg_sys::Var) -> bool) {
     // SAFETY: the tag is checked before the cast; nodes of our own copy are changed in place.
     unsafe {
@@ -309,14 +310,14 @@ unsafe fn move_up(condition: *mut pg_sys::Node, is_outer: impl Fn(&pg_sys::Var) 
 }
 
 struct Returning {
-    /// What `merge_action()` says.
+    /// The result of `merge_action()`.
     action: String,
-    /// The target, where the source has no row for it.
-    alone: Option<i32>,
+    /// The target's range table index, if the action has no source row.
+    target_only: Option<i32>,
     depth: u32,
 }
 
-/// RETURNING as it is for one action.
+/// Specializes the RETURNING list for one action.
 #[pg_guard]
 unsafe extern "C-unwind" fn returned(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
     // SAFETY: tags are checked before the casts; the context is the Returning of this walk.
@@ -332,7 +333,7 @@ unsafe extern "C-unwind" fn returned(found: *mut pg_sys::Node, context: *mut std
         }
         if let Some(var) = node::cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var)
             && (*var).varlevelsup == state.depth
-            && state.alone.is_some_and(|target| (*var).varno != target)
+            && state.target_only.is_some_and(|target| (*var).varno != target)
         {
             return pg_sys::makeNullConst((*var).vartype, (*var).vartypmod, (*var).varcollid).cast();
         }

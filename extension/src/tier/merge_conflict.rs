@@ -1,7 +1,7 @@
 //! A MERGE that finds a row updated or deleted by a concurrent transaction.
 //!
-//! On a heap table PostgreSQL chooses the action again for such a row. Here the actions are separate statements that cannot pass
-//! rows to each other, so the MERGE fails with a serialization failure if a different action might apply.
+//! On a heap table PostgreSQL chooses the action again for such a row. Here the actions are separate statements that
+//! cannot pass rows to each other, so the MERGE fails with a serialization failure if a different action might apply.
 
 use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
@@ -56,7 +56,8 @@ impl OtherActions {
         [Self::None, Self::Changes, Self::Insert].into_iter().find(is_marked)
     }
 
-    /// Raises a serialization failure unless the part may skip a row that was deleted, or that no longer meets its conditions.
+    /// Raises a serialization failure unless the part may skip a row that was deleted, or that no longer meets its
+    /// conditions.
     pub fn check_skip(self, is_deleted: bool, relation: &str) {
         if self == Self::Insert || (self == Self::Changes && !is_deleted) {
             conflict(relation).raise();
@@ -73,8 +74,8 @@ fn conflict(relation: &str) -> Error {
     }
 }
 
-/// Creates a WHEN NOT MATCHED THEN DO NOTHING for the MERGE on the hot tier. It skips the source rows that never had a match,
-/// which other parts insert. [`arm_guards`] makes it fail for those that lose their match during the statement.
+/// Creates a WHEN NOT MATCHED THEN DO NOTHING for the MERGE on the hot tier. It skips the source rows that never had a
+/// match, which other parts insert. [`arm_guards`] makes it fail for those that lose their match during the statement.
 ///
 /// # Safety
 /// `insert` is a WHEN NOT MATCHED action.
@@ -90,14 +91,15 @@ pub unsafe fn guard_action(insert: *mut pg_sys::MergeAction) -> *mut pg_sys::Mer
     }
 }
 
-/// Gives each guard action of a statement its condition. SQL cannot express it, because WHEN NOT MATCHED cannot read the target.
+/// Gives each guard action of a statement its condition. SQL cannot express it, because WHEN NOT MATCHED cannot read
+/// the target.
 ///
 /// # Safety
 /// The executor has started.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn arm_guards(estate: *mut pg_sys::EState) {
-    // SAFETY: a ModifyTableState has `mt_nrels` result relations. They and the new state live as long as the executor, and
-    // ExecQual uses only the flags and the function of an ExprState.
+    // SAFETY: a ModifyTableState has `mt_nrels` result relations. They and the new state live as long as the executor,
+    // and ExecQual uses only the flags and the function of an ExprState.
     unsafe {
         let plans = node::members::<pg_sys::PlanState>((*estate).es_subplanstates).into_iter();
         let tag = pg_sys::NodeTag::T_ModifyTableState;
@@ -127,7 +129,8 @@ unsafe extern "C-unwind" fn never_matched(
     context: *mut pg_sys::ExprContext,
     is_null: *mut bool,
 ) -> pg_sys::Datum {
-    // SAFETY: `arm_guards` set the parent. PostgreSQL passes the join's row, which has the target's ctid, as the inner tuple.
+    // SAFETY: `arm_guards` set the parent. PostgreSQL passes the join's row, which has the target's ctid, as the inner
+    // tuple.
     unsafe {
         let modify = (*condition).parent.cast::<pg_sys::ModifyTableState>();
         let ctid = (*(*modify).resultRelInfo).ri_RowIdAttNo;

@@ -1,5 +1,6 @@
-//! MERGE on a tiered relation. PostgreSQL's own MERGE does what there is to do with hot rows, [`merge`] cuts the rest into parts for
-//! cold rows, and rows of the source that neither tier has are inserted where they belong. All of it sees the state before.
+//! MERGE on a tiered table. PostgreSQL's own MERGE handles the hot rows, and [`merge`] builds the parts for the cold
+//! rows. Source rows that match neither tier are inserted into the tier for their key. All parts see the state before
+//! the statement.
 
 use pgrx::pg_sys;
 
@@ -9,7 +10,7 @@ use super::{
     merge_conflict,
     parts::{Names, Part, Parts},
     quals,
-    route::{self, Which},
+    route::{self, Tier},
     split::detached,
     values::Values,
     view::Tiered,
@@ -22,19 +23,20 @@ use crate::{
     },
 };
 
-const REMEDY: &str = "Use INSERT, UPDATE and DELETE, or compute it first, in a WITH clause or a temporary table.";
+const REMEDY: &str =
+    "Use INSERT, UPDATE and DELETE, or compute volatile values first in a WITH query or a temporary table.";
 
-/// The statement's parts; none where the hot table's MERGE is all of it.
+/// Splits a MERGE into parts. Returns `None` if the MERGE on the hot table is sufficient.
 ///
 /// # Safety
-/// A MERGE whose target is the hot table.
+/// `query` is a valid MERGE whose target is the hot table.
 pub unsafe fn parts(
     query: *mut pg_sys::Query,
     tiered: &Tiered,
     values: &Values,
     names: &mut Names,
 ) -> Result<Option<Parts>> {
-    // SAFETY: the caller's promise; copies are changed.
+    // SAFETY: `query` is a valid MERGE, and each part is built from its own deep copy.
     unsafe {
         let actions = node::members::<pg_sys::MergeAction>((*query).mergeActionList);
         if tiered.is_all_hot() || actions.iter().all(|action| (**action).commandType == pg_sys::CmdType::CMD_NOTHING) {
@@ -45,13 +47,13 @@ pub unsafe fn parts(
             (**action).commandType == pg_sys::CmdType::CMD_UPDATE && key_of((**action).targetList, tiered).is_some()
         };
         if actions.iter().any(sets_key) {
-            return Err(tiered.refused("SET of the partition column in a MERGE does not work", REMEDY));
+            return Err(tiered.refused("updating the partition column in MERGE is not supported", REMEDY));
         }
         let conditions = actions.iter().map(|action| (**action).qual).chain([compat::merge_condition(query)]);
         if conditions.into_iter().any(|condition| pg_sys::contain_volatile_functions(condition)) {
-            return Err(tiered.refused("MERGE with a volatile condition does not work", REMEDY));
+            return Err(tiered.refused("MERGE with a volatile condition is not supported", REMEDY));
         }
-        let mut parts = evaluate_once::items_of_from(query, names, &|what, remedy| {
+        let mut parts = evaluate_once::hoist_from_items(query, names, &|what, remedy| {
             tiered.refused(&format!("in a MERGE, {what}"), remedy)
         })?;
         let cold: *mut pg_sys::Query = node::copy(query);
@@ -73,7 +75,7 @@ pub unsafe fn parts(
                 change.query,
                 merge::has_no_target(change.query, cold, quals::condition_on_column(&tiered.cold, 1)),
             );
-            for (tier, label) in [(Which::Hot, "into hot"), (Which::Cold, "into cold")] {
+            for (tier, label) in [(Tier::Hot, "into hot"), (Tier::Cold, "into cold")] {
                 if let Some(insert) = insert(&change, query, tiered, values, tier)? {
                     parts.push(Part::result(names.make(label), insert));
                 }
@@ -83,9 +85,9 @@ pub unsafe fn parts(
     }
 }
 
-/// What a target list has for the partition column.
+/// Returns the expression that a target list assigns to the partition column.
 unsafe fn key_of(targets: *mut pg_sys::List, tiered: &Tiered) -> Option<*mut pg_sys::Node> {
-    // SAFETY: a target list for the hot table.
+    // SAFETY: `targets` is a valid target list for the hot table.
     unsafe {
         let targets = node::members::<pg_sys::TargetEntry>(targets).into_iter();
         targets
@@ -95,9 +97,9 @@ unsafe fn key_of(targets: *mut pg_sys::List, tiered: &Tiered) -> Option<*mut pg_
     }
 }
 
-/// The statement on hot rows, if it may change any.
+/// Returns the MERGE for the hot tier, unless no action can change a hot row.
 unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_sys::Query> {
-    // SAFETY: a copy is changed.
+    // SAFETY: `query` is valid, and only a deep copy of it is modified.
     unsafe {
         let hot: *mut pg_sys::Query = node::copy(query);
         let mut actions = node::members::<pg_sys::MergeAction>((*hot).mergeActionList);
@@ -111,7 +113,8 @@ unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_s
             (**action).qual = pg_sys::make_and_qual(above, (**action).qual);
         }
         if let Some(insert) = insert {
-            // The INSERT is unreachable. It makes the join an outer one, without which PostgreSQL drops a row that stops matching.
+            // The INSERT is unreachable. It makes the join an outer one, without which PostgreSQL drops a row that
+            // stops matching.
             actions.extend([merge_conflict::guard_action(insert), insert]);
         }
         (*hot).mergeActionList = node::list(actions);
@@ -119,22 +122,22 @@ unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_s
     }
 }
 
-/// The INSERT of those new rows that belong to a tier; `None` if there can be none.
+/// Returns the INSERT of the new rows that belong to a tier, or `None` if there cannot be any.
 unsafe fn insert(
     change: &Change,
     query: *mut pg_sys::Query,
     tiered: &Tiered,
     values: &Values,
-    tier: Which,
+    tier: Tier,
 ) -> Result<Option<*mut pg_sys::Query>> {
-    // SAFETY: copies are changed.
+    // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
     unsafe {
         let out: *mut pg_sys::Query = node::copy(change.query);
         let mut when = change.when.clone();
-        // Without a key a row belongs nowhere, which the hot table says.
+        // A row without a key belongs to no tier. The hot table reports that error.
         let side = match key_of((*out).targetList, tiered) {
             Some(key) => values.side_of(key, tiered),
-            None => Some(Which::Hot),
+            None => Some(Tier::Hot),
         };
         if side.is_some_and(|side| side != tier) {
             return Ok(None);
@@ -142,16 +145,16 @@ unsafe fn insert(
         if let Some(key) = key_of((*out).targetList, tiered).filter(|_| side.is_none()) {
             if pg_sys::contain_volatile_functions(key) {
                 return Err(
-                    tiered.refused("MERGE with a volatile value for the partition column does not work", REMEDY)
+                    tiered.refused("MERGE with a volatile value for the partition column is not supported", REMEDY)
                 );
             }
             let below = quals::condition_on(&tiered.cold, node::copy(key));
-            let belongs = if tier == Which::Cold { below } else { quals::is_not_true(below) };
+            let belongs = if tier == Tier::Cold { below } else { quals::is_not_true(below) };
             when.require(out, belongs);
             route::mark_for_some_rows(out, query);
         }
         when.apply(out);
-        if tier == Which::Cold {
+        if tier == Tier::Cold {
             route::to_cold(out, tiered);
         }
         Ok(Some(detached(out)))

@@ -1,7 +1,8 @@
 //! The WHEN conditions of a MERGE, in the statement that performs one of its actions.
 //!
-//! PostgreSQL evaluates them in order, and only for joined rows of the action's match kind. In a plain WHERE clause the planner
-//! would reorder them and move them below the join, where they can fail on rows that the action does not apply to.
+//! PostgreSQL evaluates them in order, and only for joined rows of the action's match kind. In a plain WHERE clause the
+//! planner would reorder them and move them below the join, where they can fail on rows that the action does not apply
+//! to.
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
@@ -33,10 +34,11 @@ impl When {
         }
     }
 
-    /// Completes the statement as `FROM (… WHERE …) LEFT JOIN barrier ON false WHERE CASE WHEN barrier.x IS NULL THEN … END`.
+    /// Completes the statement as
+    /// `FROM (… WHERE …) LEFT JOIN barrier ON false WHERE CASE WHEN barrier.x IS NULL THEN … END`.
     ///
-    /// The planner cannot evaluate a condition on the nullable side before the outer join, and it performs an outer join whose
-    /// ON clause names no relation after all joins of its left side.
+    /// The planner cannot evaluate a condition on the nullable side before the outer join, and it performs an outer
+    /// join whose ON clause names no relation after all joins of its left side.
     ///
     /// # Safety
     /// `query` has the range table and the target of the statement that was passed to [`Self::require`].

@@ -1,9 +1,9 @@
-//! Tiered relations: statements on the unified view are routed to the hot table, to the cold table, or to both.
+//! Routes statements on a tiered table to the hot table, the cold table or both.
 //!
-//! [`target`] points INSERT, UPDATE and DELETE at the hot table while the statement is analysed, so that defaults,
-//! identity and generated columns are PostgreSQL's own. [`route`] decides in the planner which tiers the statement
-//! concerns, and [`split`] cuts it into parts where it concerns both. Reads need no rewriting to be
-//! right: [`bounds`] proves that a tier has no row for them, and [`reads`] keeps cold rows where they are.
+//! During parse analysis, [`target`] redirects writes to the hot table, so that PostgreSQL applies its defaults,
+//! identity columns and generated columns. During planning, [`route`] decides which tiers are affected, and [`split`]
+//! divides a statement that affects both into parts. Reads are correct without rewriting, but [`bounds`] prunes tiers
+//! and [`reads`] pushes aggregates and LIMIT into them.
 
 pub mod bounds;
 pub mod errors;

@@ -1,4 +1,4 @@
-//! The row that an UPDATE makes, as expressions over the old one.
+//! Expresses the new row of an UPDATE in terms of the old row.
 
 use pgrx::{is_a, pg_guard, pg_sys};
 
@@ -9,7 +9,7 @@ use crate::pg::{compat, node};
 pub struct NewRow {
     /// Range table index of the target.
     varno: i32,
-    /// For each column of the view: its attribute in the tier and its new value; none for generated columns.
+    /// The tier's attribute number and the new value for each column of the view. Generated columns have no value.
     values: Vec<(i16, Option<*mut pg_sys::Node>)>,
     relation: pg_sys::Oid,
 }
@@ -49,9 +49,9 @@ impl NewRow {
         }
     }
 
-    /// Position in the view and new value of every column that is stored as given.
+    /// Returns the view position and the new value of each column that is not generated.
     pub fn columns(&self) -> Vec<(usize, *mut pg_sys::Node)> {
-        // SAFETY: copies of expressions.
+        // SAFETY: the values are valid expressions of the UPDATE.
         self.values
             .iter()
             .enumerate()
@@ -65,10 +65,10 @@ impl NewRow {
         self.values.iter().filter_map(|(_, value)| *value).any(|value| unsafe { has_multi_assignment(value) })
     }
 
-    /// The position in the view of the column, stored as given, that an expression names and nothing more.
+    /// Returns the view position if an expression is a bare reference to a column that is not generated.
     ///
     /// # Safety
-    /// `expression` is one of the UPDATE, and `NewRow` was made for its target.
+    /// `expression` belongs to the UPDATE that this row was built from.
     pub unsafe fn column(&self, expression: *mut pg_sys::Node) -> Option<usize> {
         // SAFETY: the tag is checked before the cast.
         unsafe {
@@ -78,19 +78,19 @@ impl NewRow {
         }
     }
 
-    /// Whether a Var, this many queries inside, speaks of the new row.
+    /// Whether a Var at subquery depth `depth` refers to the new row.
     unsafe fn is_of_new_row(&self, var: *mut pg_sys::Var, depth: u32) -> bool {
-        // SAFETY: a Var.
+        // SAFETY: `var` is a valid Var.
         unsafe { (*var).varno == self.varno && (*var).varlevelsup == depth && !compat::is_old(var) }
     }
 
     /// Replaces the target's columns in `expression` by their new values.
     ///
     /// # Safety
-    /// `expression` is one of the UPDATE, and `NewRow` was made for its target.
+    /// `expression` belongs to the UPDATE that this row was built from.
     pub unsafe fn substitute(&self, expression: *mut pg_sys::Node) -> Result<*mut pg_sys::Node, Unknown> {
         let mut context = Substitution { row: self, depth: 0, unknown: None };
-        // SAFETY: the caller's promise.
+        // SAFETY: `expression` is valid, and `context` outlives the mutator call.
         let out = unsafe { substitute(expression, (&raw mut context).cast()) };
         context.unknown.map_or(Ok(out), Err)
     }
@@ -115,10 +115,10 @@ impl NewRow {
     }
 }
 
-/// Why the new value of something is not known as an expression.
+/// Why a new value cannot be substituted.
 pub enum Unknown {
     WholeRow,
-    /// Computing it again would give another value than the one that is stored.
+    /// Evaluating the expression again could give a different value from the stored one.
     Volatile,
 }
 
@@ -155,7 +155,7 @@ unsafe extern "C-unwind" fn substitute(found: *mut pg_sys::Node, context: *mut s
             state.depth += 1;
             let out = pg_sys::query_tree_mutator_impl(query, Some(substitute), context, 0);
             (*context.cast::<Substitution>()).depth -= 1;
-            // A new value may have brought some.
+            // A substituted value may have introduced sublinks.
             (*out).hasSubLinks = (*out).hasSubLinks || pg_sys::checkExprHasSubLink(out.cast());
             return out.cast();
         }
@@ -164,11 +164,11 @@ unsafe extern "C-unwind" fn substitute(found: *mut pg_sys::Node, context: *mut s
 }
 
 unsafe fn has_multi_assignment(value: *mut pg_sys::Node) -> bool {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         node::walk(value, &mut |found, _| {
             let Some(param) = node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) else {
-                // Sub-selects have their own.
+                // The parameters inside a subquery do not belong to this assignment.
                 return if is_a(found, pg_sys::NodeTag::T_Query) { node::Step::Past } else { node::Step::Into };
             };
             let is_one = (*param).paramkind == pg_sys::ParamKind::PARAM_MULTIEXPR;

@@ -1,8 +1,8 @@
-//! Aggregates in two steps: what a tier computes, and how the two results make the whole.
+//! Two-phase aggregation: each tier computes partial aggregates, and the outer query combines them.
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::reads::Descent;
+use super::reads::TierMapper;
 use crate::pg::{catalog, node};
 
 /// One GROUP BY expression over the view's columns.
@@ -11,7 +11,7 @@ pub struct Group {
     pub expression: *mut pg_sys::Node,
 }
 
-/// The aggregates of a query, and the columns that stand for them.
+/// The aggregates of a query, and the output columns of the tiers that replace them.
 pub struct Aggregates {
     varno: i32,
     groups: Vec<Group>,
@@ -20,15 +20,15 @@ pub struct Aggregates {
     failed: bool,
 }
 
-/// How an aggregate is put together again.
+/// How the partial results of an aggregate are combined.
 enum Kind {
     Count,
-    /// A sum of integers that PostgreSQL gives as bigint.
+    /// An integer sum whose result type is `bigint`.
     BigintSum,
     NumericSum,
-    /// An average of exact numbers: sum and count, with this aggregate for the sum.
+    /// An exact average, computed from a sum and a count. The field is the OID of the sum aggregate.
     Average(u32),
-    /// The aggregate of the aggregates: minimum, maximum, and, or.
+    /// The same aggregate is applied again, as for `min`, `max`, `bool_and` and `bool_or`.
     Same,
 }
 
@@ -43,7 +43,7 @@ fn kind(function: pg_sys::Oid) -> Option<Kind> {
         pg_sys::F_AVG_NUMERIC => Kind::Average(pg_sys::F_SUM_NUMERIC),
         pg_sys::F_BOOL_AND | pg_sys::F_BOOL_OR | pg_sys::F_EVERY => Kind::Same,
         _ => {
-            // SAFETY: syscache look-ups.
+            // SAFETY: both syscache lookups accept any OID, and `text` accepts null.
             let (name, schema) =
                 unsafe { (catalog::text(pg_sys::get_func_name(function)), pg_sys::get_func_namespace(function)) };
             let is_extreme =
@@ -62,26 +62,26 @@ impl Aggregates {
         !self.partial.is_empty()
     }
 
-    /// An expression above GROUP BY as one over the tiers' results; `None` where that is not possible.
+    /// Rewrites an expression above GROUP BY to use the partial results. Returns `None` if that is not possible.
     ///
     /// # Safety
-    /// An expression, or a list of them, of the query that reads the view.
+    /// `expression` is null, or an expression or expression list of the query that reads the view.
     pub unsafe fn lift(&mut self, expression: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
-        // SAFETY: the caller's promise.
+        // SAFETY: `expression` is valid, and the context is `self`, as the mutator expects.
         let out = unsafe { lift(expression, (&raw mut *self).cast()) };
         (!self.failed).then_some(out)
     }
 
-    /// What a tier computes: its columns and its GROUP BY.
+    /// Returns the target list and the GROUP BY clause for one tier.
     ///
     /// # Safety
-    /// The descent leads to that tier.
-    pub unsafe fn below(&self, descent: &mut Descent) -> Option<(*mut pg_sys::List, *mut pg_sys::List)> {
-        // SAFETY: copies and fresh nodes.
+    /// `mapper` was created for that tier.
+    pub unsafe fn below(&self, mapper: &mut TierMapper) -> Option<(*mut pg_sys::List, *mut pg_sys::List)> {
+        // SAFETY: the input trees are valid, and only copies and new nodes are modified.
         unsafe {
             let (mut columns, mut clauses) = (Vec::new(), Vec::new());
             for (i, group) in self.groups.iter().enumerate() {
-                let expression = descent.expression(group.expression)?;
+                let expression = mapper.expression(group.expression)?;
                 let column =
                     pg_sys::makeTargetEntry(expression.cast(), i as i16 + 1, node::c_string(&format!("g{i}")), false);
                 (*column).ressortgroupref = i as pg_sys::Index + 1;
@@ -93,9 +93,9 @@ impl Aggregates {
             for (i, aggregate) in self.partial.iter().enumerate() {
                 let below: *mut pg_sys::Aggref = node::copy(*aggregate);
                 for argument in node::members::<pg_sys::TargetEntry>((*below).args) {
-                    (*argument).expr = descent.expression((*argument).expr.cast())?.cast();
+                    (*argument).expr = mapper.expression((*argument).expr.cast())?.cast();
                 }
-                (*below).aggfilter = descent.expression((*below).aggfilter.cast())?.cast();
+                (*below).aggfilter = mapper.expression((*below).aggfilter.cast())?.cast();
                 let position = columns.len() as i16 + 1;
                 columns.push(pg_sys::makeTargetEntry(below.cast(), position, node::c_string(&format!("a{i}")), false));
             }
@@ -105,7 +105,7 @@ impl Aggregates {
 
     /// The column of a tier's result that holds a partial aggregate.
     unsafe fn column_of(&mut self, aggregate: *mut pg_sys::Aggref) -> *mut pg_sys::Node {
-        // SAFETY: valid nodes.
+        // SAFETY: all the aggregates are valid Aggref nodes.
         unsafe {
             let known = self.partial.iter().position(|other| pg_sys::equal((*other).cast(), aggregate.cast()));
             let at = known.unwrap_or_else(|| {
@@ -118,7 +118,7 @@ impl Aggregates {
 
     /// A column of a tier's result that holds `expression`.
     unsafe fn column(&self, at: usize, expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-        // SAFETY: a fresh node.
+        // SAFETY: `expression` is valid, and only its type information is read.
         unsafe {
             let (kind, modifier) = (pg_sys::exprType(expression), pg_sys::exprTypmod(expression));
             let collation = pg_sys::exprCollation(expression);
@@ -126,9 +126,9 @@ impl Aggregates {
         }
     }
 
-    /// The whole aggregate over the tiers' results.
+    /// Returns the expression that combines the partial results of an aggregate.
     unsafe fn combine(&mut self, aggregate: *mut pg_sys::Aggref) -> Option<*mut pg_sys::Node> {
-        // SAFETY: fresh nodes.
+        // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
         unsafe {
             let is_simple = (*aggregate).aggorder.is_null()
                 && (*aggregate).aggdistinct.is_null()
@@ -166,7 +166,7 @@ impl Aggregates {
                     let (total, count) = (self.column_of(total), self.column_of(count));
                     let total = call_aggregate(function, pg_sys::NUMERICOID, total, aggregate);
                     let count = call_aggregate(pg_sys::F_SUM_INT8, pg_sys::NUMERICOID, count, aggregate);
-                    // No rows: the sum is NULL, and so is the quotient.
+                    // Without rows the sum is NULL, so there is no division by zero.
                     node::call(pg_sys::F_NUMERIC_DIV, pg_sys::NUMERICOID, &[total, count])
                 }
             })
@@ -174,14 +174,14 @@ impl Aggregates {
     }
 }
 
-/// An aggregate of one column, with the collations of another.
+/// Builds a one-argument aggregate call with the collations of `like`.
 unsafe fn call_aggregate(
     function: u32,
     result: pg_sys::Oid,
     argument: *mut pg_sys::Node,
     like: *mut pg_sys::Aggref,
 ) -> *mut pg_sys::Node {
-    // SAFETY: copies and fresh nodes.
+    // SAFETY: the input trees are valid, and only copies and new nodes are modified.
     unsafe {
         let out: *mut pg_sys::Aggref = node::copy(like);
         (*out).aggfnoid = pg_sys::Oid::from(function);

@@ -1,15 +1,15 @@
-//! What the bounds of a hot table's partitions say about its rows.
+//! Uses the partition bounds of a hot table to prove that it has no rows below the cutoff.
 
 use pgrx::pg_sys;
 
 use super::view::Side;
 
-/// Columns of `pg_partitioned_table`, as in its catalogue header.
+/// Attribute numbers in `pg_partitioned_table`.
 const COLUMN_COUNT: i16 = 3;
 const KEY_COLUMNS: i16 = 5;
 
-/// Whether no partition takes a row with `key < C`: then the view's condition on hot rows holds anyway, and need not be
-/// evaluated for each. A new cutoff waits for the statement's lock on the view; attaching and detaching invalidate the plan.
+/// Whether no partition accepts a row with `key < C`, which makes the view's condition on hot rows redundant. The
+/// result stays valid: a cutover waits for the statement's lock on the view, and ATTACH and DETACH invalidate the plan.
 pub fn are_all_hot(hot: &Side) -> bool {
     // SAFETY: the planner holds a lock on the table; the descriptor is read before the relation is closed.
     unsafe {
@@ -30,7 +30,7 @@ pub fn are_all_hot(hot: &Side) -> bool {
     }
 }
 
-/// The lowest bound of range partitions is at or above a value, and there is no default partition.
+/// Whether the lowest range bound is at or above the cutoff and there is no default partition.
 unsafe fn start_at_or_above(bounds: &pg_sys::PartitionBoundInfoData, cutoff: &pg_sys::Const) -> bool {
     // SAFETY: a range bound has one datum and one kind for each column; there is one column, of the value's type.
     unsafe {

@@ -1,5 +1,5 @@
-//! The whole of a statement in several parts: entries of a WITH clause, and a SELECT that runs them, sums up their counts
-//! and hands their RETURNING rows on. What the parts do is not decided here.
+//! Assembles a statement from parts. Each part becomes a WITH query, and a SELECT runs them, totals their row counts
+//! and returns their RETURNING rows. Other modules decide what the parts do.
 
 use std::ffi::c_char;
 
@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use super::returning_order;
 use crate::pg::{catalog, node};
 
-/// Names for parts: those of a WITH clause are looked up by name, so they differ from the user's own.
+/// Generates names for parts. WITH queries are resolved by name, so these must differ from the user's.
 pub struct Names {
     prefix: String,
     taken: Vec<String>,
@@ -20,7 +20,7 @@ impl Names {
     /// # Safety
     /// `query` is a Query.
     pub unsafe fn new(query: *mut pg_sys::Query, prefix: String) -> Self {
-        // SAFETY: a list of CommonTableExprs.
+        // SAFETY: `query` is valid, and `cteList` holds CommonTableExpr nodes.
         let taken = unsafe {
             node::members::<pg_sys::CommonTableExpr>((*query).cteList)
                 .into_iter()
@@ -30,7 +30,7 @@ impl Names {
         Self { prefix, taken }
     }
 
-    /// One that is free, and says what the part does.
+    /// Returns an unused name that includes `label`.
     pub fn make(&mut self, label: &str) -> String {
         let mut name = format!("{} {label}", self.prefix);
         while self.taken.contains(&name) {
@@ -46,7 +46,7 @@ impl Names {
 /// # Safety
 /// `columns` is a target list.
 pub unsafe fn all(columns: &[*mut pg_sys::TargetEntry]) -> Vec<Returned> {
-    // SAFETY: the caller's promise.
+    // SAFETY: each element of `columns` is a valid TargetEntry.
     columns.iter().enumerate().map(|(column, c)| Returned { column, name: unsafe { (**c).resname } }).collect()
 }
 
@@ -57,16 +57,16 @@ pub type Parts = Vec<Part>;
 pub struct Part {
     pub name: String,
     pub query: *mut pg_sys::Query,
-    /// It counts, and these are its rows of RETURNING.
+    /// The columns for the statement's RETURNING list. Only parts that have them add to the row count.
     pub returned: Option<Vec<Returned>>,
-    /// How many others read it.
+    /// The number of references to this part.
     pub readers: i32,
-    /// `SELECT position FROM part WHERE …`, where it inserts these rows of another part. The rows of all such parts are
-    /// returned in this order.
+    /// For a part that inserts rows from a numbered source, the query `SELECT position FROM source WHERE …` for those
+    /// rows. RETURNING is sorted by these positions.
     pub positions: Option<*mut pg_sys::Query>,
 }
 
-/// A column of RETURNING: which one of the part's, from zero, and its name.
+/// A RETURNING column, with its zero-based position in the part's output.
 #[derive(Clone, Copy)]
 pub struct Returned {
     pub column: usize,
@@ -74,28 +74,28 @@ pub struct Returned {
 }
 
 impl Part {
-    /// One that counts and returns all its columns.
+    /// Creates a part that adds to the row count and returns all its columns.
     ///
     /// # Safety
     /// `query` changes data and has RETURNING.
     pub unsafe fn result(name: String, query: *mut pg_sys::Query) -> Self {
-        // SAFETY: the caller's promise.
+        // SAFETY: `query` is a valid query tree.
         let returned = unsafe { all(&columns_of(query)) };
         Self { name, query, returned: Some(returned), readers: 1, positions: None }
     }
 
-    /// One that others read.
+    /// Creates a part that other parts read.
     pub fn source(name: String, query: *mut pg_sys::Query) -> Self {
         Self { name, query, returned: None, readers: 2, positions: None }
     }
 }
 
-/// A range table entry for an entry of the WITH clause `levels` up.
+/// Builds a range table entry for a WITH query that is defined `levels` query levels up.
 ///
 /// # Safety
-/// `columns` is what the entry delivers.
+/// `columns` are the output columns of that WITH query.
 pub unsafe fn reference(name: &str, columns: &[*mut pg_sys::TargetEntry], levels: u32) -> *mut pg_sys::RangeTblEntry {
-    // SAFETY: fresh nodes; the columns are a target list.
+    // SAFETY: the entry is newly allocated, and `columns` holds valid TargetEntry nodes.
     unsafe {
         let entry: *mut pg_sys::RangeTblEntry = node::make(pg_sys::NodeTag::T_RangeTblEntry);
         (*entry).rtekind = pg_sys::RTEKind::RTE_CTE;
@@ -112,23 +112,23 @@ pub unsafe fn reference(name: &str, columns: &[*mut pg_sys::TargetEntry], levels
 }
 
 unsafe fn types(columns: &[*mut pg_sys::TargetEntry]) -> *mut pg_sys::List {
-    // SAFETY: a target list.
+    // SAFETY: each element of a target list is a valid TargetEntry.
     unsafe { node::oid_list(columns.iter().map(|c| pg_sys::exprType((**c).expr.cast()))) }
 }
 
 unsafe fn typmods(columns: &[*mut pg_sys::TargetEntry]) -> *mut pg_sys::List {
-    // SAFETY: a target list.
+    // SAFETY: each element of a target list is a valid TargetEntry.
     unsafe { node::int_list(columns.iter().map(|c| pg_sys::exprTypmod((**c).expr.cast()))) }
 }
 
 unsafe fn collations(columns: &[*mut pg_sys::TargetEntry]) -> *mut pg_sys::List {
-    // SAFETY: a target list.
+    // SAFETY: each element of a target list is a valid TargetEntry.
     unsafe { node::oid_list(columns.iter().map(|c| pg_sys::exprCollation((**c).expr.cast()))) }
 }
 
-/// Entries of a WITH clause for the parts.
+/// Builds a WITH query for each part.
 unsafe fn entries(parts: &[Part], sets_tag: bool) -> Vec<*mut pg_sys::CommonTableExpr> {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         parts
             .iter()
@@ -151,9 +151,9 @@ unsafe fn entries(parts: &[Part], sets_tag: bool) -> Vec<*mut pg_sys::CommonTabl
     }
 }
 
-/// What a part delivers.
+/// Returns the output columns of a part.
 pub(super) unsafe fn columns_of(query: *mut pg_sys::Query) -> Vec<*mut pg_sys::TargetEntry> {
-    // SAFETY: a Query.
+    // SAFETY: the argument is a valid query tree.
     unsafe {
         node::members(if (*query).commandType == pg_sys::CmdType::CMD_SELECT {
             (*query).targetList
@@ -163,9 +163,9 @@ pub(super) unsafe fn columns_of(query: *mut pg_sys::Query) -> Vec<*mut pg_sys::T
     }
 }
 
-/// Runs all parts that are results. `levels` is how far up their WITH clause is.
+/// Builds the query that reads all result parts, whose WITH clause is `levels` query levels up.
 unsafe fn read_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         match parts.iter().any(|part| part.positions.is_some()) {
             true => returning_order::by_last_column(union_all(parts, levels + 2)),
@@ -179,7 +179,7 @@ pub(super) unsafe fn sub_query(
     query: *mut pg_sys::Query,
     columns: &[*mut pg_sys::TargetEntry],
 ) -> *mut pg_sys::RangeTblEntry {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let entry: *mut pg_sys::RangeTblEntry = node::make(pg_sys::NodeTag::T_RangeTblEntry);
         (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
@@ -192,7 +192,7 @@ pub(super) unsafe fn sub_query(
 
 /// `SELECT … FROM part UNION ALL SELECT … FROM part`.
 unsafe fn union_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let reads: Vec<_> = parts.iter().filter_map(|part| Some((part, part.returned.as_ref()?))).collect();
         let depth = if reads.len() == 1 { levels } else { levels + 1 };
@@ -240,17 +240,17 @@ unsafe fn union_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
     }
 }
 
-/// `SELECT` of some columns of an entry of the WITH clause `levels` up.
+/// Builds a SELECT of some columns from a WITH query that is defined `levels` query levels up.
 ///
 /// # Safety
-/// `columns` is what the entry delivers.
+/// `columns` are the output columns of that WITH query.
 pub unsafe fn read(
     name: &str,
     columns: &[*mut pg_sys::TargetEntry],
     wanted: &[Returned],
     levels: u32,
 ) -> *mut pg_sys::Query {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let out = select_from(reference(name, columns, levels));
         (*out).targetList = select_list(columns, wanted);
@@ -258,12 +258,12 @@ pub unsafe fn read(
     }
 }
 
-/// `SELECT … FROM entry`, whose columns are still to be named.
+/// Builds `SELECT FROM entry` without a target list.
 ///
 /// # Safety
-/// A range table entry.
+/// `entry` is a valid range table entry.
 pub unsafe fn select_from(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Query {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let out: *mut pg_sys::Query = node::make(pg_sys::NodeTag::T_Query);
         (*out).commandType = pg_sys::CmdType::CMD_SELECT;
@@ -273,9 +273,9 @@ pub unsafe fn select_from(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Que
     }
 }
 
-/// Columns of range table entry 1.
+/// Builds a target list from columns of range table entry 1.
 pub(super) unsafe fn select_list(columns: &[*mut pg_sys::TargetEntry], wanted: &[Returned]) -> *mut pg_sys::List {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         node::list(wanted.iter().enumerate().map(|(i, wanted)| {
             let var = pg_sys::makeVarFromTargetEntry(1, columns[wanted.column]);
@@ -284,12 +284,12 @@ pub(super) unsafe fn select_list(columns: &[*mut pg_sys::TargetEntry], wanted: &
     }
 }
 
-/// The statement as a whole: its own WITH clause, the parts, and a SELECT that runs them.
+/// Builds the complete statement from the user's WITH clause, the parts and a SELECT that runs them.
 ///
 /// # Safety
 /// `parts` were made from `query`.
-pub unsafe fn whole(query: *mut pg_sys::Query, parts: &[Part]) -> *mut pg_sys::Query {
-    // SAFETY: the caller's promise.
+pub unsafe fn assemble(query: *mut pg_sys::Query, parts: &[Part]) -> *mut pg_sys::Query {
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         let out = read_all(parts, 0);
         (*out).cteList = pg_sys::list_concat((*query).cteList, node::list(entries(parts, (*query).canSetTag)));
@@ -309,7 +309,7 @@ pub unsafe fn whole(query: *mut pg_sys::Query, parts: &[Part]) -> *mut pg_sys::Q
 /// # Safety
 /// `parts` were made from the query of `cte`, which is an entry of `parent`.
 pub unsafe fn entry(parent: *mut pg_sys::Query, cte: *mut pg_sys::CommonTableExpr, parts: &[Part]) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `parent` is a valid query, and `cte` is in its WITH clause.
     unsafe {
         let mut list = Vec::new();
         for known in node::members::<pg_sys::CommonTableExpr>((*parent).cteList) {

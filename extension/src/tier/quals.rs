@@ -1,29 +1,29 @@
-//! Work on the parts of a query tree: its target, its conditions, its references to a WITH clause.
+//! Helpers that edit the target, the conditions and the WITH references of a query tree.
 
 use pgrx::pg_sys;
 
 use super::view::Side;
 use crate::pg::{catalog, compat, node};
 
-/// Bitmaps of columns begin at this attribute.
+/// The offset of attribute numbers in column bitmaps.
 const FIRST: i32 = pg_sys::FirstLowInvalidHeapAttributeNumber;
 
-/// A range table entry; indexes count from one.
+/// Returns the range table entry with a one-based index.
 ///
 /// # Safety
 /// `query` is a Query and `index` is in its range table.
 pub unsafe fn entry(query: *mut pg_sys::Query, index: i32) -> *mut pg_sys::RangeTblEntry {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is valid, and `index` is within its range table.
     unsafe { pg_sys::list_nth((*query).rtable, index - 1).cast() }
 }
 
-/// Makes `side` the target instead of a relation whose attributes `from` stand for the same columns. The target's old
-/// permission entry stays in the list, for whoever still refers to it; the new one asks the same of the view's owner.
+/// Makes `side` the target. `from` lists the corresponding attributes of the old target. The old permission entry is
+/// kept for the entries that still refer to it, and the new one requires the same privileges of the view's owner.
 ///
 /// # Safety
 /// `query` changes data.
 pub unsafe fn retarget(query: *mut pg_sys::Query, from: &[i16], side: &Side) {
-    // SAFETY: valid nodes; the map has an entry for each attribute of the old target.
+    // SAFETY: `query` is valid, and the map has an entry for each attribute of the old target.
     unsafe {
         let varno = (*query).resultRelation;
         let size = from.iter().copied().max().unwrap_or(0);
@@ -35,7 +35,7 @@ pub unsafe fn retarget(query: *mut pg_sys::Query, from: &[i16], side: &Side) {
         let permissions = *pg_sys::getRTEPermissionInfo((*query).rteperminfos, target);
         let mut whole_row = false;
         let row_type = pg_sys::get_rel_type_id(side.relation);
-        // The target list's own numbers are attributes too.
+        // This maps the Vars. The `resno` of each assignment is an attribute number too, and is mapped below.
         let mapped: *mut pg_sys::Query =
             pg_sys::map_variable_attnos(query.cast(), varno, 0, map, row_type, &raw mut whole_row).cast();
         *query = *mapped;
@@ -79,9 +79,9 @@ pub unsafe fn retarget(query: *mut pg_sys::Query, from: &[i16], side: &Side) {
     }
 }
 
-/// Replaces whole-row references to the target by `ROW(…)`, as the rewriter does for a view. The planner adds a whole-row Var
-/// of type `record` for a foreign target, and confuses it with one of the table's row type above a join. RETURNING does not
-/// read the join's row and stays as it is.
+/// Replaces whole-row references to the target by `ROW(…)`, as the rewriter does for a view. The planner adds a
+/// whole-row Var of type `record` for a foreign target, and confuses it with one of the table's row type above a join.
+/// RETURNING does not read the join's row and stays as it is.
 unsafe fn expand_whole_rows(query: *mut pg_sys::Query) {
     // SAFETY: the callback's argument is the target's entry, which the mutator copies and does not free.
     unsafe {
@@ -98,7 +98,8 @@ unsafe extern "C-unwind" fn expand_var(
     var: *mut pg_sys::Var,
     context: *mut pg_sys::replace_rte_variables_context,
 ) -> *mut pg_sys::Node {
-    // SAFETY: the argument is the entry that the Var refers to. Its expansion includes dropped columns, as a row type requires.
+    // SAFETY: the argument is the entry that the Var refers to. Its expansion includes dropped columns, as a row type
+    // requires.
     unsafe {
         if (*var).varattno != 0 {
             return node::copy(var).cast();
@@ -142,13 +143,13 @@ pub unsafe fn attribute_names(relation: pg_sys::Oid) -> *mut pg_sys::List {
 /// # Safety
 /// `query` has a jointree.
 pub unsafe fn restrict(query: *mut pg_sys::Query, condition: *mut pg_sys::Node) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is valid and has a join tree.
     unsafe {
         (*(*query).jointree).quals = pg_sys::make_and_qual((*(*query).jointree).quals, condition);
     }
 }
 
-/// The side's condition about `key`, any expression of the key's type.
+/// Returns the tier's cutoff condition applied to `key`, which is any expression of the key's type.
 pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: the condition has two operands.
     unsafe {
@@ -159,7 +160,7 @@ pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
     }
 }
 
-/// The side's condition about the key column of range table entry `varno`.
+/// Returns the tier's cutoff condition applied to the key column of range table entry `varno`.
 pub fn condition_on_column(side: &Side, varno: i32) -> *mut pg_sys::Node {
     // SAFETY: the condition's first operand is a column.
     unsafe {
@@ -174,7 +175,7 @@ pub fn condition_on_column(side: &Side, varno: i32) -> *mut pg_sys::Node {
 
 /// `condition IS NOT TRUE`
 pub fn is_not_true(condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: a fresh node.
+    // SAFETY: only the new node is written to.
     unsafe {
         let test: *mut pg_sys::BooleanTest = node::make(pg_sys::NodeTag::T_BooleanTest);
         (*test).arg = condition.cast();
@@ -184,13 +185,13 @@ pub fn is_not_true(condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
     }
 }
 
-/// `CASE WHEN` the WHERE clause holds `THEN condition END`: so that the condition is not evaluated for other rows, whatever
-/// the planner does first. A volatile WHERE clause cannot be asked twice.
+/// Wraps `condition` in a CASE on the WHERE clause, so that it is evaluated only for matching rows, however the planner
+/// orders the predicates. A volatile WHERE clause must not be evaluated twice, so it gets no such guard.
 ///
 /// # Safety
-/// `query` has a jointree, and the condition is one of its rows.
-pub unsafe fn where_passed(query: *mut pg_sys::Query, condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: fresh nodes around copies.
+/// `query` has a join tree, and `condition` is an expression over its range table.
+pub unsafe fn guarded_by_where(query: *mut pg_sys::Query, condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: the input trees are valid, and the new nodes refer to copies of the conditions.
     unsafe {
         let passed = (*(*query).jointree).quals;
         if passed.is_null() || pg_sys::contain_volatile_functions(passed) {
@@ -221,7 +222,7 @@ struct Lift {
     depth: pg_sys::Index,
 }
 
-/// The WITH clause of `query` moves one level up: its references follow.
+/// Adjusts the references to the WITH clause of `query`, which is moving up one query level.
 ///
 /// # Safety
 /// `query` is a Query.

@@ -1,8 +1,8 @@
-//! Reads of a tiered relation that would pull all of its cold rows: aggregates and LIMIT go into both tiers.
+//! Pushes aggregates and LIMIT into both tiers, so that a read of a tiered table does not fetch all cold rows.
 //!
-//! An aggregate over the view becomes one over each tier and one over the two results; `ORDER BY … LIMIT n` becomes one
-//! on each tier below the whole one. The answers are the same, which is why float sums, whose value depends on the order
-//! of rows, and everything else that is not listed stay above the view.
+//! An aggregate over the view becomes a partial aggregate in each tier and a final one above them. `ORDER BY … LIMIT n`
+//! is repeated in each tier. Only rewrites that preserve the result are applied. Floating-point sums, for example,
+//! depend on row order and stay above the view.
 
 use pgrx::{is_a, pg_guard, pg_sys};
 
@@ -19,16 +19,16 @@ use crate::{
     pg::{compat, node},
 };
 
-/// Marks the sub-select that finds out whether there are hot rows enough, before the engine is asked for cold ones. The parser
-/// gives this number to assignments of several columns only.
+/// The `subLinkId` of the subquery that checks whether the hot tier has enough rows before the cold tier is read. The
+/// parser uses that field only for multi-column assignments.
 pub const LOOK_AT_HOT: i32 = -1;
 
-/// Whether a query may read a tiered relation somewhere, by a quick look.
+/// A cheap test of whether a query might read a tiered table.
 ///
 /// # Safety
-/// `query` is a Query of the planner, with its views expanded.
+/// `query` is a valid query tree whose views have been expanded.
 pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         if (*query).hasSubLinks || !(*query).cteList.is_null() {
             return true;
@@ -44,10 +44,10 @@ pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Whether a planned query, or one around it, reads the tiered relation that has this cold table.
+/// Whether a query or one of its outer queries reads the tiered table that has this cold table.
 ///
 /// # Safety
-/// `root` is the planner's.
+/// `root` is a valid PlannerInfo.
 pub unsafe fn reads_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> bool {
     let mut root = root;
     // SAFETY: the planner's nodes are only read.
@@ -66,12 +66,12 @@ pub unsafe fn reads_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid)
     }
 }
 
-/// Improves the query and every query in it; their row locks come into the tiers first.
+/// Optimizes the reads in a query and all its subqueries, after pushing their locking clauses into the tiers.
 ///
 /// # Safety
-/// `query` is a Query of the planner, with its views expanded.
-pub unsafe fn improve(query: *mut pg_sys::Query, values: &Values) {
-    // SAFETY: tags are checked before the casts.
+/// `query` is a valid query tree whose views have been expanded.
+pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         locks::push_down(query);
         for (i, entry) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().enumerate() {
@@ -83,18 +83,18 @@ pub unsafe fn improve(query: *mut pg_sys::Query, values: &Values) {
                 Some(tiered) => {
                     tiered.refuse_missed_restore().or_raise();
                     let varno = i as i32 + 1;
-                    leave_out_hot_condition((*entry).subquery, &tiered);
-                    let both = !leave_out_a_tier(query, varno, &tiered, values);
-                    if improve_reader(query, varno, &tiered, both).is_none() {
-                        refuse_other_locks(query, varno, &tiered);
+                    remove_hot_condition((*entry).subquery, &tiered);
+                    let both = !prune_tier(query, varno, &tiered, values);
+                    if optimize_view_query(query, varno, &tiered, both).is_none() {
+                        reject_excess_locks(query, varno, &tiered);
                     }
                 }
-                None => improve((*entry).subquery, values),
+                None => optimize((*entry).subquery, values),
             }
         }
         for cte in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
             if let Some(inner) = node::cast((*cte).ctequery, pg_sys::NodeTag::T_Query) {
-                improve(inner, values);
+                optimize(inner, values);
             }
         }
         if (*query).hasSubLinks {
@@ -107,23 +107,24 @@ pub unsafe fn improve(query: *mut pg_sys::Query, values: &Values) {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> bool {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         if found.is_null() {
             return false;
         }
         if let Some(query) = node::cast(found, pg_sys::NodeTag::T_Query) {
-            improve(query, &*context.cast::<Values>());
+            optimize(query, &*context.cast::<Values>());
             return false;
         }
         pg_sys::expression_tree_walker_impl(found, Some(sub_links), context)
     }
 }
 
-/// Row locks are taken in the tiers, before other relations, sub-selects and LIMIT have their say. Who waits for locks may
-/// get more of them than needed; who skips locked rows would miss rows.
-unsafe fn refuse_other_locks(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) {
-    // SAFETY: valid nodes.
+/// Rejects SKIP LOCKED and NOWAIT if the query might lock more rows than it returns. Rows are locked in the tiers,
+/// before joins, subqueries and LIMIT apply. Extra locks only delay a query that waits, but would make SKIP LOCKED miss
+/// rows.
+unsafe fn reject_excess_locks(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) {
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         let marks = node::members::<pg_sys::RowMarkClause>((*query).rowMarks);
         let skips = marks
@@ -139,17 +140,17 @@ unsafe fn refuse_other_locks(query: *mut pg_sys::Query, varno: i32, tiered: &vie
         if skips && returns_less {
             tiered
                 .refused(
-                    "SKIP LOCKED and NOWAIT do not work in a query with joins, sub-selects or a LIMIT like this one",
-                    "They would lock more rows than the query returns. Lock rows of the hot table, or in a query of this relation alone.",
+                    "SKIP LOCKED and NOWAIT with joins, subqueries or this form of LIMIT are not supported",
+                    "The query would lock more rows than it returns. Lock the rows in the hot table, or in a query that reads only this table.",
                 )
                 .raise();
         }
     }
 }
 
-/// A query whose whole FROM is the view.
-unsafe fn improve_reader(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
-    // SAFETY: valid nodes.
+/// Optimizes a query whose only FROM item is the view. Returns `None` if it is unchanged.
+unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
         let from: *mut pg_sys::RangeTblRef = node::cast(from, pg_sys::NodeTag::T_RangeTblRef)?;
@@ -166,7 +167,8 @@ unsafe fn improve_reader(query: *mut pg_sys::Query, varno: i32, tiered: &view::T
         if !is_plain {
             return None;
         }
-        // One tier alone is for the planner, but for row locks: PostgreSQL takes them in the tier, and for all of its rows.
+        // A single tier needs no help unless rows are locked: without its own LIMIT, the tier would lock all matching
+        // rows.
         let locks = !(*query).rowMarks.is_null();
         if !locks && (!both || node::is_deep(query.cast())) {
             None
@@ -178,8 +180,8 @@ unsafe fn improve_reader(query: *mut pg_sys::Query, varno: i32, tiered: &view::T
     }
 }
 
-/// Where the partitions see to it that hot rows are hot, they are not asked for it one by one.
-unsafe fn leave_out_hot_condition(union: *mut pg_sys::Query, tiered: &view::Tiered) {
+/// Removes the hot tier's cutoff condition if the partition bounds imply it.
+unsafe fn remove_hot_condition(union: *mut pg_sys::Query, tiered: &view::Tiered) {
     // SAFETY: the shape was checked by `Tiered::of_query`, which keeps the condition.
     unsafe {
         if partitions::are_all_hot(&tiered.hot)
@@ -190,10 +192,10 @@ unsafe fn leave_out_hot_condition(union: *mut pg_sys::Query, tiered: &view::Tier
     }
 }
 
-/// Where the WHERE clause leaves out one tier, the other one takes the view's place, and the plan is the one that a query
-/// of that table gets. A row that an outer join makes up has no key, so it does not pass such a clause either.
-unsafe fn leave_out_a_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> bool {
-    // SAFETY: the conditions are those of the view, about its own columns.
+/// If the WHERE clause excludes one tier, replaces the view with the other, which is then planned like a plain table.
+/// This is also correct below an outer join, because a null-extended row has no key and fails such a clause.
+unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> bool {
+    // SAFETY: `query` is valid, and entry `varno` is the expanded view that `tiered` describes.
     unsafe {
         let key = tiered.hot.attributes.iter().position(|attribute| *attribute == tiered.hot.key);
         let Some(where_clause) = values.try_fold((*(*query).jointree).quals) else { return false };
@@ -207,7 +209,7 @@ unsafe fn leave_out_a_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view:
         let [hot, cold] = sides((*entry).subquery)[..] else { return false };
         let only = match (may_have_rows(&tiered.hot), !tiered.is_all_hot() && may_have_rows(&tiered.cold)) {
             (true, true) => return false,
-            // Where no tier has rows, the hot one says so without the engine.
+            // If neither tier can match, keep the hot one, which does not need the engine.
             (_, false) => hot,
             (false, true) => cold,
         };
@@ -216,7 +218,7 @@ unsafe fn leave_out_a_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view:
     }
 }
 
-/// The sub-query of each tier, with the columns of the view as it computes them.
+/// Returns the subquery of each tier, hot first.
 unsafe fn sides(union: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
     // SAFETY: the shape was checked by `Tiered::of_query`.
     unsafe {
@@ -228,12 +230,12 @@ unsafe fn sides(union: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
     }
 }
 
-/// Levels between a query that reads the view and a tier's query, in the union and in its place.
+/// The number of query levels from a query that reads the view down to a tier's query, with and without the union.
 const IN_UNION: u32 = 2;
 const IN_PLACE_OF_VIEW: u32 = 1;
 
-/// An expression over the view's columns as one over the columns of a tier.
-pub struct Descent {
+/// Rewrites expressions over the view's columns to use the columns of one tier.
+pub struct TierMapper {
     /// Range table index of the view.
     pub varno: i32,
     /// The tier's expression for each column.
@@ -241,67 +243,67 @@ pub struct Descent {
     /// How much deeper the tier's query is than the one that reads the view.
     levels: u32,
     failed: bool,
-    /// The expression has columns of a query around this one.
-    reaches_out: bool,
+    /// The expression refers to an outer query.
+    is_correlated: bool,
 }
 
-impl Descent {
+impl TierMapper {
     unsafe fn new(varno: i32, side: *mut pg_sys::Query, levels: u32) -> Self {
-        // SAFETY: a query of the view.
+        // SAFETY: `side` is a valid branch of the view's union.
         let columns = unsafe {
             node::members::<pg_sys::TargetEntry>((*side).targetList).into_iter().map(|t| (*t).expr.cast()).collect()
         };
-        Self { varno, columns, levels, failed: false, reaches_out: false }
+        Self { varno, columns, levels, failed: false, is_correlated: false }
     }
 
-    /// `None` for an expression that cannot be computed below.
+    /// Rewrites an expression. Returns `None` if it cannot be evaluated in the tier.
     ///
     /// # Safety
-    /// An expression of the query that reads the view, without sub-selects.
+    /// `expression` belongs to the query that reads the view, and has no sublinks.
     pub unsafe fn expression(&mut self, expression: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
-        // SAFETY: the caller's promise.
-        let out = unsafe { descend(expression, (&raw mut *self).cast()) };
+        // SAFETY: `expression` is valid, and the context is `self`, as the mutator expects.
+        let out = unsafe { map_to_tier(expression, (&raw mut *self).cast()) };
         (!self.failed).then_some(out)
     }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn descend(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
+unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
     // SAFETY: tags are checked before the casts; the context is the Descent of this walk.
     unsafe {
         if found.is_null() {
             return found;
         }
-        let descent = context.cast::<Descent>();
+        let mapper = context.cast::<TierMapper>();
         if let Some(var) = node::cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
             if (*var).varlevelsup > 0 {
-                (*descent).reaches_out = true;
+                (*mapper).is_correlated = true;
                 let outer: *mut pg_sys::Var = node::copy(var);
-                (*outer).varlevelsup += (*descent).levels;
+                (*outer).varlevelsup += (*mapper).levels;
                 return outer.cast();
             }
-            let columns = &(*descent).columns;
+            let columns = &(*mapper).columns;
             let column = usize::try_from((*var).varattno - 1).ok().and_then(|at| columns.get(at).copied());
-            return match column.filter(|_| (*var).varno == (*descent).varno) {
+            return match column.filter(|_| (*var).varno == (*mapper).varno) {
                 Some(column) => node::copy(column),
                 None => {
-                    (*descent).failed = true;
+                    (*mapper).failed = true;
                     found
                 }
             };
         }
         if is_a(found, pg_sys::NodeTag::T_Aggref) || is_a(found, pg_sys::NodeTag::T_GroupingFunc) {
-            (*descent).failed = true;
+            (*mapper).failed = true;
             return found;
         }
-        pg_sys::expression_tree_mutator_impl(found, Some(descend), context)
+        pg_sys::expression_tree_mutator_impl(found, Some(map_to_tier), context)
     }
 }
 
-/// `SELECT g, sum(x) FROM view GROUP BY g` becomes `SELECT g, sum(s) FROM (SELECT g, sum(x) AS s FROM hot GROUP BY g UNION
-/// ALL SELECT … FROM cold …) GROUP BY g`.
+/// `SELECT g, sum(x) FROM view GROUP BY g` becomes
+/// `SELECT g, sum(s) FROM (SELECT g, sum(x) AS s FROM hot GROUP BY g UNION ALL SELECT … FROM cold …) GROUP BY g`.
 unsafe fn split_aggregates(query: *mut pg_sys::Query, varno: i32) -> Option<()> {
-    // SAFETY: copies are changed until everything is known to work.
+    // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
         let flat = compat::flatten_groups(node::copy(query))?;
         let mut groups = Vec::new();
@@ -314,13 +316,13 @@ unsafe fn split_aggregates(query: *mut pg_sys::Query, varno: i32) -> Option<()> 
         let having = aggregates.lift((*flat).havingQual)?;
         let entry = quals::entry(flat, varno);
         for side in sides((*entry).subquery) {
-            let mut descent = Descent::new(varno, side, IN_UNION);
-            let condition = descent.expression((*(*flat).jointree).quals)?;
-            if descent.reaches_out {
-                // It runs for each row of a query around it, and may go to the engine with that.
+            let mut mapper = TierMapper::new(varno, side, IN_UNION);
+            let condition = mapper.expression((*(*flat).jointree).quals)?;
+            if mapper.is_correlated {
+                // Leave a correlated subquery intact, so that it can be pushed down with its outer query.
                 return None;
             }
-            let (columns, clauses) = aggregates.below(&mut descent)?;
+            let (columns, clauses) = aggregates.below(&mut mapper)?;
             (*side).targetList = columns;
             (*side).groupClause = clauses;
             (*side).hasAggs = aggregates.has_any();
@@ -335,7 +337,7 @@ unsafe fn split_aggregates(query: *mut pg_sys::Query, varno: i32) -> Option<()> 
     }
 }
 
-/// Fits the union to the new columns of its sides.
+/// Updates the union's column lists after the target lists of its branches have changed.
 unsafe fn rebuild_union(entry: *mut pg_sys::RangeTblEntry) {
     // SAFETY: both sides have the same columns.
     unsafe {
@@ -372,10 +374,10 @@ unsafe fn rebuild_union(entry: *mut pg_sys::RangeTblEntry) {
     }
 }
 
-/// `ORDER BY k LIMIT n OFFSET m` above the view becomes `ORDER BY k LIMIT n + m` in each tier, too. Where that asks for the
-/// latest rows, every hot row comes before every cold one, and the cold tier is asked only if the hot one has not enough.
+/// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier. In descending key
+/// order all hot rows come first, so the cold tier is read only if there are too few of them.
 unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
-    // SAFETY: copies are changed until everything is known to work.
+    // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
         if (*query).limitCount.is_null()
             || (*query).limitOption != pg_sys::LimitOption::LIMIT_OPTION_COUNT
@@ -387,15 +389,15 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
         let copied: *mut pg_sys::Query = node::copy(query);
         let entry = quals::entry(copied, varno);
         let limit = sum((*copied).limitCount, (*copied).limitOffset);
-        let newest_first = asks_for_the_latest(copied, varno, tiered);
+        let newest_first = is_newest_first(copied, varno, tiered);
         let mut hot_has_more: Option<*mut pg_sys::Node> = None;
         let tiers = if both { sides((*entry).subquery) } else { vec![(*entry).subquery] };
         for (i, side) in tiers.into_iter().enumerate() {
-            let mut descent = Descent::new(varno, side, if both { IN_UNION } else { IN_PLACE_OF_VIEW });
-            let condition = descent.expression((*(*copied).jointree).quals)?;
+            let mut mapper = TierMapper::new(varno, side, if both { IN_UNION } else { IN_PLACE_OF_VIEW });
+            let condition = mapper.expression((*(*copied).jointree).quals)?;
             let is_hot = i == 0;
-            if is_hot && both && newest_first && !descent.reaches_out {
-                hot_has_more = Some(one_more_row(side, condition, limit));
+            if is_hot && both && newest_first && !mapper.is_correlated {
+                hot_has_more = Some(hot_tier_probe(side, condition, limit));
             }
             if let Some(found) = hot_has_more.filter(|_| !is_hot) {
                 quals::restrict(side, is_null(found));
@@ -407,7 +409,7 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
                 if pg_sys::contain_volatile_functions((*target).expr.cast()) {
                     return None;
                 }
-                let key = descent.expression((*target).expr.cast())?;
+                let key = mapper.expression((*target).expr.cast())?;
                 let position = (*(*side).targetList).length as i16 + 1;
                 let junk = pg_sys::makeTargetEntry(key.cast(), position, node::c_string("key"), true);
                 (*junk).ressortgroupref = i as pg_sys::Index + 1;
@@ -428,8 +430,9 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
 }
 
 /// Whether the first term of ORDER BY is the partition key, descending.
-unsafe fn asks_for_the_latest(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> bool {
-    // SAFETY: tags are checked before the casts; a clause of the query and its target list.
+unsafe fn is_newest_first(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> bool {
+    // SAFETY: `query` is valid, and its sort clauses refer to its target list. Each cast follows a check of the node
+    // tag.
     unsafe {
         let Some(first) = node::members::<pg_sys::SortGroupClause>((*query).sortClause).first().copied() else {
             return false;
@@ -444,12 +447,12 @@ unsafe fn asks_for_the_latest(query: *mut pg_sys::Query, varno: i32, tiered: &vi
 }
 
 /// `(SELECT true FROM hot WHERE … OFFSET limit LIMIT 1)`: NULL unless the tier has more rows than the limit.
-unsafe fn one_more_row(
+unsafe fn hot_tier_probe(
     side: *mut pg_sys::Query,
     condition: *mut pg_sys::Node,
     limit: *mut pg_sys::Node,
 ) -> *mut pg_sys::Node {
-    // SAFETY: a copy of the tier's query, as the view has it.
+    // SAFETY: `side` is a valid query, and only its copy is modified.
     unsafe {
         let query: *mut pg_sys::Query = node::copy(side);
         (*query).rowMarks = std::ptr::null_mut();
@@ -469,7 +472,7 @@ unsafe fn one_more_row(
     }
 }
 
-/// A limit of NULL is none: as many rows as there can be.
+/// Replaces a NULL limit, which means no limit, with the largest `bigint`.
 unsafe fn or_all(limit: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: both alternatives are of type bigint.
     unsafe {
@@ -482,12 +485,12 @@ unsafe fn or_all(limit: *mut pg_sys::Node) -> *mut pg_sys::Node {
 }
 
 fn bigint(value: i64) -> *mut pg_sys::Node {
-    // SAFETY: a new node.
+    // SAFETY: a bigint has eight bytes and is passed by value.
     unsafe { pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, value.into(), false, true).cast() }
 }
 
 unsafe fn is_null(expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: a new node around a valid one.
+    // SAFETY: only the new node is written to.
     unsafe {
         let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
         (*test).arg = expression.cast();
@@ -497,9 +500,9 @@ unsafe fn is_null(expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
     }
 }
 
-/// A constant or a parameter of the statement, perhaps with a cast.
+/// Whether an expression is absent, a non-null constant or an external parameter, possibly with a widening cast.
 unsafe fn is_plain_value(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let expression = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy(expression));
         if let Some(cast) = node::cast::<pg_sys::FuncExpr, _>(expression, pg_sys::NodeTag::T_FuncExpr) {
@@ -516,7 +519,7 @@ unsafe fn is_plain_value(expression: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// `least(count, most - greatest(offset, 0)) + offset`: as many rows as both need, or as there can be.
+/// Builds `least(count, most - greatest(offset, 0)) + offset`, which adds LIMIT and OFFSET without overflow.
 unsafe fn sum(count: *mut pg_sys::Node, offset: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: both are of type bigint, as the parser makes them.
     unsafe {
@@ -524,8 +527,8 @@ unsafe fn sum(count: *mut pg_sys::Node, offset: *mut pg_sys::Node) -> *mut pg_sy
             return node::copy(count);
         }
         let skipped = either(pg_sys::MinMaxOp::IS_GREATEST, node::copy(offset), bigint(0));
-        let most = of_bigints(pg_sys::F_INT8MI, bigint(i64::MAX), skipped);
-        of_bigints(pg_sys::F_INT8PL, either(pg_sys::MinMaxOp::IS_LEAST, node::copy(count), most), node::copy(offset))
+        let most = bigint_call(pg_sys::F_INT8MI, bigint(i64::MAX), skipped);
+        bigint_call(pg_sys::F_INT8PL, either(pg_sys::MinMaxOp::IS_LEAST, node::copy(count), most), node::copy(offset))
     }
 }
 
@@ -534,7 +537,7 @@ unsafe fn either(
     left: *mut pg_sys::Node,
     right: *mut pg_sys::Node,
 ) -> *mut pg_sys::Node {
-    // SAFETY: a new node; both sides are of type bigint.
+    // SAFETY: the node is newly allocated, and both operands have type bigint.
     unsafe {
         let out: *mut pg_sys::MinMaxExpr = node::make(pg_sys::NodeTag::T_MinMaxExpr);
         (*out).minmaxtype = pg_sys::INT8OID;
@@ -545,7 +548,7 @@ unsafe fn either(
     }
 }
 
-unsafe fn of_bigints(function: u32, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: a built-in function of two bigints.
+unsafe fn bigint_call(function: u32, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: `function` is a built-in function that takes two bigints and returns one.
     unsafe { node::call(function, pg_sys::INT8OID, &[left, right]) }
 }

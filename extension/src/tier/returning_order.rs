@@ -1,8 +1,8 @@
-//! RETURNING of an INSERT in several parts in the order of its source: programs match the rows they get with those they sent,
-//! one by one, as PostgreSQL allows for a table.
+//! Returns the rows of a split INSERT in source order. Applications match the returned rows to their input by position,
+//! which works on an ordinary table.
 //!
-//! Each part returns its rows as they come, and the source is numbered. So the n-th row of a part stands where the n-th row
-//! of the source does that went there.
+//! The source rows are numbered, and each part returns rows in the order of its input. The n-th row of a part therefore
+//! gets the position of the n-th source row that was routed to it.
 
 use pgrx::pg_sys;
 
@@ -12,9 +12,9 @@ use crate::pg::node;
 /// Makes `SELECT … FROM` into `SELECT row_number() OVER () AS position, … FROM`.
 ///
 /// # Safety
-/// A SELECT without groups, windows and order.
+/// `query` is a SELECT without GROUP BY, window functions or ORDER BY.
 pub unsafe fn number(query: *mut pg_sys::Query) {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let number: *mut pg_sys::WindowFunc = node::make(pg_sys::NodeTag::T_WindowFunc);
         (*number).winfnoid = pg_sys::Oid::from(pg_sys::F_ROW_NUMBER);
@@ -34,8 +34,8 @@ pub unsafe fn number(query: *mut pg_sys::Query) {
     }
 }
 
-/// `SELECT …, position FROM (rows) NATURAL JOIN (positions)`, each numbered as its rows come. `levels` is how far up the WITH
-/// clause is from both.
+/// Builds `SELECT …, position FROM (rows) NATURAL JOIN (positions)`, joining on the row numbers. The WITH clause is
+/// `levels` query levels above both subqueries.
 ///
 /// # Safety
 /// `positions` reads the WITH clause one level up, and gives one row for each of `rows`.
@@ -44,7 +44,7 @@ pub unsafe fn with_positions(
     positions: *mut pg_sys::Query,
     levels: u32,
 ) -> *mut pg_sys::Query {
-    // SAFETY: the caller's promise; fresh nodes.
+    // SAFETY: both queries are valid SELECTs, and `positions` has a column and is copied before it is modified.
     unsafe {
         let positions: *mut pg_sys::Query = node::copy(positions);
         pg_sys::IncrementVarSublevelsUp(positions.cast(), levels as i32 - 1, 1);
@@ -74,19 +74,19 @@ pub unsafe fn with_positions(
     }
 }
 
-/// `SELECT … FROM (SELECT … FROM (query) ORDER BY position)`. The position is the last column, a bigint, and goes here: a
-/// statement that changes data has nothing that would filter it out at the end.
+/// Builds `SELECT … FROM (SELECT … FROM (query) ORDER BY position)`. The position is the last column, a `bigint`. The
+/// outer SELECT drops it, because a data-modifying statement has no junk filter that would.
 ///
 /// # Safety
-/// `query` selects a column at least besides.
+/// `query` is a valid SELECT with at least one column before the position.
 pub unsafe fn by_last_column(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
-    // SAFETY: the caller's promise; fresh nodes.
+    // SAFETY: `query` is a valid SELECT with at least one column before the position.
     unsafe {
         let columns = columns_of(query);
         let sorted = select_from(sub_query(query, &columns));
         (*sorted).targetList = select_list(&columns, &all(&columns));
         let columns = columns_of(sorted);
-        let (position, returned) = columns.split_last().expect("a part returns a constant at least");
+        let (position, returned) = columns.split_last().expect("a part returns at least one column");
         (**position).ressortgroupref = 1;
         let order: *mut pg_sys::SortGroupClause = node::make(pg_sys::NodeTag::T_SortGroupClause);
         (*order).tleSortGroupRef = 1;
@@ -103,7 +103,7 @@ pub unsafe fn by_last_column(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
 fn bigint_order() -> (pg_sys::Oid, pg_sys::Oid) {
     let (mut less, mut equal) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
     let none = std::ptr::null_mut();
-    // SAFETY: what is not asked for may be null.
+    // SAFETY: the function accepts null for the outputs that are not needed.
     unsafe {
         pg_sys::get_sort_group_operators(
             pg_sys::INT8OID,

@@ -1,4 +1,4 @@
-//! Planning of statements on a tiered relation: to the hot table, to the cold table, or to both.
+//! Decides during planning whether a statement on a tiered table affects the hot table, the cold table or both.
 
 use pgrx::{is_a, pg_guard, pg_sys};
 
@@ -16,9 +16,9 @@ use crate::{
     pg::{catalog, node, xact},
 };
 
-/// What makes a generic plan dearer than any plan for known parameters, so that the plan cache does not take it: with
-/// `coldfront.allow_mixed_writes` off, each execution is let pass or refused by its own values.
-const DETERRENT: f64 = 1e20;
+/// A cost penalty that makes the plan cache prefer custom plans. With `coldfront.allow_mixed_writes` off, each
+/// execution must be accepted or rejected according to its own parameter values.
+const GENERIC_PLAN_PENALTY: f64 = 1e20;
 
 /// A statement after its reads and writes of tiered tables have been routed to the tiers.
 #[derive(Clone, Copy)]
@@ -59,21 +59,21 @@ impl Routed {
         // SAFETY: the plan and the original query live in the planner's memory context.
         unsafe {
             if let Some(query) = self.original {
-                // The parts count their rows themselves; for everybody else this is the statement the user wrote.
+                // The parts count the affected rows. To the rest of the server, the plan must look like the user's
+                // command.
                 (*planned).commandType = (*query).commandType;
                 (*planned).hasReturning = !(*query).returningList.is_null();
             }
             if self.is_undecided {
-                (*(*planned).planTree).total_cost += DETERRENT;
+                (*(*planned).planTree).total_cost += GENERIC_PLAN_PENALTY;
             }
         }
     }
 }
 
-/// Whether some statement here may concern a tiered relation. Where one is written to, its view stands in the range table,
-/// unreferenced.
+/// Whether a statement might involve a tiered table. A tiered target leaves its view in the range table, unreferenced.
 unsafe fn may_be_tiered(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: valid nodes.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         if (*query).hasModifyingCTE || !(*query).rowMarks.is_null() {
             return true;
@@ -83,12 +83,12 @@ unsafe fn may_be_tiered(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Whether a view stands in a range table without having been expanded.
+/// Whether a range table contains an unexpanded view.
 ///
 /// # Safety
-/// A list of range table entries.
+/// `range_table` is a non-empty list of range table entries.
 pub unsafe fn has_view(range_table: *mut pg_sys::List) -> bool {
-    // SAFETY: a list of range table entries.
+    // SAFETY: `range_table` is a non-empty list of range table entries.
     unsafe {
         (0..(*range_table).length).any(|i| is_view(pg_sys::list_nth(range_table, i).cast::<pg_sys::RangeTblEntry>()))
     }
@@ -97,13 +97,13 @@ pub unsafe fn has_view(range_table: *mut pg_sys::List) -> bool {
 /// Whether an entry is a view that was not expanded.
 ///
 /// # Safety
-/// A range table entry.
+/// `entry` is a valid range table entry.
 pub unsafe fn is_view(entry: *mut pg_sys::RangeTblEntry) -> bool {
-    // SAFETY: a range table entry.
+    // SAFETY: `entry` is a valid range table entry.
     unsafe { (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && (*entry).relkind as u8 == b'v' }
 }
 
-/// The statement to plan instead, or null to plan `query`, which may have been changed.
+/// Returns a replacement statement, or null to plan `query`, which may have been modified.
 #[pg_guard]
 unsafe extern "C-unwind" fn prepare(
     query: *mut pg_sys::Query,
@@ -117,7 +117,7 @@ unsafe extern "C-unwind" fn prepare(
     unsafe {
         let values = Values::new(params);
         prepare_with_clause(query, &values).or_raise();
-        reads::improve(query, &values);
+        reads::optimize(query, &values);
         let parts = match merge::target(query) {
             Some(relation) => Some(merge::parts(query, &relation, &mut Names::new(query, relation.clone())).or_raise()),
             None => tiered_target(query).and_then(|tiered| {
@@ -126,13 +126,13 @@ unsafe extern "C-unwind" fn prepare(
             }),
         };
         *undecided = values.undecided.get();
-        parts.map_or(std::ptr::null_mut(), |parts| parts::whole(query, &parts))
+        parts.map_or(std::ptr::null_mut(), |parts| parts::assemble(query, &parts))
     }
 }
 
-/// Statements of the WITH clause that concern both tiers become several entries of it.
+/// Routes the data-modifying WITH queries. One that affects both tiers is replaced by several.
 unsafe fn prepare_with_clause(query: *mut pg_sys::Query, values: &Values) -> Result<()> {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         for cte in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
             let Some(inner) = node::cast::<pg_sys::Query, _>((*cte).ctequery, pg_sys::NodeTag::T_Query) else {
@@ -149,7 +149,7 @@ unsafe fn prepare_with_clause(query: *mut pg_sys::Query, values: &Values) -> Res
             let Some(tiered) = tiered_target(inner) else { continue };
             if !(*inner).cteList.is_null() {
                 return Err(tiered.refused(
-                    "a WITH clause inside a WITH clause that changes rows does not work",
+                    "a WITH clause inside a data-modifying WITH query is not supported",
                     "Move the inner WITH clause to the top of the statement.",
                 ));
             }
@@ -162,9 +162,9 @@ unsafe fn prepare_with_clause(query: *mut pg_sys::Query, values: &Values) -> Res
     Ok(())
 }
 
-/// Whether the view of a tiered relation stands in the range table, unreferenced.
+/// Whether the range table contains the unexpanded view of a tiered table.
 pub fn names_tiered_view(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a planned query.
+    // SAFETY: `query` is a valid query tree from the planner.
     unsafe {
         node::members::<pg_sys::RangeTblEntry>((*query).rtable)
             .into_iter()
@@ -172,9 +172,9 @@ pub fn names_tiered_view(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Whether an INSERT is the part of a statement that takes those rows that turn out to be of one tier.
+/// Whether an INSERT is a part that receives only the rows that are routed to its tier at run time.
 pub fn is_for_some_rows(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a planned query.
+    // SAFETY: `query` is a valid query tree from the planner.
     unsafe {
         node::members::<pg_sys::RangeTblEntry>((*query).rtable)
             .into_iter()
@@ -182,7 +182,8 @@ pub fn is_for_some_rows(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Marks an INSERT for [`is_for_some_rows`], by the view without privileges on it; `query` is the whole statement.
+/// Marks an INSERT for [`is_for_some_rows`] by adding the view without a permission entry. `query` is the user's
+/// statement.
 ///
 /// # Safety
 /// The statement has a tiered target.
@@ -200,7 +201,7 @@ pub unsafe fn mark_for_some_rows(part: *mut pg_sys::Query, query: *mut pg_sys::Q
 /// # Safety
 /// The statement has a tiered target.
 pub unsafe fn tiered_view(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTblEntry {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         node::members::<pg_sys::RangeTblEntry>((*query).rtable)
             .into_iter()
@@ -211,7 +212,7 @@ pub unsafe fn tiered_view(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTblEnt
 
 /// The tiered relation that the statement writes to.
 unsafe fn tiered_target(query: *mut pg_sys::Query) -> Option<Tiered> {
-    // SAFETY: valid nodes.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         if (*query).resultRelation == 0 || (*query).commandType == pg_sys::CmdType::CMD_SELECT {
             return None;
@@ -225,14 +226,14 @@ unsafe fn tiered_target(query: *mut pg_sys::Query) -> Option<Tiered> {
     }
 }
 
-/// Points the statement at the one tier it concerns, or cuts it into parts.
+/// Routes a statement to its only tier, or splits it into parts.
 unsafe fn route(
     query: *mut pg_sys::Query,
     tiered: &Tiered,
     values: &Values,
     names: &mut Names,
 ) -> Result<Option<Parts>> {
-    // SAFETY: valid nodes of the planner's tree.
+    // SAFETY: `query` is a valid query tree that the planner owns.
     unsafe {
         if (*query).commandType == pg_sys::CmdType::CMD_MERGE {
             return merge_tiers::parts(query, tiered, values, names);
@@ -242,8 +243,8 @@ unsafe fn route(
         }
         if (*query).commandType == pg_sys::CmdType::CMD_INSERT {
             return Ok(match values.side_of_insert(query, tiered) {
-                Some(Which::Hot) => None,
-                Some(Which::Cold) => {
+                Some(Tier::Hot) => None,
+                Some(Tier::Cold) => {
                     to_cold(query, tiered);
                     None
                 }
@@ -257,7 +258,7 @@ unsafe fn route(
         let in_cold = quals::condition_on_column(&tiered.cold.with_key_at(tiered.hot.key), varno);
         let cold = !tiered.is_all_hot() && values.may_have_rows(query, in_cold);
         if !hot && !cold {
-            // No row at all; any tier says so, and the hot one says it without the engine.
+            // No row can match. Use the hot tier, which does not need the engine.
             hot = true;
         }
         if !gucs::allow_mixed_writes() && !tiered.is_all_hot() && (hot && cold || moved_to.is_some()) {
@@ -265,7 +266,7 @@ unsafe fn route(
         }
         if let Some(expression) = moved_to {
             let side = values.side_of(expression, tiered);
-            let is_cold_now = side == Some(Which::Cold) || values.is_cold_now(expression, tiered);
+            let is_cold_now = side == Some(Tier::Cold) || values.is_cold_now(expression, tiered);
             let key = split::NewKey { expression, side, is_cold_now };
             return split::update_key(query, tiered, &key, (hot, cold), names).map(Some);
         }
@@ -284,45 +285,46 @@ unsafe fn route(
     }
 }
 
-/// With `coldfront.allow_mixed_writes` off, a statement changes rows of one tier with the values that it has now, and leaves
-/// them there.
+/// Enforces `coldfront.allow_mixed_writes = off`: with its current values, a statement may change only one tier and may
+/// not move rows out of it.
 unsafe fn refuse_mixed(
     query: *mut pg_sys::Query,
     tiered: &Tiered,
     values: &Values,
     moved_to: Option<*mut pg_sys::Node>,
 ) -> Result<()> {
-    // SAFETY: valid nodes of the planner's tree.
+    // SAFETY: `query` is a valid query tree that the planner owns.
     unsafe {
         let (hot, cold) = values.may_have_rows_now(query, tiered);
         let is_mixed = match moved_to.map(|key| values.side_now(key, tiered)) {
             None => hot && cold,
-            Some(Some(Which::Hot)) => cold,
-            Some(Some(Which::Cold)) => hot,
+            Some(Some(Tier::Hot)) => cold,
+            Some(Some(Tier::Cold)) => hot,
             Some(None) => hot || cold,
         };
-        if is_mixed && values.come_later(query) {
+        if is_mixed && values.has_unbound_parameters(query) {
             values.undecided.set(true);
         } else if is_mixed {
             return Err(Error::refused(
                 "0A000",
                 format!("coldfront: the statement may change both hot and cold rows of {}", tiered.name()),
-                "Add a condition on the partition column that decides for one tier, or set coldfront.allow_mixed_writes = on.",
+                "Add a condition on the partition column that selects one tier, or set coldfront.allow_mixed_writes = on.",
             ));
         }
     }
     Ok(())
 }
 
-/// A unique key has the partition column, so that rows which are in conflict belong to one tier, and hot ones have the hot
-/// table's index. A row that turns out to be cold finds no partition there.
+/// Rejects ON CONFLICT for cold rows. A unique key includes the partition column, so conflicting rows are in the same
+/// tier, and the hot table's index is sufficient for hot rows. A row that proves to be cold at run time finds no
+/// partition.
 unsafe fn refuse_cold_conflicts(query: *mut pg_sys::Query, tiered: &Tiered, values: &Values) -> Result<()> {
-    // SAFETY: valid nodes of the planner's tree.
-    let is_cold = unsafe { values.side_of_insert(query, tiered) } == Some(Which::Cold);
+    // SAFETY: `query` is a valid query tree that the planner owns.
+    let is_cold = unsafe { values.side_of_insert(query, tiered) } == Some(Tier::Cold);
     if is_cold || !(tiered.is_all_hot() || partitions::are_all_hot(&tiered.hot)) {
         return Err(tiered.refused(
-            "ON CONFLICT does not work for cold rows",
-            "They have no unique index. Look for the row first: UPDATE, then INSERT … WHERE NOT EXISTS.",
+            "ON CONFLICT is not supported for cold rows",
+            "Cold rows have no unique index. Use UPDATE and then INSERT … WHERE NOT EXISTS.",
         ));
     }
     Ok(())
@@ -333,16 +335,16 @@ unsafe fn refuse_cold_conflicts(query: *mut pg_sys::Query, tiered: &Tiered, valu
 /// # Safety
 /// The statement's target is the hot table.
 pub unsafe fn to_cold(query: *mut pg_sys::Query, tiered: &Tiered) {
-    // SAFETY: the caller's promise; the relation is locked before it is planned for.
+    // SAFETY: the target of `query` is the hot table, and the cold table is locked before it is opened.
     unsafe {
         pg_sys::LockRelationOid(tiered.cold.relation, pg_sys::RowExclusiveLock as i32);
         quals::retarget(query, &tiered.hot.attributes, &tiered.cold);
     }
 }
 
-/// What an UPDATE assigns to the partition key.
+/// Returns the expression that an UPDATE assigns to the partition key.
 unsafe fn assigned_key(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mut pg_sys::Node> {
-    // SAFETY: a target list.
+    // SAFETY: each element of a target list is a valid TargetEntry.
     unsafe {
         if (*query).commandType != pg_sys::CmdType::CMD_UPDATE {
             return None;
@@ -356,7 +358,7 @@ unsafe fn assigned_key(query: *mut pg_sys::Query, tiered: &Tiered) -> Option<*mu
 
 /// A tier.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum Tier {
     Hot,
     Cold,
 }
@@ -365,15 +367,15 @@ impl Values {
     /// Whether rows that satisfy `condition` may pass the statement's WHERE, in any execution of its plan.
     ///
     /// # Safety
-    /// The condition is one of a side.
+    /// `query` is valid, and `condition` is the cutoff condition of a tier.
     pub(super) unsafe fn may_have_rows(&self, query: *mut pg_sys::Query, condition: *mut pg_sys::Node) -> bool {
-        // SAFETY: the condition is one of a side.
+        // SAFETY: `query` is valid, and `condition` is the cutoff condition of a tier.
         unsafe { self.needed(query, condition).is_none_or(|needed| !bounds::is_not_true(self.fold(needed))) }
     }
 
-    /// [`Values::may_have_rows`] of each tier with the values of this moment.
+    /// Like [`Values::may_have_rows`] for both tiers, but with the current values of parameters and stable functions.
     unsafe fn may_have_rows_now(&self, query: *mut pg_sys::Query, tiered: &Tiered) -> (bool, bool) {
-        // SAFETY: the conditions are those of the sides.
+        // SAFETY: `query` is valid, and the conditions are the cutoff conditions of its target.
         unsafe {
             let varno = (*query).resultRelation;
             let now = |condition| {
@@ -393,39 +395,39 @@ impl Values {
     ///
     /// # Safety
     /// The key has the type of the column.
-    pub(super) unsafe fn side_of(&self, key: *mut pg_sys::Node, tiered: &Tiered) -> Option<Which> {
+    pub(super) unsafe fn side_of(&self, key: *mut pg_sys::Node, tiered: &Tiered) -> Option<Tier> {
         if tiered.is_all_hot() {
-            return Some(Which::Hot);
+            return Some(Tier::Hot);
         }
         // SAFETY: the key has the type of the column.
         unsafe {
             if let Some(margin) = current_time(key) {
-                // Time only goes on: what is hot now stays hot for this plan, which a cutover ends.
+                // Time only advances, so a key that is hot now stays hot until a cutover invalidates the plan.
                 let earliest = earlier(self.fold_now(key), margin);
                 let now = self.fold_now(quals::condition_on(&tiered.cold, earliest));
-                return bounds::is_not_true(now).then_some(Which::Hot);
+                return bounds::is_not_true(now).then_some(Tier::Hot);
             }
             let below = self.fold(quals::condition_on(&tiered.cold, key));
             let constant: *mut pg_sys::Const = node::cast(below, pg_sys::NodeTag::T_Const)?;
-            Some(if !(*constant).constisnull && (*constant).constvalue.value() != 0 { Which::Cold } else { Which::Hot })
+            Some(if !(*constant).constisnull && (*constant).constvalue.value() != 0 { Tier::Cold } else { Tier::Hot })
         }
     }
 
-    /// The tier of a row with this key at this moment, if that can be told without the row.
-    unsafe fn side_now(&self, key: *mut pg_sys::Node, tiered: &Tiered) -> Option<Which> {
+    /// Returns the tier that this key currently belongs to, if it does not depend on the row.
+    unsafe fn side_now(&self, key: *mut pg_sys::Node, tiered: &Tiered) -> Option<Tier> {
         // SAFETY: the key has the type of the column; the tag is checked before the cast.
         unsafe {
             let below = self.fold_now(quals::condition_on(&tiered.cold, key));
             let constant: *mut pg_sys::Const = node::cast(below, pg_sys::NodeTag::T_Const)?;
-            Some(if !(*constant).constisnull && (*constant).constvalue.value() != 0 { Which::Cold } else { Which::Hot })
+            Some(if !(*constant).constisnull && (*constant).constvalue.value() != 0 { Tier::Cold } else { Tier::Hot })
         }
     }
 
-    /// Whether a row with this key would be cold now, if that can be told without a row, and without harm if there is none.
+    /// Whether this key is currently cold. Returns false unless the key is safe to evaluate even if no row matches.
     unsafe fn is_cold_now(&self, key: *mut pg_sys::Node, tiered: &Tiered) -> bool {
         // SAFETY: the key has the type of the column; the tag is checked before the cast.
         unsafe {
-            is_harmless(key)
+            is_safe_to_evaluate(key)
                 && node::cast::<pg_sys::Const, _>(
                     self.fold_now(quals::condition_on(&tiered.cold, key)),
                     pg_sys::NodeTag::T_Const,
@@ -434,17 +436,17 @@ impl Values {
         }
     }
 
-    /// The tier of all rows of an INSERT of values.
-    unsafe fn side_of_insert(&self, query: *mut pg_sys::Query, tiered: &Tiered) -> Option<Which> {
+    /// Returns the tier of an INSERT if all its rows are known to belong to the same one.
+    unsafe fn side_of_insert(&self, query: *mut pg_sys::Query, tiered: &Tiered) -> Option<Tier> {
         if tiered.is_all_hot() {
-            return Some(Which::Hot);
+            return Some(Tier::Hot);
         }
-        // SAFETY: tags are checked before the casts.
+        // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
             let targets = node::members::<pg_sys::TargetEntry>((*query).targetList);
             let Some(target) = targets.iter().find(|target| (***target).resno == tiered.hot.key) else {
-                // NULL, which no partition takes.
-                return Some(Which::Hot);
+                // The key is NULL, which no partition accepts.
+                return Some(Tier::Hot);
             };
             let key: *mut pg_sys::Node = (**target).expr.cast();
             if let Some(side) = self.side_of(key, tiered) {
@@ -464,11 +466,11 @@ impl Values {
     }
 }
 
-/// Whether an expression is made of constants, parameters and the present time, by operators and casts alone.
-unsafe fn is_harmless(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: tags are checked before the casts.
+/// Whether an expression only applies operators and casts to constants, parameters and the current time.
+unsafe fn is_safe_to_evaluate(expression: *mut pg_sys::Node) -> bool {
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
-        let are_harmless = |args| node::members::<pg_sys::Node>(args).into_iter().all(|arg| is_harmless(arg));
+        let are_harmless = |args| node::members::<pg_sys::Node>(args).into_iter().all(|arg| is_safe_to_evaluate(arg));
         if let Some(operator) = node::cast::<pg_sys::OpExpr, _>(expression, pg_sys::NodeTag::T_OpExpr) {
             return are_harmless((*operator).args);
         }
@@ -484,7 +486,7 @@ unsafe fn is_harmless(expression: *mut pg_sys::Node) -> bool {
 /// Whether an expression is a constant or a parameter.
 ///
 /// # Safety
-/// A node.
+/// `expression` is a valid node.
 pub unsafe fn is_value(expression: *mut pg_sys::Node) -> bool {
     // SAFETY: the tag is checked before the cast.
     unsafe {
@@ -494,10 +496,10 @@ pub unsafe fn is_value(expression: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// How many days earlier than now a later execution may find `now()` and its kin: a local time depends on the session's
-/// TimeZone, which may be changed by up to 167 hours to each side of UTC. None for other expressions.
+/// If an expression returns the current time, returns the number of days by which it could go back in a later
+/// execution. Local time depends on the session's TimeZone, which can be up to 167 hours on either side of UTC.
 unsafe fn current_time(expression: *mut pg_sys::Node) -> Option<i32> {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         if let Some(function) = node::cast::<pg_sys::FuncExpr, _>(expression, pg_sys::NodeTag::T_FuncExpr) {
             return matches!(
@@ -520,9 +522,9 @@ unsafe fn current_time(expression: *mut pg_sys::Node) -> Option<i32> {
     }
 }
 
-/// A constant of the present time, some days earlier.
+/// Subtracts days from a date or timestamp constant.
 unsafe fn earlier(time: *mut pg_sys::Node, days: i32) -> *mut pg_sys::Node {
-    // SAFETY: the tag is checked before the cast; the value has the type that the constant says.
+    // SAFETY: the tag is checked before the cast, and the datum is read as `consttype`.
     unsafe {
         let Some(constant) = node::cast::<pg_sys::Const, _>(time, pg_sys::NodeTag::T_Const) else { return time };
         let value = (*constant).constvalue;

@@ -1,11 +1,12 @@
 //! Distinguishes a row that moved to the other tier from a deleted one, on the write path `wal`.
 //!
-//! A concurrent statement cannot see the row in its new tier, so it must fail as it does on a partitioned table. This module marks
-//! hot rows, and [`delta::Writer`] marks cold ones. The path `lake` needs no mark, because its writers read the newest cold rows.
+//! A concurrent statement cannot see the row in its new tier, so it must fail as it does on a partitioned table. This
+//! module marks hot rows, and [`delta::Writer`] marks cold ones. The path `lake` needs no mark, because its writers
+//! read the newest cold rows.
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{route::Which, split, view::Tiered};
+use super::{route::Tier, split, view::Tiered};
 use crate::{
     delta,
     pg::{node, tuple},
@@ -21,19 +22,20 @@ static mut MODIFY_TABLE: pg_sys::ExecProcNodeMtd = None;
 ///
 /// # Safety
 /// The planner is running.
-pub(super) unsafe fn columns(tiered: &Tiered, from: Which, target: i32) -> Vec<*mut pg_sys::TargetEntry> {
-    // SAFETY: the nodes are new. PostgreSQL uses the origin of a column only to describe a statement's result to the client.
+pub(super) unsafe fn columns(tiered: &Tiered, from: Tier, target: i32) -> Vec<*mut pg_sys::TargetEntry> {
+    // SAFETY: the nodes are new. PostgreSQL uses the origin of a column only to describe a statement's result to the
+    // client.
     unsafe {
         let system = |attribute: i32, ty| {
             let var = pg_sys::makeVar(target, attribute as i16, ty, -1, pg_sys::InvalidOid, 0);
             pg_sys::makeTargetEntry(var.cast(), 0, std::ptr::null_mut(), false)
         };
         let columns = match from {
-            Which::Hot => vec![
+            Tier::Hot => vec![
                 system(pg_sys::TableOidAttributeNumber, pg_sys::OIDOID),
                 system(pg_sys::SelfItemPointerAttributeNumber, pg_sys::TIDOID),
             ],
-            Which::Cold => vec![split::constant_one()],
+            Tier::Cold => vec![split::constant_one()],
         };
         let last = columns[columns.len() - 1];
         ((*last).resorigtbl, (*last).resorigcol) = (tiered.cold.relation, MOVES);

@@ -1,7 +1,7 @@
-//! Cutting a statement into parts: each part writes to one tier, and [`parts`](crate::tier::parts) makes one statement of them.
+//! Splits a statement into parts that each write to one tier. [`parts`](crate::tier::parts) then assembles them.
 //!
-//! All parts see the state before the statement, and what the statement computes once is computed once ([`evaluate_once`]). A row
-//! whose key is moved across the cutoff is deleted from one tier and inserted into the other.
+//! All parts see the state before the statement, and [`evaluate_once`] prevents repeated evaluation. A row whose key
+//! moves across the cutoff is deleted from one tier and inserted into the other.
 
 use pgrx::{is_a, pg_sys};
 
@@ -10,7 +10,7 @@ use super::{
     new_row::{NewRow, Unknown},
     parts::{self, Names, Part, Parts, Returned},
     quals, returning_order,
-    route::{self, Which},
+    route::{self, Tier},
     row_movement,
     view::Tiered,
 };
@@ -19,18 +19,18 @@ use crate::{
     pg::{compat, node},
 };
 
-/// Copies the statement without its WITH clause, which moves to the whole.
+/// Copies the statement without its WITH clause, which moves to the enclosing statement.
 unsafe fn piece(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
-    // SAFETY: a deep copy is changed.
+    // SAFETY: `query` is valid, and only a deep copy of it is modified.
     unsafe { detached(node::copy(query)) }
 }
 
-/// Takes the WITH clause from a part, which moves to the whole.
+/// Removes the WITH clause from a part, because it moves to the enclosing statement.
 ///
 /// # Safety
-/// A Query of its own.
+/// `out` is a valid query tree that is not shared.
 pub(super) unsafe fn detached(out: *mut pg_sys::Query) -> *mut pg_sys::Query {
-    // SAFETY: the caller's promise.
+    // SAFETY: `out` is a valid query tree that is not shared.
     unsafe {
         (*out).cteList = std::ptr::null_mut();
         (*out).hasModifyingCTE = false;
@@ -43,7 +43,7 @@ pub(super) unsafe fn detached(out: *mut pg_sys::Query) -> *mut pg_sys::Query {
 
 /// A part is run by reading it, so it returns at least a constant.
 unsafe fn ensure_returning(query: *mut pg_sys::Query) {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         if (*query).returningList.is_null() {
             (*query).returningList = node::list([constant_one()]);
@@ -52,30 +52,30 @@ unsafe fn ensure_returning(query: *mut pg_sys::Query) {
 }
 
 pub(super) unsafe fn constant_one() -> *mut pg_sys::TargetEntry {
-    // SAFETY: fresh nodes.
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
     unsafe {
         let one = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, pg_sys::Datum::from(1), false, true);
         pg_sys::makeTargetEntry(one.cast(), 1, node::c_string("?column?"), false)
     }
 }
 
-/// UPDATE or DELETE of rows of both tiers that stay where they are.
+/// Splits an UPDATE or DELETE that affects both tiers and moves no rows.
 ///
 /// # Safety
 /// The statement's target is the hot table.
 pub unsafe fn both(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Parts> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
-        let mut parts = evaluate_once::of_statement(query, tiered, names)?;
+        let mut parts = evaluate_once::hoist_all(query, tiered, names)?;
         parts.push(Part::result(names.make("hot"), on_hot(query, tiered)));
         parts.push(Part::result(names.make("cold"), on_cold(query, tiered)));
         Ok(parts)
     }
 }
 
-/// The statement on the hot rows.
+/// Returns a copy of the statement that is restricted to hot rows.
 unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> *mut pg_sys::Query {
-    // SAFETY: a copy is changed.
+    // SAFETY: `query` is valid, and only a deep copy of it is modified.
     unsafe {
         let hot = piece(query);
         quals::restrict(hot, quals::condition_on_column(&tiered.hot, (*hot).resultRelation));
@@ -83,9 +83,9 @@ unsafe fn on_hot(query: *mut pg_sys::Query, tiered: &Tiered) -> *mut pg_sys::Que
     }
 }
 
-/// The statement on the cold rows.
+/// Returns a copy of the statement that is restricted to cold rows.
 unsafe fn on_cold(query: *mut pg_sys::Query, tiered: &Tiered) -> *mut pg_sys::Query {
-    // SAFETY: a copy is changed.
+    // SAFETY: `query` is valid, and only a deep copy of it is modified.
     unsafe {
         let cold = piece(query);
         route::to_cold(cold, tiered);
@@ -94,14 +94,14 @@ unsafe fn on_cold(query: *mut pg_sys::Query, tiered: &Tiered) -> *mut pg_sys::Qu
     }
 }
 
-/// INSERT from a source that is read once; each row goes to its tier.
+/// Splits an INSERT so that its source is read once and each row goes to its tier.
 ///
 /// # Safety
 /// The statement's target is the hot table.
 pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Parts> {
-    // SAFETY: copies are changed; attribute numbers are the target's.
+    // SAFETY: `query` is a valid INSERT whose target list has the hot table's attribute numbers.
     unsafe {
-        let mut parts = evaluate_once::of_returning(query, tiered, names)?;
+        let mut parts = evaluate_once::hoist_returning(query, tiered, names)?;
         let source = piece(query);
         (*source).commandType = pg_sys::CmdType::CMD_SELECT;
         (*source).resultRelation = 0;
@@ -125,10 +125,10 @@ pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Nam
         let list = (*part.query).targetList;
         let from = Rows { name: &part.name, list, columns: attributes.into_iter().zip(columns).collect() };
         let below = from.below(tiered);
-        let results = [(Which::Hot, "hot"), (Which::Cold, "cold")].map(|(tier, label)| {
+        let results = [(Tier::Hot, "hot"), (Tier::Cold, "cold")].map(|(tier, label)| {
             let condition = below.map(|below| match tier {
-                Which::Hot => quals::is_not_true(below),
-                Which::Cold => node::copy(below),
+                Tier::Hot => quals::is_not_true(below),
+                Tier::Cold => node::copy(below),
             });
             let insert = from.insert(query, tiered, tier);
             route::mark_for_some_rows(insert, query);
@@ -144,9 +144,9 @@ pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Nam
     }
 }
 
-/// Numbers a target list from one; returns the attributes it had, in order.
+/// Renumbers a target list from one, and returns its previous attribute numbers.
 unsafe fn number_columns(list: *mut pg_sys::List) -> Vec<i16> {
-    // SAFETY: a target list.
+    // SAFETY: each element of a target list is a valid TargetEntry.
     unsafe {
         let mut attributes = Vec::new();
         for (i, target) in node::members::<pg_sys::TargetEntry>(list).into_iter().enumerate() {
@@ -161,13 +161,13 @@ unsafe fn number_columns(list: *mut pg_sys::List) -> Vec<i16> {
     }
 }
 
-/// New rows of the relation that a part delivers.
+/// The rows to insert, which another part produces.
 struct Rows<'a> {
-    /// The part.
+    /// The name of that part.
     name: &'a str,
-    /// All its columns.
+    /// The output columns of that part.
     list: *mut pg_sys::List,
-    /// Attribute of the hot table and column of the part.
+    /// Pairs of an attribute of the hot table and the column that supplies it.
     columns: Vec<(i16, *mut pg_sys::TargetEntry)>,
 }
 
@@ -177,7 +177,7 @@ const SOURCE: i32 = 2;
 impl Rows<'_> {
     /// `key < C` on a column of the part.
     unsafe fn below(&self, tiered: &Tiered) -> Option<*mut pg_sys::Node> {
-        // SAFETY: columns are those of the part.
+        // SAFETY: `columns` holds valid target entries of the part.
         unsafe {
             let (_, key) = self.columns.iter().find(|(attribute, _)| *attribute == tiered.hot.key)?;
             Some(quals::condition_on(&tiered.cold, pg_sys::makeVarFromTargetEntry(SOURCE, *key).cast()))
@@ -186,7 +186,7 @@ impl Rows<'_> {
 
     /// `SELECT position FROM part WHERE condition`; the position is the first column.
     unsafe fn positions(&self, condition: Option<*mut pg_sys::Node>) -> *mut pg_sys::Query {
-        // SAFETY: copies are changed.
+        // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
         unsafe {
             let columns = node::members::<pg_sys::TargetEntry>(self.list);
             let query = parts::read(self.name, &columns, &parts::all(&columns[..1]), 1);
@@ -200,8 +200,8 @@ impl Rows<'_> {
     }
 
     /// `INSERT INTO tier SELECT … FROM part` with the statement's RETURNING.
-    unsafe fn insert(&self, query: *mut pg_sys::Query, tiered: &Tiered, to: Which) -> *mut pg_sys::Query {
-        // SAFETY: copies and fresh nodes.
+    unsafe fn insert(&self, query: *mut pg_sys::Query, tiered: &Tiered, to: Tier) -> *mut pg_sys::Query {
+        // SAFETY: the input trees are valid, and only copies and new nodes are modified.
         unsafe {
             let out: *mut pg_sys::Query = node::make(pg_sys::NodeTag::T_Query);
             (*out).commandType = pg_sys::CmdType::CMD_INSERT;
@@ -221,7 +221,7 @@ impl Rows<'_> {
             (*out).targetList = node::list(targets);
             (*out).jointree = pg_sys::makeFromExpr(node::list([node::table_ref(SOURCE)]), std::ptr::null_mut());
             compat::copy_returning_aliases(query, out);
-            if to == Which::Cold {
+            if to == Tier::Cold {
                 route::to_cold(out, tiered);
             }
             lift_in_returning(out);
@@ -232,14 +232,15 @@ impl Rows<'_> {
 
     /// A range table entry for the part.
     unsafe fn reference(&self) -> *mut pg_sys::RangeTblEntry {
-        // SAFETY: fresh nodes.
+        // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
         unsafe { parts::reference(self.name, &node::members(self.list), 1) }
     }
 }
 
-/// Sub-selects in RETURNING may read the statement's WITH clause, which moves up. The reference to the part does not.
+/// Adjusts the references from RETURNING to the user's WITH clause, which moves up. The reference to the source part is
+/// already correct.
 unsafe fn lift_in_returning(query: *mut pg_sys::Query) {
-    // SAFETY: the source's own level is put back.
+    // SAFETY: `query` is a valid INSERT whose range table has the entry `SOURCE`.
     unsafe {
         quals::lift_cte_references(query);
         (*quals::entry(query, SOURCE)).ctelevelsup = 1;
@@ -249,13 +250,13 @@ unsafe fn lift_in_returning(query: *mut pg_sys::Query) {
 /// What an UPDATE assigns to the partition key.
 pub struct NewKey {
     pub expression: *mut pg_sys::Node,
-    /// Where all rows end up, if that is the same for every execution.
-    pub side: Option<Which>,
+    /// The destination tier of all rows, if it is the same for every execution.
+    pub side: Option<Tier>,
     /// All rows would become cold if the statement ran now.
     pub is_cold_now: bool,
 }
 
-/// UPDATE that assigns the partition key. `hot` and `cold` tell where rows may come from.
+/// Splits an UPDATE that assigns the partition key. `hot` and `cold` say which tiers may have matching rows.
 ///
 /// # Safety
 /// The statement's target is the hot table and it assigns `key`.
@@ -266,21 +267,21 @@ pub unsafe fn update_key(
     (hot, cold): (bool, bool),
     names: &mut Names,
 ) -> Result<Parts> {
-    // SAFETY: copies are changed.
+    // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
     unsafe {
         if key.side.is_none() && pg_sys::contain_volatile_functions(key.expression) {
             return Err(tiered.refused(
-                "a volatile function in SET of the partition column does not work",
+                "setting the partition column to a volatile expression is not supported",
                 "Compute the new values first, in a temporary table or a WITH clause, and update from there.",
             ));
         }
-        let mut parts = evaluate_once::of_statement(query, tiered, names)?;
-        for (from, possible) in [(Which::Hot, hot), (Which::Cold, cold)] {
+        let mut parts = evaluate_once::hoist_all(query, tiered, names)?;
+        for (from, possible) in [(Tier::Hot, hot), (Tier::Cold, cold)] {
             if possible && key.side.is_none_or(|to| to == from) {
-                let not_shippable = on(query, tiered, from);
-                quals::restrict(not_shippable, ends_in(not_shippable, tiered, from, from));
-                let name = names.make(if from == Which::Hot { "hot" } else { "cold" });
-                parts.push(Part::result(name, not_shippable));
+                let in_place = on(query, tiered, from);
+                quals::restrict(in_place, ends_in(in_place, tiered, from, from));
+                let name = names.make(if from == Tier::Hot { "hot" } else { "cold" });
+                parts.push(Part::result(name, in_place));
             }
             if possible && key.side.is_none_or(|to| to != from) {
                 add_move(&mut parts, query, tiered, key, from, names)?;
@@ -290,28 +291,28 @@ pub unsafe fn update_key(
     }
 }
 
-unsafe fn on(query: *mut pg_sys::Query, tiered: &Tiered, tier: Which) -> *mut pg_sys::Query {
-    // SAFETY: copies are changed.
-    unsafe { if tier == Which::Hot { on_hot(query, tiered) } else { on_cold(query, tiered) } }
+unsafe fn on(query: *mut pg_sys::Query, tiered: &Tiered, tier: Tier) -> *mut pg_sys::Query {
+    // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
+    unsafe { if tier == Tier::Hot { on_hot(query, tiered) } else { on_cold(query, tiered) } }
 }
 
-/// The condition that the new key of `piece`, whose target is the tier `from`, lies in the tier `to`. The key is computed
-/// for rows that the statement concerns only: for others it may fail.
-unsafe fn ends_in(piece: *mut pg_sys::Query, tiered: &Tiered, from: Which, to: Which) -> *mut pg_sys::Node {
+/// Builds the condition that the new key belongs to the tier `to`, for a `piece` whose target is the tier `from`. The
+/// key is evaluated only for rows that match the WHERE clause, because it might fail for others.
+unsafe fn ends_in(piece: *mut pg_sys::Query, tiered: &Tiered, from: Tier, to: Tier) -> *mut pg_sys::Node {
     // SAFETY: the piece assigns the key.
     unsafe {
-        let attribute = if from == Which::Hot { tiered.hot.key } else { tiered.cold.key };
+        let attribute = if from == Tier::Hot { tiered.hot.key } else { tiered.cold.key };
         let assigned = node::members::<pg_sys::TargetEntry>((*piece).targetList)
             .into_iter()
             .find(|target| !(**target).resjunk && (**target).resno == attribute)
             .map(|target| node::copy((*target).expr).cast::<pg_sys::Node>())
             .expect("the statement assigns the key");
         let below = quals::condition_on(&tiered.cold, assigned);
-        let ends = if to == Which::Cold { below } else { quals::is_not_true(below) };
+        let ends = if to == Tier::Cold { below } else { quals::is_not_true(below) };
         let is_plain = [pg_sys::NodeTag::T_Var, pg_sys::NodeTag::T_Const, pg_sys::NodeTag::T_Param]
             .iter()
             .any(|tag| is_a(assigned, *tag));
-        if is_plain { ends } else { quals::where_passed(piece, ends) }
+        if is_plain { ends } else { quals::guarded_by_where(piece, ends) }
     }
 }
 
@@ -321,28 +322,28 @@ unsafe fn add_move(
     query: *mut pg_sys::Query,
     tiered: &Tiered,
     key: &NewKey,
-    from: Which,
+    from: Tier,
     names: &mut Names,
 ) -> Result<()> {
-    // SAFETY: copies are changed.
+    // SAFETY: the input trees are valid, and each new query is built from its own deep copy.
     unsafe {
-        let away = on(query, tiered, from);
-        let (home, to) = if from == Which::Hot { (&tiered.hot, Which::Cold) } else { (&tiered.cold, Which::Hot) };
-        let moves = ends_in(away, tiered, from, to);
-        quals::restrict(away, node::copy(moves));
-        let new_row = NewRow::of(away, home);
+        let delete = on(query, tiered, from);
+        let (home, to) = if from == Tier::Hot { (&tiered.hot, Tier::Cold) } else { (&tiered.cold, Tier::Hot) };
+        let moves = ends_in(delete, tiered, from, to);
+        quals::restrict(delete, node::copy(moves));
+        let new_row = NewRow::of(delete, home);
         if new_row.has_multi_assignment() {
             return Err(tiered.refused(
-                "SET (…) = (SELECT …) together with the partition column does not work",
-                "Assign each column by itself, with FROM instead of a sub-select.",
+                "SET (…) = (SELECT …) in an update of the partition column is not supported",
+                "Assign each column separately, and use FROM instead of a subquery.",
             ));
         }
-        // RETURNING of the statement speaks of the new row, which a DELETE does not know.
+        // The user's RETURNING list refers to the new row, so rewrite it in terms of the deleted one.
         let moved = new_row.columns();
         let mut columns: Vec<_> =
             moved.iter().map(|(_, e)| pg_sys::makeTargetEntry(e.cast(), 0, std::ptr::null_mut(), false)).collect();
         let mut returned = Vec::new();
-        for target in node::members::<pg_sys::TargetEntry>((*away).returningList) {
+        for target in node::members::<pg_sys::TargetEntry>((*delete).returningList) {
             let expression: *mut pg_sys::Node = (*target).expr.cast();
             let as_moved =
                 new_row.column(expression).and_then(|column| moved.iter().position(|(known, _)| *known == column));
@@ -353,43 +354,44 @@ unsafe fn add_move(
             }
             let expression = new_row.substitute(expression).map_err(|why| match why {
                 Unknown::WholeRow => tiered.refused(
-                    "RETURNING of a whole row together with SET of the partition column does not work",
+                    "returning a whole row from an update of the partition column is not supported",
                     "Name the columns in RETURNING.",
                 ),
                 Unknown::Volatile => tiered.refused(
-                    "RETURNING of an expression over a column that is SET to a volatile one, together with SET of the \
-                     partition column, does not work",
+                    "returning an expression over a column with a volatile new value from an update of the \
+                     partition column is not supported",
                     "Name the column itself in RETURNING, or compute its new values in a WITH clause.",
                 ),
             })?;
             columns.push(pg_sys::makeTargetEntry(expression.cast(), 0, name, false));
         }
-        columns.extend(row_movement::columns(tiered, from, (*away).resultRelation));
-        (*away).commandType = pg_sys::CmdType::CMD_DELETE;
-        (*away).targetList = std::ptr::null_mut();
-        (*away).returningList = node::list(columns);
-        number_columns((*away).returningList);
+        columns.extend(row_movement::columns(tiered, from, (*delete).resultRelation));
+        (*delete).commandType = pg_sys::CmdType::CMD_DELETE;
+        (*delete).targetList = std::ptr::null_mut();
+        (*delete).returningList = node::list(columns);
+        number_columns((*delete).returningList);
         let permissions =
-            pg_sys::getRTEPermissionInfo((*away).rteperminfos, quals::entry(away, (*away).resultRelation));
+            pg_sys::getRTEPermissionInfo((*delete).rteperminfos, quals::entry(delete, (*delete).resultRelation));
         (*permissions).updatedCols = std::ptr::null_mut();
-        let label = if from == Which::Hot { "hot to cold" } else { "cold to hot" };
+        let label = if from == Tier::Hot { "hot to cold" } else { "cold to hot" };
         let name = names.make(label);
         let attributes = moved.iter().map(|(at, _)| tiered.hot.attributes[*at]);
-        let all = node::members::<pg_sys::TargetEntry>((*away).returningList);
-        let rows = Rows { name: &name, list: (*away).returningList, columns: attributes.zip(all).collect() };
-        let arrive = rows.insert(query, tiered, to);
-        // They were counted, and returned, where they left.
-        (*arrive).returningList = node::list([constant_one()]);
-        (*arrive).hasSubLinks = false;
-        // The cold table's lock comes before those of hot rows where the statement knows at its start that it needs it.
+        let all = node::members::<pg_sys::TargetEntry>((*delete).returningList);
+        let rows = Rows { name: &name, list: (*delete).returningList, columns: attributes.zip(all).collect() };
+        let insert = rows.insert(query, tiered, to);
+        // The DELETE has already counted and returned these rows.
+        (*insert).returningList = node::list([constant_one()]);
+        (*insert).hasSubLinks = false;
+        // If the statement knows at startup that it needs the cold table's lock, it takes that lock before any hot row
+        // lock.
         if !key.is_cold_now && route::is_value(key.expression) {
-            quals::restrict(arrive, moves);
+            quals::restrict(insert, moves);
         } else if !key.is_cold_now {
-            route::mark_for_some_rows(arrive, query);
+            route::mark_for_some_rows(insert, query);
         }
-        let arriving = names.make(if to == Which::Hot { "into hot" } else { "into cold" });
-        parts.push(Part { returned: Some(returned), ..Part::source(name, away) });
-        parts.push(Part { readers: 0, ..Part::source(arriving, arrive) });
+        let insert_name = names.make(if to == Tier::Hot { "into hot" } else { "into cold" });
+        parts.push(Part { returned: Some(returned), ..Part::source(name, delete) });
+        parts.push(Part { readers: 0, ..Part::source(insert_name, insert) });
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! Analysis of a statement that writes to a unified view: the view gives way to the hot table as the target.
+//! Replaces a tiered table's view with its hot table as the target of a write, during parse analysis.
 //!
-//! The view stays in the range table, unreferenced, with the privileges the user needs on it; what is beneath is reached
-//! with the view owner's rights, as through any view.
+//! The view stays in the range table, unreferenced, so that the user's privileges on it are checked. As with any view,
+//! the underlying tables are accessed with the privileges of its owner.
 
 use pgrx::{is_a, pg_guard, pg_sys};
 
@@ -14,9 +14,9 @@ use crate::{
     pg::{catalog, node, xact},
 };
 
-/// Whether the statement may write to a view, by a look at its head.
+/// A cheap test of whether a statement might write to a view.
 pub unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: valid nodes; range table indexes count from one.
+    // SAFETY: `query` is valid, and `resultRelation` is a one-based index into its range table.
     unsafe {
         if (*query).hasModifyingCTE {
             return true;
@@ -42,14 +42,14 @@ pub unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
 #[pg_guard]
 pub unsafe extern "C-unwind" fn redirect_all(query: *mut pg_sys::Query) {
     if xact::may_work() {
-        // SAFETY: the query is the parser's own.
+        // SAFETY: `query` is the valid result of parse analysis, which the hook may modify.
         unsafe { redirect(query) };
     }
 }
 
 /// Redirects the statement and every statement in its WITH clause.
 unsafe fn redirect(query: *mut pg_sys::Query) {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         if (*query).commandType == pg_sys::CmdType::CMD_UTILITY {
             let inner = if is_a((*query).utilityStmt, pg_sys::NodeTag::T_ExplainStmt) {
@@ -79,23 +79,23 @@ unsafe fn redirect(query: *mut pg_sys::Query) {
             && (*entry).relkind as u8 == b'v'
             && let Some(cold) = all_cold((*entry).relid)
         {
-            merge::aim(query, &cold);
+            merge::retarget(query, &cold);
         } else if (*entry).relkind as u8 == b'v'
             && let Some(beneath) = Tiered::beneath_view((*entry).relid)
         {
             let view = catalog::qualified_name((*entry).relid);
-            let hint = format!("Change the rows of {} itself, or give {view} INSTEAD OF triggers.", beneath.name());
-            beneath.refused(&format!("changing rows through the view {view} does not work"), &hint).raise();
+            let hint = format!("Modify {} directly, or create INSTEAD OF triggers on {view}.", beneath.name());
+            beneath.refused(&format!("changing rows through the view {view} is not supported"), &hint).raise();
         }
     }
 }
 
 /// Makes the hot table the target.
 unsafe fn swap(query: *mut pg_sys::Query, entry: *mut pg_sys::RangeTblEntry, tiered: &Tiered) {
-    // SAFETY: valid nodes of the parser; the hot table is locked as a target before anything of it is read.
+    // SAFETY: `query` and `entry` are valid, and the hot table is locked before its definition is read.
     unsafe {
         if catalog::relation_kind(tiered.hot.relation) == 0 {
-            Error::value("42P01", format!("coldfront: the hot table of {} is gone", tiered.name())).raise();
+            Error::value("42P01", format!("coldfront: the hot table of {} does not exist", tiered.name())).raise();
         }
         pg_sys::LockRelationOid(tiered.hot.relation, pg_sys::RowExclusiveLock as i32);
         let from: Vec<i16> = (1..=tiered.hot.attributes.len() as i16).collect();
@@ -106,9 +106,9 @@ unsafe fn swap(query: *mut pg_sys::Query, entry: *mut pg_sys::RangeTblEntry, tie
     }
 }
 
-/// In ON CONFLICT DO UPDATE, the columns that are assigned and the row that was not inserted become those of the hot table.
+/// Maps the assignments and the EXCLUDED row of ON CONFLICT DO UPDATE to the hot table.
 unsafe fn retarget_conflict(query: *mut pg_sys::Query, view: *mut pg_sys::RangeTblEntry, hot: &Side) {
-    // SAFETY: valid nodes; the map has an entry for each column of the view; the relation is locked while it is read.
+    // SAFETY: the nodes are valid, the map covers every column of the view, and the hot table is locked.
     unsafe {
         let conflict = (*query).onConflict;
         if conflict.is_null() || (*conflict).action != pg_sys::OnConflictAction::ONCONFLICT_UPDATE {
@@ -132,7 +132,7 @@ unsafe fn retarget_conflict(query: *mut pg_sys::Query, view: *mut pg_sys::RangeT
         (*conflict).exclRelTlist = pg_sys::BuildOnConflictExcludedTargetlist(relation, excluded as pg_sys::Index);
         pg_sys::RelationClose(relation);
         let entry = quals::entry(query, excluded);
-        // Who reads that row has to be allowed to read the view.
+        // Reading EXCLUDED requires the SELECT privilege on the view.
         let read = pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry);
         let asked = pg_sys::getRTEPermissionInfo((*query).rteperminfos, view);
         (*asked).requiredPerms |= (*read).requiredPerms;

@@ -1,4 +1,4 @@
-//! Expressions at planning, with the parameters that are known.
+//! Constant folding during planning, with the parameter values that are available.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ use crate::pg::{expressions::may_raise, node, subxact};
 /// Folds expressions of one statement.
 pub struct Values {
     params: pg_sys::ParamListInfo,
-    /// A generic plan was asked for, and its parameters alone will tell which tiers it writes to.
+    /// This is a generic plan, and the tiers that it writes to depend on its parameters.
     pub undecided: Cell<bool>,
 }
 
@@ -18,12 +18,12 @@ impl Values {
         Self { params, undecided: Cell::new(false) }
     }
 
-    /// Whether the statement's parameters come later, in executions of a plan that could also be made for each of them.
+    /// Whether this is a generic plan with parameters, for which the plan cache could use custom plans instead.
     ///
     /// # Safety
     /// `query` is a Query.
-    pub unsafe fn come_later(&self, query: *mut pg_sys::Query) -> bool {
-        // SAFETY: a valid tree; the setting is read where the plan cache reads it.
+    pub unsafe fn has_unbound_parameters(&self, query: *mut pg_sys::Query) -> bool {
+        // SAFETY: `query` is valid, and only the backend's single thread accesses the setting.
         unsafe {
             self.params.is_null()
                 && pg_sys::plan_cache_mode != pg_sys::PlanCacheMode::PLAN_CACHE_MODE_FORCE_GENERIC_PLAN as i32
@@ -31,17 +31,18 @@ impl Values {
         }
     }
 
-    /// Folds what is constant, parameters included.
+    /// Folds constants and bound parameters.
     ///
     /// # Safety
-    /// An expression of the statement.
+    /// `expression` is null or a valid expression of the statement.
     pub unsafe fn fold(&self, expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-        // SAFETY: the planner's own entry points; the fake planner state only carries the parameters.
+        // SAFETY: a copy of the valid expression is folded, and folding needs only the parameters from the dummy
+        // PlannerInfo.
         unsafe { pg_sys::eval_const_expressions(self.root(), node::copy(expression)) }
     }
 
-    /// Like [`Self::fold`], but returns `None` instead of raising an error. OR or CASE may keep PostgreSQL from planning the
-    /// subquery that the expression belongs to.
+    /// Like [`Self::fold`], but returns `None` instead of raising an error. OR or CASE may keep PostgreSQL from
+    /// planning the subquery that the expression belongs to.
     ///
     /// # Safety
     /// `expression` is null or an expression of the statement.
@@ -59,17 +60,18 @@ impl Values {
         }
     }
 
-    /// Folds also what only holds now: stable functions and parameters that may change.
+    /// Also folds stable functions and changeable parameters, so the result is valid only for the present.
     ///
     /// # Safety
-    /// An expression of the statement.
+    /// `expression` is null or a valid expression of the statement.
     pub unsafe fn fold_now(&self, expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-        // SAFETY: as `fold`.
+        // SAFETY: a copy of the valid expression is folded, and folding needs only the parameters from the dummy
+        // PlannerInfo.
         unsafe { pg_sys::estimate_expression_value(self.root(), node::copy(expression)) }
     }
 
     unsafe fn root(&self) -> *mut pg_sys::PlannerInfo {
-        // SAFETY: fresh nodes.
+        // SAFETY: both nodes are newly allocated with the tags of their types.
         unsafe {
             let root: *mut pg_sys::PlannerInfo = node::make(pg_sys::NodeTag::T_PlannerInfo);
             let global: *mut pg_sys::PlannerGlobal = node::make(pg_sys::NodeTag::T_PlannerGlobal);
@@ -80,7 +82,7 @@ impl Values {
     }
 }
 
-/// Whether a parameter of the statement stands somewhere in a tree.
+/// Whether a tree contains an external parameter.
 ///
 /// # Safety
 /// `tree` is a valid query or expression.

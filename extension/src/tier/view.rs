@@ -1,6 +1,6 @@
-//! The unified view of a tiered relation, recognised by its shape: `SELECT … FROM hot WHERE key >= C UNION ALL SELECT …
-//! FROM cold WHERE key < C`. Its rule in the catalogue is the one source of the cutoff, so whoever holds a lock on the
-//! view reads a cutoff that cannot be out of date.
+//! Recognizes the view of a tiered table by its shape:
+//! `SELECT … FROM hot WHERE key >= C UNION ALL SELECT … FROM cold WHERE key < C`. The view's rule is the only source of
+//! the cutoff, so a cutoff that is read under a lock on the view cannot be stale.
 
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
@@ -11,20 +11,20 @@ use crate::{
     txn::joint,
 };
 
-/// One side of a tiered relation.
+/// One tier of a tiered table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Side {
     pub relation: pg_sys::Oid,
-    /// Attribute behind each column of the view, in the view's order.
+    /// The attribute number for each column of the view, in the view's order.
     pub attributes: Vec<i16>,
     /// Attribute of the partition key.
     pub key: i16,
-    /// `key >= C` or `key < C`, with the side's own variable numbers.
+    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses.
     pub condition: *mut pg_sys::OpExpr,
 }
 
 impl Side {
-    /// C of the condition, which is never NULL.
+    /// Returns the cutoff constant, unless it is NULL.
     pub fn cutoff(&self) -> Option<*mut pg_sys::Const> {
         // SAFETY: the shape was checked when the view was read; the tag is checked before the cast.
         unsafe {
@@ -33,7 +33,7 @@ impl Side {
         }
     }
 
-    /// The same tier, where its key stands at another attribute: in the view, or in the other tier.
+    /// Returns a copy with a different attribute number for the key, such as that in the view or in the other tier.
     pub fn with_key_at(&self, key: i16) -> Self {
         Self { key, ..self.clone() }
     }
@@ -48,7 +48,7 @@ pub struct Tiered {
 }
 
 impl Tiered {
-    /// The relation behind a view, if it is tiered. The caller holds a lock on the view.
+    /// Returns the tiered table that a view defines, if any. The caller must hold a lock on the view.
     pub fn of_view(view: pg_sys::Oid) -> Option<Self> {
         // SAFETY: the relation is open while its rule is copied.
         unsafe {
@@ -62,7 +62,7 @@ impl Tiered {
         }
     }
 
-    /// The tiered relation that a view without triggers and rules of its own is defined on.
+    /// Returns the tiered table that underlies a user's view, unless that view has triggers or additional rules.
     pub fn beneath_view(view: pg_sys::Oid) -> Option<Self> {
         // SAFETY: the relation is open while its rule is read.
         let below = unsafe {
@@ -105,16 +105,15 @@ impl Tiered {
         }
     }
 
-    /// `schema.name` as users know it.
+    /// Returns the user-visible `schema.name`.
     pub fn name(&self) -> String {
         catalog::qualified_name(self.view)
     }
 
-    /// Whether nothing can be cold yet: the cutoff of a relation of which nothing was archived is the smallest value of its
-    /// type (`coldfront._key_min`).
+    /// Whether nothing has been archived yet. The cutoff is then the smallest value of its type (`coldfront._key_min`).
     pub fn is_all_hot(&self) -> bool {
         let Some(cutoff) = self.cold.cutoff() else { return false };
-        // SAFETY: a constant of the key's type.
+        // SAFETY: the cutoff is a non-null Const, and its datum is read as `consttype`.
         unsafe {
             let value = (*cutoff).constvalue;
             match (*cutoff).consttype {
@@ -126,10 +125,11 @@ impl Tiered {
         }
     }
 
-    /// Refuses, at REPEATABLE READ and above, a statement whose snapshot misses that rows came back from the lake.
+    /// At REPEATABLE READ or SERIALIZABLE, rejects a statement whose snapshot predates a restore of rows to the hot
+    /// tier.
     ///
     /// # Errors
-    /// 40001.
+    /// Returns 40001 (`serialization_failure`).
     pub fn refuse_missed_restore(&self) -> Result<()> {
         match xact::uses_transaction_snapshot() {
             true => joint::refuse_missed_restore(&catalog::cold_table(self.cold.relation).table),
@@ -137,17 +137,18 @@ impl Tiered {
         }
     }
 
-    /// An error of a statement that is not possible on a tiered relation.
+    /// Builds the error for a statement that tiered tables do not support.
     pub fn refused(&self, what: &str, hint: &str) -> Error {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: {what} on {}, which is tiered", self.name()),
+            format!("coldfront: {what} on tiered table {}", self.name()),
             hint,
         )
     }
 }
 
-/// The foreign table behind a view whose rows all live in Iceberg, and nothing but its columns. It has no key.
+/// Returns the foreign table of a view that only selects its columns, as a decoupled table's view does. The result has
+/// no key or condition.
 pub fn all_cold(view: pg_sys::Oid) -> Option<Side> {
     // SAFETY: the relation is open while its rule is copied; tags are checked before the casts.
     unsafe {
@@ -174,12 +175,12 @@ pub fn all_cold(view: pg_sys::Oid) -> Option<Side> {
     }
 }
 
-/// Whether a query is a union at all, which is quickly seen.
+/// A cheap test of whether a query is a set operation.
 ///
 /// # Safety
 /// `query` is a Query.
 pub unsafe fn is_union(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe { !(*query).setOperations.is_null() && (*query).commandType == pg_sys::CmdType::CMD_SELECT }
 }
 
@@ -195,7 +196,7 @@ unsafe fn select_rule(relation: pg_sys::Relation) -> Option<*mut pg_sys::Query> 
     }
 }
 
-/// The sub-query that an operand of the union refers to.
+/// Returns the subquery that an operand of the union refers to.
 unsafe fn leaf(query: *mut pg_sys::Query, operand: *mut pg_sys::Node) -> Option<*mut pg_sys::Query> {
     // SAFETY: the tag is checked before the cast; range table indexes count from one.
     unsafe {
@@ -206,9 +207,9 @@ unsafe fn leaf(query: *mut pg_sys::Query, operand: *mut pg_sys::Node) -> Option<
     }
 }
 
-/// `SELECT a, b FROM relation WHERE key op constant`.
+/// Recognizes `SELECT a, b FROM relation WHERE key op constant`.
 unsafe fn side(query: *mut pg_sys::Query) -> Option<Side> {
-    // SAFETY: tags are checked before the casts.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let from = (*query).jointree;
         let [reference] = node::members::<pg_sys::RangeTblRef>((*from).fromlist)[..] else { return None };
@@ -228,7 +229,7 @@ unsafe fn side(query: *mut pg_sys::Query) -> Option<Side> {
     }
 }
 
-/// Attribute of a plain column.
+/// Returns the attribute number of a plain column reference.
 unsafe fn attribute(expression: *mut pg_sys::Node, rtindex: i32) -> Option<i16> {
     // SAFETY: the tag is checked before the cast.
     unsafe {
