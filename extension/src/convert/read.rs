@@ -1,7 +1,7 @@
-//! Arrow columns to datums.
+//! Converts Arrow columns to datums.
 //!
-//! By-reference datums point into memory owned by the [`Column`], or into the batch's memory context where
-//! PostgreSQL's own input functions make them; both live until the batch is dropped.
+//! By-reference datums point into memory that the [`Column`] owns or, if an input function created them, into the
+//! batch's memory context. Both live until the batch is dropped.
 
 use arrow_array::{Array, ArrayRef, cast::AsArray, types};
 use coldfront_core::{epoch, numeric, sqlstate, types::ColumnType};
@@ -12,7 +12,7 @@ use crate::{
     pg::{cast, io},
 };
 
-/// Largest value PostgreSQL reads from a varlena, in bytes (`MaxAllocSize`).
+/// The maximum size of a varlena (`MaxAllocSize`).
 const VALUE_MAX_BYTES: usize = 0x3fff_ffff;
 
 /// The datums of one column of a batch.
@@ -20,17 +20,17 @@ pub struct Column {
     pub datums: Vec<Datum>,
     /// Empty when there are no NULLs.
     pub nulls: Vec<bool>,
-    /// Memory behind by-reference datums; eight-byte words for their alignment.
+    /// The storage for by-reference datums, in eight-byte words for alignment.
     arena: Vec<u64>,
 }
 
 impl Column {
-    /// One value that lives elsewhere or needs no memory.
+    /// Creates a column with one datum, whose memory it does not own.
     pub fn of(datum: Datum) -> Self {
         Self { datums: vec![datum], nulls: Vec::new(), arena: Vec::new() }
     }
 
-    /// An empty column with room for as many rows; its values live elsewhere.
+    /// Creates an empty column with the same capacity. It will not own the memory of its datums.
     pub fn like(&self) -> Self {
         Self {
             datums: Vec::with_capacity(self.datums.len()),
@@ -49,7 +49,7 @@ impl Column {
         self.nulls.push(true);
     }
 
-    /// Memory that it takes, beside what input functions made.
+    /// Returns the memory used, excluding what input functions have allocated.
     pub fn bytes(&self) -> usize {
         8 * (self.datums.len() + self.arena.len()) + self.nulls.len()
     }
@@ -66,7 +66,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         return Err(Error::Refused {
             sqlstate: sqlstate::PROTOCOL_VIOLATION,
             message: format!(
-                "coldfront: column \"{name}\" arrived as {} where {} was due",
+                "coldfront: the engine returned column \"{name}\" as type {}, but type {} was expected",
                 array.data_type(),
                 ty.arrow_type()
             ),
@@ -207,7 +207,7 @@ fn real_arrays(array: &ArrayRef) -> Vec<Datum> {
     (0..lists.len()).map(list).collect()
 }
 
-/// Engine and map may differ in names inside nested or zoned types, not in layout.
+/// Whether an array has the expected layout. The names of list elements and time zones may differ from the type map.
 fn same_layout(array: &ArrayRef, ty: ColumnType) -> bool {
     use arrow_schema::{DataType, TimeUnit};
     match (array.data_type(), ty) {
@@ -239,10 +239,10 @@ fn refuse_nul(bytes: &[u8], name: &str) -> Result<()> {
         return Err(Error::Refused {
             sqlstate: "22021",
             message: format!(
-                "coldfront: a value of column \"{name}\" holds the character U+0000, which PostgreSQL text cannot store"
+                "coldfront: column \"{name}\" contains the character U+0000, which PostgreSQL text cannot store"
             ),
             detail: None,
-            hint: Some("Another program wrote it; correct the row there, or leave the column out of the query.".into()),
+            hint: Some("Correct the row with the program that wrote it, or omit the column from the query.".into()),
         });
     }
     Ok(())
@@ -255,7 +255,7 @@ fn out_of_range(name: &str, type_name: &str) -> Error {
     )
 }
 
-/// Bytes of by-reference values, aligned to eight.
+/// Storage for by-reference values, aligned to eight bytes.
 #[derive(Default)]
 struct Arena {
     words: Vec<u64>,
@@ -288,13 +288,14 @@ impl Arena {
         at
     }
 
-    /// Datum of what was appended at `at`. Only valid after the last append: the memory moves while it grows.
+    /// Returns the datum at word offset `at`. Call this only after the last append, because appending may move the
+    /// memory.
     fn datum(&self, at: usize) -> Datum {
         Datum::from(self.words[at..].as_ptr().cast::<u8>().cast_mut())
     }
 }
 
-/// `sum / count` as PostgreSQL's `avg` computes it; NULL where nothing was counted.
+/// Computes `sum / count` as PostgreSQL's `avg` does. The result is NULL if the count is zero.
 pub fn averages(sums: Column, counts: &Column) -> Column {
     let mut out = sums.like();
     for (i, sum) in sums.datums.iter().enumerate() {
@@ -303,7 +304,7 @@ pub fn averages(sums: Column, counts: &Column) -> Column {
             out.push_null();
             continue;
         }
-        // SAFETY: both functions take and return numerics made here.
+        // SAFETY: `count` is a bigint and `sum` is a non-null numeric, as the two functions require.
         out.push(unsafe {
             let count = io::call(pg_sys::int8_numeric, &[Some(count)]);
             io::call(pg_sys::numeric_div, &[Some(*sum), Some(count)])

@@ -6,14 +6,16 @@ use pgrx::pg_sys::Datum;
 use super::write::Column;
 use crate::error::{Error, Result};
 
-/// Upper bounds of what a frame needs besides the values: headers and the row's file name, and each column's padded buffers.
+/// Upper bounds of what a frame needs besides the values: headers and the row's file name, and each column's padded
+/// buffers.
 const FRAME_OVERHEAD_BYTES: usize = 8192;
 const COLUMN_OVERHEAD_BYTES: usize = 512;
 
 /// Appends a value to each column, and returns the approximate size of the row.
 ///
 /// # Errors
-/// 54000 for a row that is too large, and class 22 for a value that the lake cannot store. The columns are unusable then.
+/// 54000 for a row that is too large, and class 22 for a value that the lake cannot store. The columns are unusable
+/// then.
 ///
 /// # Safety
 /// Each value has the PostgreSQL type of its column.

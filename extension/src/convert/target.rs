@@ -18,7 +18,7 @@ pub struct Target {
     pub name: String,
 }
 
-/// Columns of a relation that take part, in attribute order.
+/// Returns the wanted columns of a relation in attribute order, skipping dropped ones.
 ///
 /// # Safety
 /// The relation is open.
@@ -40,13 +40,13 @@ pub unsafe fn targets(relation: pg_sys::Relation, wanted: impl Fn(i32) -> bool) 
     }
 }
 
-/// The lake's type for a column, or an error that names it.
+/// Returns the lake's type for a column, or an error that names the column.
 pub fn column_type(type_oid: pg_sys::Oid, typmod: i32, relation: pg_sys::Oid, name: &str) -> Result<ColumnType> {
     convert::column_type(type_oid, typmod).map_err(|why| {
         Error::refused(
             coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
-                "coldfront: column \"{name}\" of {} has a type the lake cannot hold: {why}",
+                "coldfront: column \"{name}\" of {} has a type that Iceberg cannot store: {why}",
                 catalog::qualified_name(relation)
             ),
             why.hint(),

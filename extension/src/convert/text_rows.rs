@@ -1,4 +1,4 @@
-//! Rows of engine SQL as text and as JSON, with the values that SELECT shows.
+//! Formats the results of raw engine SQL as text or JSON, using PostgreSQL's output functions.
 
 use arrow_array::{Array, ArrayRef, RecordBatch, cast::AsArray, types};
 use arrow_schema::{DataType, IntervalUnit, Schema, TimeUnit};
@@ -8,10 +8,10 @@ use pgrx::pg_sys;
 use super::read;
 use crate::{error::Result, pg::io};
 
-/// A value.
+/// A formatted value.
 pub enum Value {
     Null,
-    /// JSON: a number, a truth value, a list or an object.
+    /// A JSON number, boolean, array or object.
     Json(String),
     Text(String),
 }
@@ -33,7 +33,7 @@ impl Value {
     }
 }
 
-/// Whether [`column`] knows every type.
+/// Whether [`column`] supports every type in a schema.
 pub fn are_known(schema: &Schema) -> bool {
     schema.fields().iter().all(|field| is_known(field.data_type()))
 }
@@ -54,7 +54,7 @@ fn is_known(ty: &DataType) -> bool {
     }
 }
 
-/// The type whose values look like this, and PostgreSQL's number of it.
+/// Returns the column type and the type OID for a scalar Arrow type.
 fn scalar(ty: &DataType) -> Option<(ColumnType, pg_sys::Oid)> {
     Some(match ty {
         DataType::Boolean => (ColumnType::Bool, pg_sys::BOOLOID),
@@ -158,12 +158,12 @@ fn scalars(array: &ArrayRef, ty: ColumnType, oid: pg_sys::Oid) -> Result<Vec<Val
         if array.is_null(i) {
             return Value::Null;
         }
-        // SAFETY: the column holds values of this type, as long as it lives.
+        // SAFETY: the datum is a non-null value of type `oid`, and `datums` keeps its memory alive.
         let text = unsafe { io::output_iso(*datum, oid) };
         match ty {
             ColumnType::Bool => Value::Json((text == "t").to_string()),
             ColumnType::Int4 | ColumnType::Int8 | ColumnType::Numeric { .. } => Value::Json(text),
-            // JSON has no other numbers than finite ones.
+            // JSON numbers must be finite, so NaN and Infinity become strings.
             ColumnType::Float4 | ColumnType::Float8 if !text.contains(['N', 'I']) => Value::Json(text),
             _ => Value::Text(text),
         }
@@ -173,6 +173,6 @@ fn scalars(array: &ArrayRef, ty: ColumnType, oid: pg_sys::Oid) -> Result<Vec<Val
 
 fn interval(months: i32, days: i32, micros: i64) -> String {
     let datum = io::interval_from_text(&format!("{months} mons {days} days {micros} microseconds"), -1);
-    // SAFETY: an interval.
+    // SAFETY: `interval_from_text` has returned a valid interval.
     unsafe { io::interval_to_text(datum) }
 }

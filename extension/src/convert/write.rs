@@ -1,6 +1,6 @@
-//! Datums to Arrow columns, row by row.
+//! Converts datums to Arrow columns, row by row.
 //!
-//! A value the lake cannot hold is refused with a class 22 SQLSTATE; none is ever changed.
+//! A value that the lake cannot store is rejected with a data exception (class 22) rather than altered.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::{
     pg::io,
 };
 
-/// Microseconds of a day; Iceberg times are below it.
+/// The number of microseconds in a day. An Iceberg time must be less than this.
 const DAY_MICROS: i64 = 86_400_000_000;
 
 /// Builds one column of a batch.
 pub struct Column {
     ty: ColumnType,
-    /// For messages.
+    /// The column name, for error messages.
     name: String,
     builder: Builder,
 }
@@ -68,7 +68,7 @@ impl Column {
             }
             ColumnType::Float4Array | ColumnType::Vector { .. } => {
                 let arrow_schema::DataType::List(item) = ty.arrow_type() else {
-                    unreachable!("a list by the type map")
+                    unreachable!("the type map stores these types as lists")
                 };
                 Builder::Floats(b::ListBuilder::new(b::Float32Builder::new()).with_field(item))
             }
@@ -80,7 +80,7 @@ impl Column {
         &self.name
     }
 
-    /// Appends one value and returns about how many bytes it takes.
+    /// Appends one value and returns its approximate size in bytes.
     ///
     /// # Safety
     /// Unless `null`, `datum` is a valid value of the column's PostgreSQL type.
@@ -90,7 +90,7 @@ impl Column {
             return Ok(1);
         }
         let name = &self.name;
-        // SAFETY: the caller promises the datum's type, which is what each arm reads.
+        // SAFETY: `datum` is a non-null value of the column's type, and each arm reads it as that type.
         unsafe {
             match (&mut self.builder, self.ty) {
                 (Builder::Bool(c), _) => c.append_value(datum.value() & 0xff != 0),
@@ -98,8 +98,8 @@ impl Column {
                 (Builder::Int32(c), _) => c.append_value(datum.value() as i32),
                 (Builder::Int64(c), _) => c.append_value(datum.value() as i64),
                 (Builder::Float32(c), _) => c.append_value(f32::from_bits(datum.value() as u32) + 0.0),
-                // Adding zero makes a negative zero positive. They are equal, but the engine's Parquet writer puts both under
-                // one dictionary entry, and its Bloom filter then hides one of them.
+                // Adding zero makes a negative zero positive. They are equal, but the engine's Parquet writer puts both
+                // under one dictionary entry, and its Bloom filter then hides one of them.
                 (Builder::Float64(c), _) => c.append_value(f64::from_bits(datum.value() as u64) + 0.0),
                 (Builder::Decimal(c), ColumnType::Numeric { precision, scale }) => {
                     let value = io::with_varlena(datum, |body| numeric::decode(body, scale as u8));
@@ -188,7 +188,7 @@ impl Column {
         }
     }
 
-    /// Takes what was appended and starts over.
+    /// Returns the appended values as an array, and resets the builder.
     pub fn finish(&mut self) -> ArrayRef {
         match &mut self.builder {
             Builder::Bool(c) => Arc::new(c.finish()),
@@ -228,14 +228,11 @@ fn uuid_text(bytes: &[u8; 16]) -> String {
 
 fn infinite(name: &str, kind: &str) -> Error {
     let message = format!("coldfront: an infinite {kind} cannot be stored in column \"{name}\"");
-    Error::refused(sqlstate::DATETIME_OVERFLOW, message, "Iceberg has no infinities; use NULL or a far date.")
+    Error::refused(sqlstate::DATETIME_OVERFLOW, message, "Iceberg cannot store infinity. Use NULL or a distant date.")
 }
 
 fn out_of_range(name: &str, kind: &str) -> Error {
-    Error::value(
-        sqlstate::DATETIME_OVERFLOW,
-        format!("coldfront: {kind} out of the lake's range for column \"{name}\""),
-    )
+    Error::value(sqlstate::DATETIME_OVERFLOW, format!("coldfront: {kind} out of range for Iceberg column \"{name}\""))
 }
 
 fn not_decimal(why: &numeric::NotDecimal, name: &str) -> Error {
@@ -254,7 +251,7 @@ fn not_decimal(why: &numeric::NotDecimal, name: &str) -> Error {
 fn dimensions(name: &str) -> Error {
     Error::refused(
         "2202E",
-        format!("coldfront: column \"{name}\" takes arrays of one dimension with lower bound 1"),
+        format!("coldfront: arrays in column \"{name}\" must have one dimension with lower bound 1"),
         "Iceberg lists have one dimension.",
     )
 }
