@@ -1,11 +1,11 @@
-//! Casts by the functions that the catalogue names for them.
+//! Looks up and calls cast functions.
 
 use pgrx::pg_sys::{self, Datum};
 
-/// The function that casts one type to another; None where there is none, or none is needed.
+/// Returns the function that casts one type to another, or `None` if there is no cast or it needs no function.
 pub fn function(from: pg_sys::Oid, to: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let mut function = pg_sys::InvalidOid;
-    // SAFETY: syscache look-ups with a valid out-pointer.
+    // SAFETY: the lookup runs inside a transaction, and the output pointer refers to a local variable.
     let path = unsafe {
         let explicit = pg_sys::CoercionContext::COERCION_EXPLICIT;
         pg_sys::find_coercion_pathway(to, from, explicit, &raw mut function)
@@ -13,11 +13,11 @@ pub fn function(from: pg_sys::Oid, to: pg_sys::Oid) -> Option<pg_sys::Oid> {
     (path == pg_sys::CoercionPathType::COERCION_PATH_FUNC && function != pg_sys::InvalidOid).then_some(function)
 }
 
-/// Calls such a function for a value without a type modifier.
+/// Calls a cast function without a type modifier.
 ///
 /// # Safety
 /// `datum` is a valid value of the type that `function` casts.
 pub unsafe fn call(function: pg_sys::Oid, datum: Datum) -> Datum {
-    // SAFETY: functions of casts take the value, a modifier and whether the cast is explicit, or fewer of these.
+    // SAFETY: a cast function takes at most three arguments: the value, the type modifier and the explicit flag.
     unsafe { pg_sys::OidFunctionCall3Coll(function, pg_sys::InvalidOid, datum, Datum::from(-1_i32), Datum::from(true)) }
 }

@@ -1,69 +1,70 @@
-//! Look-ups in the system catalogues that need no SQL.
+//! System catalog lookups that do not need SQL.
 
 use std::ffi::{CStr, CString};
 
 use coldfront_core::ident::TableRef;
 use pgrx::{PgList, pg_sys};
 
-/// Text behind a C string that may be null.
+/// Copies a C string. A null pointer gives an empty string.
 ///
 /// # Safety
 /// `text` is null or points at a NUL-terminated string.
 pub unsafe fn text(text: *const std::ffi::c_char) -> String {
-    // SAFETY: the caller's promise.
+    // SAFETY: a non-null `text` points to a NUL-terminated string.
     unsafe { if text.is_null() { String::new() } else { CStr::from_ptr(text).to_string_lossy().into_owned() } }
 }
 
-/// OID of a relation, or zero.
+/// Returns the OID of a relation, or zero if it does not exist.
 pub fn relation_oid(schema: &str, name: &str) -> u32 {
     let (Ok(schema), Ok(name)) = (CString::new(schema), CString::new(name)) else { return 0 };
-    // SAFETY: syscache look-ups with valid C strings, inside a transaction.
+    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
     unsafe {
         let namespace = pg_sys::get_namespace_oid(schema.as_ptr(), true);
         if namespace == pg_sys::InvalidOid { 0 } else { pg_sys::get_relname_relid(name.as_ptr(), namespace).to_u32() }
     }
 }
 
-/// Number of a column; None where the relation has none of that name.
+/// Returns the attribute number of a user column, if it exists.
 pub fn column_number(relation: pg_sys::Oid, name: &CStr) -> Option<i16> {
-    // SAFETY: a syscache look-up with a valid C string.
+    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
     Some(unsafe { pg_sys::get_attnum(relation, name.as_ptr()) }).filter(|number| *number > 0)
 }
 
-/// Whether the database has a schema.
+/// Whether a schema exists.
 pub fn has_schema(name: &str) -> bool {
     let Ok(name) = CString::new(name) else { return false };
-    // SAFETY: a syscache look-up with a valid C string, inside a transaction.
+    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
     unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) != pg_sys::InvalidOid }
 }
 
-/// Kind of a relation as in `pg_class.relkind`; zero for none.
+/// Returns `pg_class.relkind`, or zero if the relation does not exist.
 pub fn relation_kind(relation: pg_sys::Oid) -> u8 {
-    // SAFETY: a syscache look-up.
+    // SAFETY: the syscache lookup runs inside a transaction and takes no pointers.
     unsafe { pg_sys::get_rel_relkind(relation) as u8 }
 }
 
-/// `schema.name` for messages.
+/// Returns the unquoted `schema.name`, for use in messages.
 pub fn qualified_name(relation: pg_sys::Oid) -> String {
-    // SAFETY: syscache look-ups; results are palloc'd or null.
+    // SAFETY: each lookup returns a palloc'd C string or null, and `text` accepts both.
     unsafe {
         let schema = text(pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation)));
         format!("{schema}.{}", text(pg_sys::get_rel_name(relation)))
     }
 }
 
-/// What a cold foreign table is for: its options.
+/// The options of a cold foreign table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColdTable {
     /// The Iceberg table.
     pub table: TableRef,
-    /// The relation users know, `schema.name`, for messages.
+    /// The user-visible `schema.name`, for use in messages.
     pub relation: String,
 }
 
-/// Names and values of a foreign table's options.
+/// Returns the names and values of a foreign table's options.
 fn options(relation: pg_sys::Oid) -> Vec<(String, String)> {
-    // SAFETY: GetForeignTable raises for anything but a foreign table; its list holds DefElem nodes with String arguments.
+    // SAFETY: GetForeignTable raises for anything but a foreign table; its list holds DefElem nodes with String
+    // arguments.
     unsafe {
         let foreign = pg_sys::GetForeignTable(relation);
         PgList::<pg_sys::DefElem>::from_pg((*foreign).options)
@@ -83,31 +84,31 @@ pub fn cold_table(relation: pg_sys::Oid) -> ColdTable {
     }
 }
 
-/// Whether another program made the table, and so may have stored `char(n)` with its padding.
+/// Whether another program created the table, and may therefore have stored `char(n)` with its padding.
 pub fn is_padded(relation: pg_sys::Oid) -> bool {
     options(relation).iter().any(|(name, _)| name == "padded")
 }
 
-/// Name of a column, and its name in the lake when an option says so.
+/// Returns the name of a column.
 pub fn column_name(relation: pg_sys::Oid, attribute: i16) -> String {
     // SAFETY: get_attname raises for a missing column because missing_ok is false.
     unsafe { text(pg_sys::get_attname(relation, attribute, false)) }
 }
 
-/// Schema and name of a relation.
+/// Returns the schema and the name of a relation.
 pub fn schema_and_name(relation: pg_sys::Oid) -> (String, String) {
-    // SAFETY: syscache look-ups; results are palloc'd or null.
+    // SAFETY: each lookup returns a palloc'd C string or null, and `text` accepts both.
     unsafe {
         (text(pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation))), text(pg_sys::get_rel_name(relation)))
     }
 }
 
-/// OID of the relation a RangeVar names, without locking it; invalid where there is none.
+/// Resolves a RangeVar without locking the relation. Returns `InvalidOid` if it does not exist.
 ///
 /// # Safety
 /// `range` is null or a RangeVar.
 pub unsafe fn resolve(range: *mut pg_sys::RangeVar) -> pg_sys::Oid {
-    // SAFETY: the caller's promise.
+    // SAFETY: `range` is null or a valid RangeVar.
     unsafe {
         if range.is_null() {
             return pg_sys::InvalidOid;
@@ -122,17 +123,17 @@ pub unsafe fn resolve(range: *mut pg_sys::RangeVar) -> pg_sys::Oid {
     }
 }
 
-/// The same with the lock of a writer; waits for it.
+/// Like [`resolve`], but takes a ROW EXCLUSIVE lock, waiting if necessary.
 ///
 /// # Safety
 /// `range` is a RangeVar.
 pub unsafe fn resolve_to_write(range: *mut pg_sys::RangeVar) -> pg_sys::Oid {
     let (lock, missing) = (pg_sys::RowExclusiveLock as i32, pg_sys::RVROption::RVR_MISSING_OK);
-    // SAFETY: the caller's promise.
+    // SAFETY: `range` is a valid RangeVar.
     unsafe { pg_sys::RangeVarGetRelidExtended(range, lock, missing, None, std::ptr::null_mut()) }
 }
 
-/// Owner of a relation.
+/// Returns the owner of a relation.
 pub fn owner(relation: pg_sys::Oid) -> pg_sys::Oid {
     // SAFETY: the tuple is pinned until ReleaseSysCache.
     unsafe {
@@ -146,7 +147,7 @@ pub fn owner(relation: pg_sys::Oid) -> pg_sys::Oid {
     }
 }
 
-/// Names of a relation's live columns, in order.
+/// Returns the names of a relation's columns in order, skipping dropped ones.
 pub fn column_names(relation: pg_sys::Oid) -> Vec<String> {
     // SAFETY: the relation is open while its descriptor is read.
     unsafe {
@@ -164,14 +165,14 @@ pub fn column_names(relation: pg_sys::Oid) -> Vec<String> {
 
 /// Whether a column is generated.
 pub fn is_generated(relation: pg_sys::Oid, attribute: i16) -> bool {
-    // SAFETY: a syscache look-up.
+    // SAFETY: the syscache lookup runs inside a transaction and takes no pointers.
     unsafe { pg_sys::get_attgenerated(relation, attribute) != 0 }
 }
 
 /// Whether `user` may insert into one column.
 pub fn may_insert_column(relation: pg_sys::Oid, column: &str, user: pg_sys::Oid) -> bool {
     let Ok(column) = CString::new(column) else { return false };
-    // SAFETY: syscache look-ups with a valid C string.
+    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
     unsafe {
         let attribute = pg_sys::get_attnum(relation, column.as_ptr());
         attribute > 0
@@ -180,18 +181,18 @@ pub fn may_insert_column(relation: pg_sys::Oid, column: &str, user: pg_sys::Oid)
     }
 }
 
-/// Whether the relation stands in the schema of cold foreign tables.
+/// Whether a relation is in the schema `coldfront_cold`.
 pub fn is_cold_schema(relation: pg_sys::Oid) -> bool {
-    // SAFETY: syscache look-ups with a valid C string.
+    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
     unsafe {
         let cold = pg_sys::get_namespace_oid(c"coldfront_cold".as_ptr(), true);
         cold != pg_sys::InvalidOid && pg_sys::get_rel_namespace(relation) == cold
     }
 }
 
-/// Whether a column of a foreign table has an option.
+/// Whether a column of a foreign table has any of these options.
 fn has_option(relation: pg_sys::Oid, attribute: i16, names: &[&str]) -> bool {
-    // SAFETY: a syscache look-up; the list holds DefElem nodes.
+    // SAFETY: the function returns a list of DefElem nodes.
     unsafe {
         PgList::<pg_sys::DefElem>::from_pg(pg_sys::GetForeignColumnOptions(relation, attribute))
             .iter_ptr()
@@ -199,13 +200,13 @@ fn has_option(relation: pg_sys::Oid, attribute: i16, names: &[&str]) -> bool {
     }
 }
 
-/// Whether the lake has a list, struct or map where a column reads as `jsonb`.
+/// Whether a `jsonb` column is stored as an Iceberg list, struct or map.
 pub fn is_nested(relation: pg_sys::Oid, attribute: i16) -> bool {
     has_option(relation, attribute, &["nested"])
 }
 
-/// Whether files may hold another type than the column's, a narrower or a nested one, so that the engine cannot compare it, or lie
-/// in other buckets than it looks into.
+/// Whether the engine cannot filter by a column. Its files may have a narrower or nested type, or be in different
+/// buckets from those that the engine would search.
 pub fn is_converted(relation: pg_sys::Oid, attribute: i16) -> bool {
     has_option(relation, attribute, &["widened", "nested", "misplaced"])
 }

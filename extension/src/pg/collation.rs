@@ -1,24 +1,25 @@
-//! What a collation means for the engine, which compares text byte by byte.
+//! Compares the behavior of a collation with that of the engine, which compares strings bytewise.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::case_mapping::{self, Case};
 use pgrx::{IntoDatum, pg_sys};
 
-/// [`case_mapping::Exceptions`], if these say it all.
+/// The [`case_mapping::Exceptions`] of a collation, or `None` if they cannot describe its case conversion.
 type Changes = Option<[String; 2]>;
 
 thread_local! {
     static BYTEWISE: RefCell<HashMap<u32, bool>> = RefCell::new(HashMap::new());
-    static LETTERS: RefCell<HashMap<(u32, bool), Changes>> = RefCell::new(HashMap::new());
+    static CASE_EXCEPTIONS: RefCell<HashMap<(u32, bool), Changes>> = RefCell::new(HashMap::new());
 }
 
-/// More letters that a collation changes otherwise than [`Case`] would be no exceptions.
-const MOST_EXCEPTIONS: usize = 64;
+/// A collation that differs from [`Case`] in more characters than this is not supported.
+const EXCEPTIONS_MAX: usize = 64;
 
-/// Whether equality under the collation is equality of bytes. Texts without one have two that differ, which is an error.
+/// Whether equality under a collation is bytewise. An invalid OID means a collation conflict, which PostgreSQL must
+/// report.
 pub fn is_deterministic(collation: pg_sys::Oid) -> bool {
-    // SAFETY: a syscache look-up.
+    // SAFETY: the syscache lookup runs inside a transaction and takes no pointers.
     collation != pg_sys::InvalidOid && unsafe { pg_sys::get_collation_isdeterministic(collation) }
 }
 
@@ -36,11 +37,11 @@ pub fn is_bytewise(collation: pg_sys::Oid) -> bool {
     answer
 }
 
-/// [`case_mapping::Exceptions`] of `upper` or `lower` under the collation; `None` if it is more than a matter of single letters.
-/// PostgreSQL is asked once in a session for all letters there are.
+/// Returns the [`case_mapping::Exceptions`] of `upper` or `lower` under a collation, or `None` if the conversion is not
+/// character by character. They are found by converting all characters once per session.
 pub fn letter_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
     let key = (collation.to_u32(), case == Case::Upper);
-    if let Some(known) = LETTERS.with_borrow(|cache| cache.get(&key).cloned()) {
+    if let Some(known) = CASE_EXCEPTIONS.with_borrow(|cache| cache.get(&key).cloned()) {
         return known;
     }
     let answer = match case {
@@ -48,10 +49,10 @@ pub fn letter_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
             find_exceptions(collation, case)
         }
         Case::Upper => None,
-        // Some change single letters in this case alone.
+        // Some collations reveal their multi-character mappings only in upper case.
         Case::Lower => letter_exceptions(collation, Case::Upper).and_then(|_| find_exceptions(collation, case)),
     };
-    LETTERS.with_borrow_mut(|cache| cache.insert(key, answer.clone()));
+    CASE_EXCEPTIONS.with_borrow_mut(|cache| cache.insert(key, answer.clone()));
     answer
 }
 
@@ -71,7 +72,7 @@ fn find_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
         copy
     };
     let is_single = changed.chars().count() == letters.chars().count();
-    is_single.then(|| case_mapping::find_exceptions(case, &letters, &changed, MOST_EXCEPTIONS))?
+    is_single.then(|| case_mapping::find_exceptions(case, &letters, &changed, EXCEPTIONS_MAX))?
 }
 
 /// Provider `b` (builtin) orders by code point in all its locales.
@@ -80,18 +81,18 @@ fn locale_is_bytewise(provider: u8, locale: &str) -> bool {
 }
 
 fn database() -> pg_sys::Oid {
-    // SAFETY: set once, when the process connects to its database.
+    // SAFETY: the variable is set once, when the process connects to its database.
     unsafe { pg_sys::MyDatabaseId }
 }
 
-/// Provider and locale (`LC_COLLATE`) of a collation.
+/// Returns the provider and the `LC_COLLATE` locale of a collation.
 fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
     let is_default = collation == pg_sys::DEFAULT_COLLATION_OID;
     let (cache, key) = match is_default {
         true => (pg_sys::SysCacheIdentifier::DATABASEOID as i32, pg_sys::Datum::from(database())),
         false => (pg_sys::SysCacheIdentifier::COLLOID as i32, pg_sys::Datum::from(collation)),
     };
-    // SAFETY: the tuple is pinned until ReleaseSysCache; attributes are read by their catalogue numbers.
+    // SAFETY: the tuple is pinned until ReleaseSysCache; attributes are read by their catalog numbers.
     unsafe {
         let tuple = pg_sys::SearchSysCache1(cache, key);
         if tuple.is_null() {
@@ -111,9 +112,9 @@ fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
 }
 
 /// # Safety
-/// `tuple` is a pinned tuple of cache `cache`, `attribute` a text attribute of it.
+/// `tuple` is pinned in `cache`, and `attribute` is one of its text columns.
 unsafe fn attribute_text(cache: i32, tuple: pg_sys::HeapTuple, attribute: i16) -> String {
-    // SAFETY: the caller's promise.
+    // SAFETY: `tuple` is pinned in `cache`, and `attribute` is one of its text columns.
     unsafe {
         let mut is_null = false;
         let datum = pg_sys::SysCacheGetAttr(cache, tuple, attribute, &raw mut is_null);

@@ -1,13 +1,13 @@
-//! The only place that knows PostgreSQL's major versions.
+//! Hides the differences between PostgreSQL's major versions. No other module may depend on the version.
 
 use pgrx::pg_sys;
 
-/// The n-th attribute of a descriptor, counted from zero.
+/// Returns the attribute with a zero-based index.
 ///
 /// # Safety
-/// A valid descriptor that has the attribute.
+/// `descriptor` is valid and has more than `at` attributes.
 pub unsafe fn attribute(descriptor: pg_sys::TupleDesc, at: i32) -> pg_sys::Form_pg_attribute {
-    // SAFETY: the caller's promise.
+    // SAFETY: `descriptor` is valid and has more than `at` attributes.
     unsafe {
         #[cfg(feature = "pg18")]
         return pg_sys::TupleDescAttr(descriptor, at);
@@ -19,7 +19,7 @@ pub unsafe fn attribute(descriptor: pg_sys::TupleDesc, at: i32) -> pg_sys::Form_
 /// `create_foreignscan_path` without lateral references, outer path and restriction list.
 ///
 /// # Safety
-/// Valid planner nodes.
+/// `root`, `rel` and the other pointers are valid nodes of the current planner run.
 pub unsafe fn create_foreignscan_path(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
@@ -29,7 +29,7 @@ pub unsafe fn create_foreignscan_path(
     total_cost: f64,
     fdw_private: *mut pg_sys::List,
 ) -> *mut pg_sys::ForeignPath {
-    // SAFETY: the caller's promise.
+    // SAFETY: `root`, `rel` and the other pointers are valid nodes of the current planner run.
     unsafe {
         pg_sys::create_foreignscan_path(
             root,
@@ -50,10 +50,10 @@ pub unsafe fn create_foreignscan_path(
     }
 }
 
-/// `create_foreign_upper_path` without order.
+/// Calls `create_foreign_upper_path` without path keys.
 ///
 /// # Safety
-/// Valid planner nodes.
+/// `root`, `rel` and the other pointers are valid nodes of the current planner run.
 pub unsafe fn create_foreign_upper_path(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
@@ -63,7 +63,7 @@ pub unsafe fn create_foreign_upper_path(
     total_cost: f64,
     fdw_private: *mut pg_sys::List,
 ) -> *mut pg_sys::ForeignPath {
-    // SAFETY: the caller's promise.
+    // SAFETY: `root`, `rel` and the other pointers are valid nodes of the current planner run.
     unsafe {
         pg_sys::create_foreign_upper_path(
             root,
@@ -89,7 +89,7 @@ pub unsafe fn create_foreign_upper_path(
 /// `var` is a Var.
 pub unsafe fn is_old(var: *mut pg_sys::Var) -> bool {
     #[cfg(feature = "pg18")]
-    // SAFETY: the caller's promise.
+    // SAFETY: `var` is a valid Var.
     return unsafe { (*var).varreturningtype == pg_sys::VarReturningType::VAR_RETURNING_OLD };
     #[cfg(not(feature = "pg18"))]
     {
@@ -98,13 +98,13 @@ pub unsafe fn is_old(var: *mut pg_sys::Var) -> bool {
     }
 }
 
-/// Names and Vars of all columns of a range table entry that has this index.
+/// Returns the names and Vars of all columns of the range table entry at `index`.
 ///
 /// # Safety
-/// A range table entry.
+/// `entry` is a valid range table entry.
 pub unsafe fn expand(entry: *mut pg_sys::RangeTblEntry, index: i32) -> (*mut pg_sys::List, *mut pg_sys::List) {
     let (mut names, mut vars) = (std::ptr::null_mut(), std::ptr::null_mut());
-    // SAFETY: the caller's promise.
+    // SAFETY: `entry` is a valid range table entry.
     unsafe {
         pg_sys::expandRTE(
             entry,
@@ -121,13 +121,13 @@ pub unsafe fn expand(entry: *mut pg_sys::RangeTblEntry, index: i32) -> (*mut pg_
     (names, vars)
 }
 
-/// The names for `old` and `new` in RETURNING (PostgreSQL 18).
+/// Copies the RETURNING aliases for `old` and `new` (PostgreSQL 18).
 ///
 /// # Safety
 /// Both are Query nodes.
 pub unsafe fn copy_returning_aliases(from: *mut pg_sys::Query, to: *mut pg_sys::Query) {
     #[cfg(feature = "pg18")]
-    // SAFETY: the caller's promise.
+    // SAFETY: `from` and `to` are valid Query nodes.
     unsafe {
         (*to).returningOldAlias = (*from).returningOldAlias;
         (*to).returningNewAlias = (*from).returningNewAlias;
@@ -142,12 +142,12 @@ pub fn may_begin_subtransaction() -> bool {
     cfg!(not(feature = "pg16")) || unsafe { !pg_sys::IsInParallelMode() }
 }
 
-/// Runs a statement to its end.
+/// Runs a statement to completion.
 ///
 /// # Safety
-/// The executor was started.
+/// `ExecutorStart` has been called for `description`.
 pub unsafe fn executor_run(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `ExecutorStart` has been called for `description`.
     unsafe {
         pg_sys::ExecutorRun(
             description,
@@ -159,13 +159,13 @@ pub unsafe fn executor_run(description: *mut pg_sys::QueryDesc) {
     }
 }
 
-/// The query with its GROUP BY expressions in place of references to a range table entry of their own (PostgreSQL 18).
+/// Replaces references to the RTE_GROUP entry with the grouping expressions, and removes that entry (PostgreSQL 18).
 ///
 /// # Safety
-/// A Query, which is changed.
+/// `query` is a valid query tree that may be modified.
 pub unsafe fn flatten_groups(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Query> {
     #[cfg(feature = "pg18")]
-    // SAFETY: the caller's promise; the entry for groups is the last one, as the parser makes it.
+    // SAFETY: `query` is valid, and its range table is not empty if it has a grouping entry.
     unsafe {
         if (*query).hasGroupRTE {
             let last = (*(*query).rtable).length - 1;
@@ -183,32 +183,32 @@ pub unsafe fn flatten_groups(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Q
     Some(query)
 }
 
-/// Connects to a server for ordinary statements, by what `libpqwalreceiver` offers; null, and why in `error`, where that fails.
+/// Opens a connection for ordinary SQL through `libpqwalreceiver`. On failure, returns null and sets `error`.
 ///
 /// # Safety
-/// Valid C strings and a valid out-pointer; the library is loaded.
+/// `dsn` and `name` are valid C strings, `error` is writable, and the library is loaded.
 pub unsafe fn connect_to_server(
     dsn: *const std::ffi::c_char,
     name: *const std::ffi::c_char,
     error: *mut *mut std::ffi::c_char,
 ) -> *mut pg_sys::WalReceiverConn {
-    // SAFETY: the caller's promise; the boundary turns an ERROR into an unwinding panic.
+    // SAFETY: the library is loaded and the pointers are valid. The FFI boundary turns an ERROR into a panic.
     unsafe {
         let Some(connect) = (*pg_sys::WalReceiverFunctions).walrcv_connect else { return std::ptr::null_mut() };
         pg_sys::ffi::pg_guard_ffi_boundary(|| {
             #[cfg(any(feature = "pg17", feature = "pg18"))]
             return connect(dsn, false, false, false, name, error);
-            // One for logical replication takes ordinary statements too.
+            // A logical replication connection also accepts ordinary SQL.
             #[cfg(not(any(feature = "pg17", feature = "pg18")))]
             return connect(dsn, true, false, name, error);
         })
     }
 }
 
-/// A wait event of that name in `pg_stat_activity`, of type Extension; before PostgreSQL 17 they have none.
+/// Registers a named wait event of type Extension. Before PostgreSQL 17, returns the generic event.
 pub fn wait_event(name: &std::ffi::CStr) -> u32 {
     #[cfg(any(feature = "pg17", feature = "pg18"))]
-    // SAFETY: a valid C string, which the server copies.
+    // SAFETY: `name` is a valid C string, which the server copies.
     return unsafe { pg_sys::WaitEventExtensionNew(name.as_ptr()) };
     #[cfg(not(any(feature = "pg17", feature = "pg18")))]
     {
@@ -217,13 +217,13 @@ pub fn wait_event(name: &std::ffi::CStr) -> u32 {
     }
 }
 
-/// What the grouped rows have as columns, if the entry stands for them (PostgreSQL 18).
+/// Returns the grouping expressions of an RTE_GROUP entry (PostgreSQL 18).
 ///
 /// # Safety
-/// A range table entry.
+/// `entry` is a valid range table entry.
 pub unsafe fn group_expressions(entry: *mut pg_sys::RangeTblEntry) -> Option<*mut pg_sys::List> {
     #[cfg(feature = "pg18")]
-    // SAFETY: the caller's promise.
+    // SAFETY: `entry` is a valid range table entry.
     return unsafe { ((*entry).rtekind == pg_sys::RTEKind::RTE_GROUP).then(|| (*entry).groupexprs) };
     #[cfg(not(feature = "pg18"))]
     {
@@ -232,13 +232,13 @@ pub unsafe fn group_expressions(entry: *mut pg_sys::RangeTblEntry) -> Option<*mu
     }
 }
 
-/// Says that no entry of the range table stands for grouped rows (PostgreSQL 18).
+/// Records that a query has no RTE_GROUP entry (PostgreSQL 18).
 ///
 /// # Safety
-/// A Query.
+/// `query` is a valid query tree.
 pub unsafe fn forget_groups(query: *mut pg_sys::Query) {
     #[cfg(feature = "pg18")]
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         (*query).hasGroupRTE = false;
     }
@@ -246,7 +246,7 @@ pub unsafe fn forget_groups(query: *mut pg_sys::Query) {
     let _ = query;
 }
 
-/// Whether MERGE has its parts where the functions below look for them (PostgreSQL 17).
+/// Whether a MERGE query has the fields that the functions below use (PostgreSQL 17 and later).
 pub const KNOWS_MERGE: bool = cfg!(not(feature = "pg16"));
 
 /// Which sides of a MERGE have a row.
@@ -257,20 +257,20 @@ pub enum Match {
     SourceOnly,
 }
 
-/// For which rows an action of MERGE is.
+/// Returns the match kind of a MERGE action.
 ///
 /// # Safety
-/// A MergeAction.
+/// `action` is a valid MergeAction.
 pub unsafe fn merge_match(action: *mut pg_sys::MergeAction) -> Match {
     #[cfg(not(feature = "pg16"))]
-    // SAFETY: the caller's promise.
+    // SAFETY: `action` is a valid MergeAction.
     return match unsafe { (*action).matchKind } {
         pg_sys::MergeMatchKind::MERGE_WHEN_MATCHED => Match::Both,
         pg_sys::MergeMatchKind::MERGE_WHEN_NOT_MATCHED_BY_SOURCE => Match::TargetOnly,
         _ => Match::SourceOnly,
     };
     #[cfg(feature = "pg16")]
-    // SAFETY: the caller's promise.
+    // SAFETY: `action` is a valid MergeAction.
     return if unsafe { (*action).matched } { Match::Both } else { Match::SourceOnly };
 }
 
@@ -288,13 +288,13 @@ pub unsafe fn not_matched_actions(info: *mut pg_sys::ResultRelInfo) -> *mut pg_s
     }
 }
 
-/// The condition of ON in a MERGE.
+/// Returns the join condition of a MERGE.
 ///
 /// # Safety
-/// A Query.
+/// `query` is a valid query tree.
 pub unsafe fn merge_condition(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
     #[cfg(not(feature = "pg16"))]
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     return unsafe { (*query).mergeJoinCondition };
     #[cfg(feature = "pg16")]
     {
@@ -303,12 +303,12 @@ pub unsafe fn merge_condition(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
     }
 }
 
-/// Takes from a query what only MERGE has.
+/// Clears the fields of a query that are specific to MERGE.
 ///
 /// # Safety
-/// A Query.
+/// `query` is a valid query tree.
 pub unsafe fn forget_merge(query: *mut pg_sys::Query) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `query` is a valid query tree.
     unsafe {
         (*query).mergeActionList = std::ptr::null_mut();
         #[cfg(not(feature = "pg16"))]
@@ -319,10 +319,11 @@ pub unsafe fn forget_merge(query: *mut pg_sys::Query) {
     }
 }
 
-/// Whether a user may VACUUM or ANALYZE a relation: by the privilege MAINTAIN (PostgreSQL 17), or as its owner before that.
+/// Whether a user may VACUUM or ANALYZE a relation: by the privilege MAINTAIN (PostgreSQL 17), or as its owner before
+/// that.
 pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     #[cfg(not(feature = "pg16"))]
-    // SAFETY: a catalog lookup inside a transaction.
+    // SAFETY: the catalog lookup runs inside a transaction.
     return unsafe {
         pg_sys::pg_class_aclcheck(relation, user, pg_sys::ACL_MAINTAIN.into()) == pg_sys::AclResult::ACLCHECK_OK
     };
@@ -333,10 +334,10 @@ pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 /// Whether an expression is `merge_action()` (PostgreSQL 17).
 ///
 /// # Safety
-/// A node.
+/// `node` is a valid node.
 pub unsafe fn is_merge_action(node: *mut pg_sys::Node) -> bool {
     #[cfg(not(feature = "pg16"))]
-    // SAFETY: the caller's promise.
+    // SAFETY: `node` is a valid node.
     return unsafe { pgrx::is_a(node, pg_sys::NodeTag::T_MergeSupportFunc) };
     #[cfg(feature = "pg16")]
     {

@@ -10,16 +10,17 @@ pub fn is_binary_upgrade() -> bool {
     unsafe { pg_sys::IsBinaryUpgrade }
 }
 
-/// `lock_timeout`; None for no limit.
+/// Returns `lock_timeout`, or `None` if it is disabled.
 pub fn lock_timeout() -> Option<Duration> {
-    // SAFETY: a plain read of process-local state.
+    // SAFETY: only the backend's single thread accesses this variable.
     let limit_ms = unsafe { pg_sys::LockTimeout };
     (limit_ms > 0).then(|| Duration::from_millis(limit_ms.unsigned_abs().into()))
 }
 
-/// Gives a setting that another extension may define later a value, for SHOW and SET, unless it has one.
+/// Creates a placeholder for a setting that another extension may define later, so that SHOW and SET work. An existing
+/// value is kept.
 pub fn offer_placeholder(name: &CStr, value: &CStr) {
-    // SAFETY: valid C strings; the server copies them. It runs at load, where setting anything is allowed.
+    // SAFETY: the server copies both C strings. This runs at library load, when any setting may be changed.
     unsafe {
         if pg_sys::GetConfigOption(name.as_ptr(), true, false).is_null() {
             let (context, source) = (pg_sys::GucContext::PGC_USERSET, pg_sys::GucSource::PGC_S_DEFAULT);
@@ -28,9 +29,9 @@ pub fn offer_placeholder(name: &CStr, value: &CStr) {
     }
 }
 
-/// Value of another extension's setting, if it is there and a number.
+/// Returns another extension's setting if it exists and is an integer.
 pub fn number_of_other(name: &CStr) -> Option<i32> {
-    // SAFETY: a valid C string; a missing setting gives null, others a string of the server's.
+    // SAFETY: `name` is a valid C string, and the result is null or a C string that the server owns.
     unsafe {
         let value = pg_sys::GetConfigOption(name.as_ptr(), true, false);
         if value.is_null() { None } else { CStr::from_ptr(value).to_str().ok()?.trim().parse().ok() }

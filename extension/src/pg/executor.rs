@@ -1,10 +1,10 @@
-//! The executor: runs a planned statement that returns no rows, and lets one that has started begin anew.
+//! Runs planned statements that return no rows, and restarts statements with a new snapshot.
 
 use pgrx::pg_sys;
 
 use super::xact;
 
-/// Runs a statement under a new snapshot; returns the rows it changed. `environment` may be null.
+/// Runs a statement with a new snapshot, and returns the number of affected rows. `environment` may be null.
 ///
 /// # Safety
 /// `planned` changes data and has no RETURNING.
@@ -13,7 +13,7 @@ pub unsafe fn run(
     text: *const std::ffi::c_char,
     environment: *mut pg_sys::QueryEnvironment,
 ) -> u64 {
-    // SAFETY: the order of calls is that of PostgreSQL's own callers.
+    // SAFETY: `planned` is valid, and the executor is started, run, finished and ended under an active snapshot.
     unsafe {
         xact::see_last_command();
         pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
@@ -39,13 +39,13 @@ pub unsafe fn run(
     }
 }
 
-/// Undoes the start of a statement that has not run, and gives it the snapshot of this moment, as if it came now. That has to
-/// be the active one too, with which its functions read.
+/// Undoes `ExecutorStart` and gives the statement a current snapshot, as if it had just arrived. That snapshot also
+/// becomes the active one, which the statement's functions use.
 ///
 /// # Safety
-/// The executor was started, and nothing has run. As PostgreSQL demands, the statement's snapshot is the active one.
+/// The executor has started but not run, and the statement's snapshot is the active one.
 pub unsafe fn undo_start(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the caller's promise.
+    // SAFETY: the executor has not run, and it is shut down before its snapshot is replaced.
     unsafe {
         end_unrun(description);
         renew_snapshot(description);
@@ -53,7 +53,7 @@ pub unsafe fn undo_start(description: *mut pg_sys::QueryDesc) {
 }
 
 unsafe fn end_unrun(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: as PostgreSQL's own end of an executor, without the run.
+    // SAFETY: the executor has started but not run, so closing its trigger level is all that `ExecutorEnd` requires.
     unsafe {
         let estate = (*description).estate;
         if (*estate).es_top_eflags & pg_sys::EXEC_FLAG_SKIP_TRIGGERS as i32 == 0 {
@@ -64,12 +64,13 @@ unsafe fn end_unrun(description: *mut pg_sys::QueryDesc) {
     }
 }
 
-/// Gives a statement the snapshot of this moment.
+/// Replaces a statement's snapshot with the latest one.
 ///
 /// # Safety
 /// The executor has not started; the statement's snapshot is the active one.
 pub unsafe fn renew_snapshot(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the caller takes the active snapshot off the stack, whichever it is.
+    // SAFETY: the depth of the active snapshot stack is unchanged, so the code that pushed the old one pops the new
+    // one.
     unsafe {
         let old = (*description).snapshot;
         pg_sys::PopActiveSnapshot();

@@ -1,4 +1,4 @@
-//! Expressions of a plan while it runs: their values, and whether a row meets conditions.
+//! Evaluates plan expressions and conditions at execution time.
 
 use pgrx::{
     PgMemoryContexts,
@@ -10,14 +10,14 @@ use super::{
     subxact,
 };
 
-/// The value of an expression and whether it is NULL.
+/// Returns the value of an expression and whether it is NULL.
 ///
 /// # Safety
-/// `state` was initialised for a node whose context is given.
+/// `state` was initialized for the plan node that owns `econtext`.
 pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprContext) -> (Datum, bool) {
     let mut is_null = false;
-    // SAFETY: the state was made by ExecInitExpr for this context; results live in its per-tuple memory until the reset
-    // that comes with the next row, after the SQL text was made.
+    // SAFETY: `ExecInitExpr` built `state` for this context. The result is valid until the per-tuple memory is reset
+    // for the next row.
     unsafe {
         let evaluate = (*state).evalfunc.expect("an initialised expression has an evaluator");
         let datum = pg_sys::ffi::pg_guard_ffi_boundary(|| evaluate(state, econtext, &raw mut is_null));
@@ -28,7 +28,7 @@ pub unsafe fn evaluate(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::Exp
 /// Whether the evaluation of an expression without columns raises an error now. The error is discarded.
 ///
 /// # Safety
-/// As for [`evaluate`].
+/// `state` was initialized for the plan node that owns `econtext`.
 pub unsafe fn raises(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprContext) -> bool {
     // SAFETY: an initialized state points to its expression, and the context belongs to the same node.
     unsafe { may_raise((*state).expr.cast()) && subxact::attempt(|| evaluate(state, econtext)).is_none() }
@@ -39,7 +39,7 @@ pub unsafe fn raises(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprC
 /// # Safety
 /// `node` is a running base scan, and `row` has its type.
 pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the conditions were initialised with the node; what they leave behind goes with the next row.
+    // SAFETY: the conditions were initialized with the node, and they allocate only per-tuple memory.
     unsafe {
         let conditions = (*node).fdw_recheck_quals;
         if conditions.is_null() {
@@ -54,12 +54,12 @@ pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg
     }
 }
 
-/// Whether a value in a list of expressions comes from another node of the plan, which has not begun.
+/// Whether an expression needs a value from another plan node (PARAM_EXEC), which is not available at startup.
 ///
 /// # Safety
-/// A list of a plan's expressions, or null.
+/// `expression` is null, a plan expression or a list of them.
 pub unsafe fn comes_from_nodes(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: expressions of a plan; the tag is checked before the cast.
+    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {
             Some(param) if (*param).paramkind == pg_sys::ParamKind::PARAM_EXEC => Step::Found,
@@ -68,8 +68,8 @@ pub unsafe fn comes_from_nodes(expression: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// Whether the evaluation of an expression without columns can raise an error. The value of such an expression must not be
-/// required in advance if OR or CASE could keep PostgreSQL from evaluating it.
+/// Whether the evaluation of an expression without columns can raise an error. The value of such an expression must not
+/// be required in advance if OR or CASE could keep PostgreSQL from evaluating it.
 ///
 /// # Safety
 /// `expression` is a valid expression tree.

@@ -1,7 +1,7 @@
 //! Finds and maintains the indexes of tables that are written without an executor.
 //!
-//! REINDEX CONCURRENTLY creates a second index on the same columns, and leaves it behind if it is interrupted. Such an index may
-//! be searched only when it is valid, and must receive new entries as soon as it is ready.
+//! REINDEX CONCURRENTLY creates a second index on the same columns, and leaves it behind if it is interrupted. Such an
+//! index may be searched only when it is valid, and must receive new entries as soon as it is ready.
 
 use pgrx::{PgList, pg_sys};
 

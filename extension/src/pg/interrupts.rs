@@ -11,9 +11,9 @@ pub enum Ready {
     Write,
 }
 
-/// Whether an interrupt waits that [`serve`] would act on.
+/// Whether a cancel or termination request is pending that [`serve`] would act on.
 pub fn pending() -> bool {
-    // SAFETY: plain reads of process-local flags that signal handlers set.
+    // SAFETY: the flags are process-local integers, which signal handlers set atomically.
     unsafe {
         pg_sys::InterruptPending != 0
             && pg_sys::InterruptHoldoffCount == 0
@@ -22,13 +22,13 @@ pub fn pending() -> bool {
     }
 }
 
-/// Whether some other interrupt waits: a barrier, a timeout that ends the session, a request for information.
+/// Whether another interrupt is pending, such as a barrier, a session timeout or a request for information.
 pub fn others_pending() -> bool {
-    // SAFETY: as in `pending`.
+    // SAFETY: the flags are process-local integers, which signal handlers set atomically.
     unsafe { pg_sys::InterruptPending != 0 && !pending() }
 }
 
-/// Serves interrupts: raises for a cancel or a termination, returns otherwise.
+/// Processes pending interrupts. It does not return after a cancel or termination request.
 pub fn serve() {
     pgrx::check_for_interrupts!();
 }
@@ -38,23 +38,23 @@ thread_local! {
     static HELD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Keeps interrupts waiting until the transaction has committed, which is under way.
+/// Holds off interrupts until the commit in progress has finished.
 pub fn hold_until_commit() {
     if !HELD.replace(true) {
-        // SAFETY: HOLD_INTERRUPTS; the count is process-local.
+        // SAFETY: the counter is process-local, and this is what HOLD_INTERRUPTS does.
         unsafe { pg_sys::InterruptHoldoffCount += 1 };
     }
 }
 
-/// The transaction has ended. An error on the way has set the count to zero already.
+/// Ends the hold at the end of the transaction. After an abort, the error has already reset the counter.
 pub fn end_of_transaction(committed: bool) {
     if HELD.replace(false) && committed {
-        // SAFETY: RESUME_INTERRUPTS for the hold above, within the commit's own.
+        // SAFETY: this undoes the increment in `hold_until_commit`, while the commit's own hold is still in effect.
         unsafe { pg_sys::InterruptHoldoffCount -= 1 };
     }
 }
 
-/// Sleeps until the latch is set or `timeout_ms` passed.
+/// Sleeps until the latch is set or `timeout_ms` has elapsed.
 pub fn wait_latch(timeout_ms: i64) {
     let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_EXIT_ON_PM_DEATH;
     // SAFETY: MyLatch is valid for the life of the process.
@@ -64,7 +64,7 @@ pub fn wait_latch(timeout_ms: i64) {
     }
 }
 
-/// Sleeps as [`wait_latch`] does, and shows in `pg_stat_activity` that it is for a turn at a cold table.
+/// Like [`wait_latch`], but reports a wait for a cold table's write lock in `pg_stat_activity`.
 pub fn wait_for_claim(timeout_ms: i64) {
     thread_local! {
         static EVENT: Cell<u32> = const { Cell::new(0) };
@@ -72,7 +72,7 @@ pub fn wait_for_claim(timeout_ms: i64) {
     EVENT.with(|event| wait_as(c"ColdfrontTurn", event, timeout_ms));
 }
 
-/// The same for a drain that brings what was committed to the lake.
+/// Like [`wait_latch`], but reports a wait for a drain.
 pub fn wait_for_drain(timeout_ms: i64) {
     thread_local! {
         static EVENT: Cell<u32> = const { Cell::new(0) };
@@ -92,9 +92,10 @@ fn wait_as(name: &std::ffi::CStr, event: &Cell<u32>, timeout_ms: i64) {
     }
 }
 
-/// Whether the user has cancelled what can only be left early, and takes note of it: nothing is raised for it later.
+/// Consumes a pending cancel request, so that it raises no error later. This is for waits that may end early but must
+/// not fail.
 pub fn take_cancel() -> bool {
-    // SAFETY: plain accesses to a process-local flag, as PostgreSQL's own wait for a standby has them.
+    // SAFETY: the flag is process-local, and PostgreSQL's wait for synchronous replication clears it in the same way.
     unsafe {
         let is_cancelled = pg_sys::QueryCancelPending != 0;
         pg_sys::QueryCancelPending = 0;
@@ -102,13 +103,13 @@ pub fn take_cancel() -> bool {
     }
 }
 
-/// Whether the session is being ended.
+/// Whether the session has been asked to terminate.
 pub fn is_dying() -> bool {
-    // SAFETY: a plain read of a process-local flag.
+    // SAFETY: the flags are process-local integers, which signal handlers set atomically.
     unsafe { pg_sys::ProcDiePending != 0 }
 }
 
-/// Waits until the socket is ready, the latch is set, or `timeout_ms` passed (−1: no limit).
+/// Waits until the socket is ready, the latch is set or `timeout_ms` has elapsed. A negative timeout means no limit.
 pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
     let mut events = pg_sys::WL_LATCH_SET | pg_sys::WL_EXIT_ON_PM_DEATH;
     events |= match ready {
@@ -130,6 +131,6 @@ pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
 /// Whether a read on `fd` would not block.
 pub fn poll_readable(fd: RawFd) -> bool {
     let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-    // SAFETY: one valid pollfd, no wait.
+    // SAFETY: the pointer refers to exactly one initialized pollfd.
     unsafe { libc::poll(&raw mut poll, 1, 0) > 0 }
 }

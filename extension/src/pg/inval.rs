@@ -10,7 +10,7 @@ thread_local! {
     static CHANGES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Grows whenever the definition of some relation may have changed.
+/// Returns a counter that increases whenever a relation's definition may have changed.
 pub fn changes() -> u64 {
     CHANGES.get()
 }
@@ -23,7 +23,8 @@ unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relation: pg_s
     }
 }
 
-/// Calls `callback` for every relation cache invalidation (an invalid OID means all). Once per process.
+/// Registers a callback for relation cache invalidations. An invalid OID means all relations. Only the first call in a
+/// process has an effect.
 pub fn on_relation_change(callback: fn(pg_sys::Oid)) {
     if CALLBACK.set(callback).is_ok() {
         // SAFETY: the callback is a static function and lives as long as the process.

@@ -1,4 +1,4 @@
-//! PostgreSQL's own input and output of single values.
+//! Wrappers for PostgreSQL's type input and output functions, and for access to datums.
 
 use std::ffi::{CStr, CString};
 
@@ -11,7 +11,7 @@ use pgrx::{
 /// Interval text must not depend on the session: it is written and read in this style (`INTSTYLE_POSTGRES`).
 const STORED_INTERVAL_STYLE: i32 = 0;
 
-/// Sets the interval style for its lifetime and restores it, also by unwinding.
+/// Sets the interval style, and restores it when dropped, including during unwinding.
 struct StoredIntervalStyle(i32);
 
 impl StoredIntervalStyle {
@@ -27,7 +27,7 @@ impl StoredIntervalStyle {
 
 impl Drop for StoredIntervalStyle {
     fn drop(&mut self) {
-        // SAFETY: as in `set`.
+        // SAFETY: only the backend's single thread accesses IntervalStyle.
         unsafe { pg_sys::IntervalStyle = self.0 }
     }
 }
@@ -37,8 +37,8 @@ impl Drop for StoredIntervalStyle {
 /// # Safety
 /// `datum` points at a valid varlena.
 pub unsafe fn with_varlena<T>(datum: Datum, f: impl FnOnce(&[u8]) -> T) -> T {
-    // SAFETY: detoasting returns a varlena whose content has the length its header says; a copy is freed after use. What is
-    // neither compressed nor elsewhere is read where it is: most values are, and a guarded call costs more than they do.
+    // SAFETY: a detoasted varlena has the length that its header states, and a copy is freed only after `f` returns.
+    // Inline uncompressed values are read in place, because the guarded call would dominate their cost.
     unsafe {
         let original = datum.cast_mut_ptr::<pg_sys::varlena>();
         let is_short = varlena::varatt_is_1b(original) && !varlena::varatt_is_1b_e(original);
@@ -58,7 +58,7 @@ pub unsafe fn with_varlena<T>(datum: Datum, f: impl FnOnce(&[u8]) -> T) -> T {
 /// # Safety
 /// `datum` points at a valid text-like varlena in a UTF-8 database, whose server validated it.
 pub unsafe fn with_text<T>(datum: Datum, f: impl FnOnce(&str) -> T) -> T {
-    // SAFETY: the caller's promise; PostgreSQL only stores valid text of the database encoding.
+    // SAFETY: `datum` is a text value, which the server has validated as UTF-8.
     unsafe { with_varlena(datum, |bytes| f(std::str::from_utf8_unchecked(bytes))) }
 }
 
@@ -84,12 +84,12 @@ pub unsafe fn interval_to_text(datum: Datum) -> String {
     unsafe { take_cstring(call(pg_sys::interval_out, &[Some(datum)])) }
 }
 
-/// Months, days and microseconds.
+/// Returns the months, days and microseconds of an interval.
 ///
 /// # Safety
 /// `datum` points at an interval.
 pub unsafe fn interval_parts(datum: Datum) -> (i32, i32, i64) {
-    // SAFETY: the caller's promise.
+    // SAFETY: `datum` points to a valid Interval.
     let interval = unsafe { &*datum.cast_mut_ptr::<pg_sys::Interval>() };
     (interval.month, interval.day, interval.time)
 }
@@ -101,7 +101,7 @@ pub fn jsonb_from_text(text: &str, _typmod: i32) -> Datum {
     unsafe { call(pg_sys::jsonb_in, &[Some(Datum::from(text.as_ptr()))]) }
 }
 
-/// A jsonb for a function that returns it.
+/// Builds a `jsonb` value to return from an SQL function.
 pub fn jsonb(text: &str) -> Option<AnyElement> {
     // SAFETY: the datum is a jsonb in the current memory context.
     unsafe { AnyElement::from_polymorphic_datum(jsonb_from_text(text, -1), false, pg_sys::JSONBOID) }
@@ -118,12 +118,12 @@ pub fn interval_from_text(text: &str, typmod: i32) -> Datum {
     }
 }
 
-/// Makes a `real[]`.
+/// Builds a `real[]`.
 pub fn real_array(elements: impl Iterator<Item = Option<f32>>) -> Datum {
     elements.collect::<Vec<Option<f32>>>().into_datum().unwrap_or(Datum::null())
 }
 
-/// Elements of a `real[]`, unless it has several dimensions or a lower bound other than 1.
+/// Returns the elements of a `real[]`, unless it has several dimensions or a lower bound other than 1.
 ///
 /// # Safety
 /// `datum` points at a `real[]`.
@@ -140,12 +140,12 @@ pub unsafe fn real_elements(datum: Datum) -> Option<Vec<Option<f32>>> {
     }
 }
 
-/// Output of any type by its own output function.
+/// Formats a value with the output function of its type.
 ///
 /// # Safety
 /// `datum` is a valid value of type `type_oid`.
 pub unsafe fn output(datum: Datum, type_oid: pg_sys::Oid) -> String {
-    // SAFETY: the catalogue names the output function of the type; it returns a palloc'd C string.
+    // SAFETY: the catalog names the output function of the type; it returns a palloc'd C string.
     unsafe {
         let mut function = pg_sys::InvalidOid;
         let mut is_varlena = false;
@@ -154,7 +154,8 @@ pub unsafe fn output(datum: Datum, type_oid: pg_sys::Oid) -> String {
     }
 }
 
-/// How values are written as text in the lake, whatever the session prefers; restored at its end, also by unwinding.
+/// Overrides the session's output settings with those for text stored in the lake. They are restored when it is
+/// dropped, including during unwinding.
 struct StoredStyle {
     dates: i32,
     float_digits: i32,
@@ -179,7 +180,7 @@ impl StoredStyle {
 
 impl Drop for StoredStyle {
     fn drop(&mut self) {
-        // SAFETY: as in `set`.
+        // SAFETY: only the backend's single thread accesses these variables.
         unsafe {
             pg_sys::DateStyle = self.dates;
             pg_sys::extra_float_digits = self.float_digits;
@@ -187,21 +188,21 @@ impl Drop for StoredStyle {
     }
 }
 
-/// The text by which the lake stores a value of a type that it has no other way for.
+/// Returns the stored text form of a value whose type has no Iceberg equivalent.
 ///
 /// # Safety
-/// As for [`output`].
+/// `datum` is a valid value of type `type_oid`.
 pub unsafe fn output_stored(datum: Datum, type_oid: pg_sys::Oid) -> String {
     let _style = StoredStyle::set();
-    // SAFETY: the caller's promise.
+    // SAFETY: `datum` is a valid value of type `type_oid`.
     unsafe { output(datum, type_oid) }
 }
 
-/// Values from such texts; raises for a text that is no value of the type.
+/// Parses the text forms that [`output_stored`] writes. Raises an error for invalid input.
 pub fn input_stored<'a>(texts: impl Iterator<Item = Option<&'a str>>, type_oid: pg_sys::Oid) -> Vec<Datum> {
     let _style = StoredStyle::set();
     let (mut function, mut parameter) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-    // SAFETY: the catalogue names the input function of the type, which takes a C string.
+    // SAFETY: the catalog names the input function of the type, which takes a C string.
     unsafe {
         pg_sys::getTypeInputInfo(type_oid, &raw mut function, &raw mut parameter);
         texts
@@ -213,10 +214,10 @@ pub fn input_stored<'a>(texts: impl Iterator<Item = Option<&'a str>>, type_oid: 
     }
 }
 
-/// [`output`] with dates and times as ISO 8601 has them, whatever the session prefers.
+/// Like [`output`], but always uses the ISO date style.
 ///
 /// # Safety
-/// As for [`output`].
+/// `datum` is a valid value of type `type_oid`.
 pub unsafe fn output_iso(datum: Datum, type_oid: pg_sys::Oid) -> String {
     struct Restore(i32);
     impl Drop for Restore {
@@ -225,7 +226,7 @@ pub unsafe fn output_iso(datum: Datum, type_oid: pg_sys::Oid) -> String {
             unsafe { pg_sys::DateStyle = self.0 };
         }
     }
-    // SAFETY: as above; the caller's promise.
+    // SAFETY: `datum` has type `type_oid`, and only the backend's single thread accesses DateStyle.
     unsafe {
         let _restore = Restore(pg_sys::DateStyle);
         pg_sys::DateStyle = pg_sys::USE_ISO_DATES as i32;
@@ -238,14 +239,14 @@ pub unsafe fn output_iso(datum: Datum, type_oid: pg_sys::Oid) -> String {
 /// # Safety
 /// The arguments have the types the function takes.
 pub unsafe fn call(function: unsafe fn(pg_sys::FunctionCallInfo) -> Datum, arguments: &[Option<Datum>]) -> Datum {
-    // SAFETY: the caller's promise.
+    // SAFETY: the arguments have the types that the function declares.
     unsafe { pgrx::direct_function_call_as_datum(function, arguments) }.unwrap_or(Datum::null())
 }
 
 /// # Safety
-/// `datum` is a palloc'd C string, or null.
+/// `datum` is a palloc'd C string.
 unsafe fn take_cstring(datum: Datum) -> String {
-    // SAFETY: the caller's promise; the string is copied before it is freed.
+    // SAFETY: `datum` is a palloc'd C string, which is copied before it is freed.
     unsafe {
         let pointer = datum.cast_mut_ptr::<std::ffi::c_char>();
         let text = CStr::from_ptr(pointer).to_string_lossy().into_owned();
@@ -258,7 +259,7 @@ fn cstring(text: &str) -> CString {
     CString::new(text).expect("values with U+0000 are refused before they get here")
 }
 
-/// Elements of an array of any element type.
+/// Returns the elements of an array of any type.
 ///
 /// # Safety
 /// `datum` points at an array.
@@ -283,13 +284,13 @@ pub unsafe fn array_elements(datum: Datum) -> Vec<Option<Datum>> {
     }
 }
 
-/// A column of a row, counted from one, unless it is NULL.
+/// Returns the field of a record with a one-based number, or `None` if it is NULL.
 ///
 /// # Safety
 /// `row` points at a value of a row type.
 pub unsafe fn column_of_row(row: Datum, number: i16) -> Option<Datum> {
     let mut is_null = false;
-    // SAFETY: the caller's promise.
+    // SAFETY: `row` is a composite datum, which is detoasted before its header is read.
     let value = unsafe {
         let header = pg_sys::pg_detoast_datum(row.cast_mut_ptr()).cast::<pg_sys::HeapTupleHeaderData>();
         pg_sys::GetAttributeByNum(header, number, &raw mut is_null)

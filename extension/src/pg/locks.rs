@@ -1,5 +1,4 @@
-//! Locks: advisory ones of the whole cluster (the write lock of a cold table on one node, and those of programs), and one
-//! relation's.
+//! Relation locks, and the cluster-wide advisory locks that serve as local write locks and as locks for the programs.
 
 use pgrx::{IntoDatum, pg_sys};
 
@@ -9,34 +8,38 @@ fn tag(key: i64) -> pg_sys::LOCKTAG {
         locktag_field1: 0,
         locktag_field2: (key >> 32) as u32,
         locktag_field3: key as u32,
-        // What `lockfuncs.c` stores for locks with one 64-bit key.
+        // `lockfuncs.c` uses this value for locks with one 64-bit key.
         locktag_field4: 1,
         locktag_type: pg_sys::LockTagType::LOCKTAG_ADVISORY as u8,
         locktag_lockmethodid: pg_sys::USER_LOCKMETHOD as u8,
     }
 }
 
-/// Takes the lock with `key` for the rest of the transaction, also where a savepoint is rolled back to: the engine keeps the
-/// state of a table that it has read to change it. Waits, and the wait can be interrupted.
+/// Takes an exclusive lock until the transaction ends. The wait can be interrupted. The lock survives a rollback to a
+/// savepoint, because the engine keeps the table state that it has read for writing.
 pub fn advisory_xact(key: i64) {
-    of_transaction(key, pg_sys::ExclusiveLock);
+    lock_for_transaction(key, pg_sys::ExclusiveLock);
 }
 
-/// Takes the lock of a table's rows in the same way, alone or together with others that share it.
-pub fn rows_xact(table_ref: &str, alone: bool) {
-    of_transaction(key("coldfront_rows:", table_ref), if alone { pg_sys::ExclusiveLock } else { pg_sys::ShareLock });
+/// Takes the lock on a table's rows, in exclusive or shared mode, with the same lifetime as [`advisory_xact`].
+pub fn rows_xact(table_ref: &str, is_exclusive: bool) {
+    lock_for_transaction(
+        key("coldfront_rows:", table_ref),
+        if is_exclusive { pg_sys::ExclusiveLock } else { pg_sys::ShareLock },
+    );
 }
 
-fn of_transaction(key: i64, mode: u32) {
-    /// Puts the owner back on every way out, an ERROR among them.
+fn lock_for_transaction(key: i64, mode: u32) {
+    /// Restores the resource owner when dropped, including after an ERROR.
     struct Restore(pg_sys::ResourceOwner);
     impl Drop for Restore {
         fn drop(&mut self) {
-            // SAFETY: a plain write of process-local state; the owner is that of the statement, which goes on.
+            // SAFETY: the variable is process-local, and the saved owner belongs to the statement, which is still
+            // running.
             unsafe { pg_sys::CurrentResourceOwner = self.0 };
         }
     }
-    // SAFETY: a complete lock tag; the lock belongs to the transaction and goes with it.
+    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
     unsafe {
         let _restore = Restore(pg_sys::CurrentResourceOwner);
         pg_sys::CurrentResourceOwner = pg_sys::TopTransactionResourceOwner;
@@ -44,45 +47,46 @@ fn of_transaction(key: i64, mode: u32) {
     }
 }
 
-/// The same without waiting; false if somebody has it.
+/// Tries to take an exclusive transaction-level lock without waiting. Returns false if it is not available.
 pub fn try_advisory_xact(key: i64) -> bool {
-    // SAFETY: a complete lock tag; the lock goes with the transaction.
+    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
     let taken = unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, false, true) };
     taken != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
 }
 
-/// The same, shared with others that take it so.
+/// Takes a shared transaction-level lock, waiting if necessary.
 pub fn advisory_xact_shared(key: i64) {
-    // SAFETY: as above.
+    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
     unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ShareLock as i32, false, false) };
 }
 
-/// Takes the lock with `key` until the session ends or gives it up; false if somebody has it.
+/// Tries to take an exclusive session-level lock without waiting. Returns false if it is not available.
 pub fn try_session(key: i64) -> bool {
-    // SAFETY: a complete lock tag; PostgreSQL releases session locks when the backend exits.
+    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
     let taken = unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, true) };
     taken != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
 }
 
-/// Gives up what [`try_session`] took.
+/// Releases a lock that [`try_session`] took.
 pub fn release_session(key: i64) -> bool {
-    // SAFETY: a complete lock tag; of a lock that is not held PostgreSQL warns and returns false.
+    // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns and returns false.
     unsafe { pg_sys::LockRelease(&tag(key), pg_sys::ExclusiveLock as i32, true) }
 }
 
-/// Keeps everybody out of a relation for the rest of the transaction, and of nothing below it. Waits as above.
+/// Takes an ACCESS EXCLUSIVE lock on a relation, but not on its partitions or underlying tables.
 pub fn relation_xact(relation: pg_sys::Oid) {
-    // SAFETY: takes any identifier; who uses the relation next looks it up again.
+    // SAFETY: any OID can be locked. Later users of the relation look it up again.
     unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessExclusiveLock as i32) };
 }
 
-/// Keeps those who change a relation's definition away for the rest of the transaction, as any reader does. Waits as above.
+/// Takes an ACCESS SHARE lock, which protects a relation's definition for the rest of the transaction.
 pub fn relation_to_read(relation: pg_sys::Oid) {
-    // SAFETY: as above.
+    // SAFETY: any OID can be locked. Later users of the relation look it up again.
     unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessShareLock as i32) };
 }
 
-/// Key of a table's lock: `hashtextextended('coldfront_iceberg:' || ref, 0)`; `pg_locks` shows its halves.
+/// Returns the key of a table's write lock, `hashtextextended('coldfront_iceberg:' || ref, 0)`. `pg_locks` shows it in
+/// two halves.
 pub fn key_of(table_ref: &str) -> i64 {
     key("coldfront_iceberg:", table_ref)
 }

@@ -1,4 +1,4 @@
-//! The fence around PostgreSQL's C interface: small wrappers, each with the invariant that makes it sound.
+//! Small wrappers around PostgreSQL's C interface. Each states the invariant that makes it sound.
 
 pub mod cast;
 pub mod catalog;

@@ -1,10 +1,10 @@
-//! Making, copying, listing and walking PostgreSQL's parse and plan nodes.
+//! Creates, copies, lists and walks PostgreSQL's parse and plan nodes.
 
 use std::ffi::{CString, c_char, c_void};
 
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
-/// A zeroed node in the current memory context.
+/// Allocates a zeroed node in the current memory context.
 ///
 /// # Safety
 /// `T` is the struct that `tag` names.
@@ -17,34 +17,34 @@ pub unsafe fn make<T>(tag: pg_sys::NodeTag) -> *mut T {
     }
 }
 
-/// A deep copy.
+/// Returns a deep copy.
 ///
 /// # Safety
 /// `node` is null or a node.
 pub unsafe fn copy<T>(node: *mut T) -> *mut T {
-    // SAFETY: the caller's promise.
+    // SAFETY: `node` is null or a valid node, and `copyObjectImpl` accepts both.
     unsafe { pg_sys::copyObjectImpl(node.cast()).cast() }
 }
 
-/// The node as `T` if it has the tag.
+/// Casts a node to `T` if it has the tag.
 ///
 /// # Safety
 /// `node` is null or a node, and `T` is the struct that `tag` names.
 pub unsafe fn cast<T, N>(node: *mut N, tag: pg_sys::NodeTag) -> Option<*mut T> {
-    // SAFETY: the caller's promise.
+    // SAFETY: a non-null `node` is valid, and therefore begins with its tag.
     unsafe { (!node.is_null() && is_a(node.cast(), tag)).then_some(node.cast()) }
 }
 
-/// Members of a list of pointers.
+/// Returns the elements of a pointer list.
 ///
 /// # Safety
 /// `list` is null or a list of pointers to `T`.
 pub unsafe fn members<T>(list: *mut pg_sys::List) -> Vec<*mut T> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `list` is NIL or a list of pointers to `T`.
     unsafe { PgList::<T>::from_pg(list).iter_ptr().collect() }
 }
 
-/// A list of pointers.
+/// Builds a pointer list.
 pub fn list<T>(items: impl IntoIterator<Item = *mut T>) -> *mut pg_sys::List {
     let mut out = PgList::<T>::new();
     for item in items {
@@ -53,39 +53,39 @@ pub fn list<T>(items: impl IntoIterator<Item = *mut T>) -> *mut pg_sys::List {
     out.into_pg()
 }
 
-/// A list of integers.
+/// Builds an integer list.
 pub fn int_list(items: impl IntoIterator<Item = i32>) -> *mut pg_sys::List {
-    // SAFETY: starts with NIL and appends.
+    // SAFETY: the list starts as NIL and receives elements of only one kind.
     items.into_iter().fold(std::ptr::null_mut(), |list, item| unsafe { pg_sys::lappend_int(list, item) })
 }
 
-/// A list of OIDs.
+/// Builds an OID list.
 pub fn oid_list(items: impl IntoIterator<Item = pg_sys::Oid>) -> *mut pg_sys::List {
-    // SAFETY: starts with NIL and appends.
+    // SAFETY: the list starts as NIL and receives elements of only one kind.
     items.into_iter().fold(std::ptr::null_mut(), |list, item| unsafe { pg_sys::lappend_oid(list, item) })
 }
 
-/// Members of a list of OIDs.
+/// Returns the elements of an OID list.
 ///
 /// # Safety
 /// `list` is null or a list of OIDs.
 pub unsafe fn oids(list: *mut pg_sys::List) -> Vec<pg_sys::Oid> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `list` is NIL or an OID list.
     unsafe { PgList::<pg_sys::Oid>::from_pg(list).iter_oid().collect() }
 }
 
-/// Members of a list of integers.
+/// Returns the elements of an integer list.
 ///
 /// # Safety
 /// `list` is null or a list of integers.
 pub unsafe fn integers(list: *mut pg_sys::List) -> Vec<i32> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `list` is NIL or an integer list.
     unsafe { PgList::<i32>::from_pg(list).iter_int().collect() }
 }
 
-/// The node that stands for a range table entry in a join tree.
+/// Builds a join tree reference to a range table entry.
 pub fn table_ref(index: i32) -> *mut pg_sys::RangeTblRef {
-    // SAFETY: a fresh node of its tag's type.
+    // SAFETY: the tag matches the type of the new node.
     unsafe {
         let out: *mut pg_sys::RangeTblRef = make(pg_sys::NodeTag::T_RangeTblRef);
         (*out).rtindex = index;
@@ -93,7 +93,7 @@ pub fn table_ref(index: i32) -> *mut pg_sys::RangeTblRef {
     }
 }
 
-/// A call of a built-in function that uses no collation.
+/// Builds a call of a built-in function that uses no collation.
 ///
 /// # Safety
 /// The arguments and the result have the types that the function declares.
@@ -110,29 +110,29 @@ pub unsafe fn call(function: u32, result: pg_sys::Oid, arguments: &[*mut pg_sys:
 pub enum Step {
     Into,
     Past,
-    /// It ends.
+    /// Stop the walk.
     Found,
 }
 
-/// Visits an expression, a list, a join tree or a query from the top, each node with the number of queries around it;
-/// whether the visitor found what it looks for. Takes no more stack for a deep tree than for a flat one.
+/// Visits a tree in preorder, passing each node and the number of queries that enclose it. Returns true if the visitor
+/// returns [`Step::Found`]. The walk is iterative, so its stack use does not depend on the depth of the tree.
 ///
 /// # Safety
-/// `root` is null or such a node.
+/// `root` is null or a valid expression, list, join tree or query.
 pub unsafe fn walk(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys::Node, u32) -> Step) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: `root` is null or a valid expression, list, join tree or query.
     unsafe { walk_levels(root, &mut |found, queries, _| visit(found, queries)) }
 }
 
-/// Levels of expressions that are rewritten. For deeper ones that takes more stack than PostgreSQL needs to run them.
+/// The maximum depth of a tree that is rewritten. Rewriting needs more stack than PostgreSQL needs to run the query.
 const LEVELS_MAX: u32 = 200;
 
 /// Whether a tree has too many levels to be rewritten.
 ///
 /// # Safety
-/// As for [`walk`].
+/// `root` is null or a valid expression, list, join tree or query.
 pub unsafe fn is_deep(root: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: `root` is null or a valid expression, list, join tree or query.
     unsafe { walk_levels(root, &mut |_, _, level| if level > LEVELS_MAX { Step::Found } else { Step::Into }) }
 }
 
@@ -149,7 +149,7 @@ unsafe fn walk_levels(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys
         }
         let mut below = Vec::<*mut pg_sys::Node>::new();
         let context = (&raw mut below).cast();
-        // SAFETY: the tag is checked before the cast; the context is the vector of `add`.
+        // SAFETY: the tag is checked before the cast, and `context` points to the vector that `add` expects.
         let queries = unsafe {
             match cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) {
                 Some(query) => {
@@ -174,22 +174,22 @@ unsafe extern "C-unwind" fn add(found: *mut pg_sys::Node, context: *mut c_void) 
     false
 }
 
-/// The relations that a statement names which was parsed and not analysed, names of WITH queries among them.
+/// Returns the relation names in a raw parse tree, including references to WITH queries.
 ///
 /// # Safety
-/// `root` is null or a node of the parser.
+/// `root` is null or a valid raw parse tree.
 pub unsafe fn range_vars(root: *mut pg_sys::Node) -> Vec<*mut pg_sys::RangeVar> {
-    // SAFETY: the caller's promise.
+    // SAFETY: `root` is null or a valid raw parse tree.
     unsafe { parsed(root, pg_sys::NodeTag::T_RangeVar) }
 }
 
-/// All nodes of a kind in what was parsed and not analysed.
+/// Returns all nodes with a tag in a raw parse tree.
 ///
 /// # Safety
-/// `root` is null or a node of the parser, and `T` is the struct that `tag` names.
+/// `root` is null or a valid raw parse tree, and `T` is the struct that `tag` names.
 pub unsafe fn parsed<T>(root: *mut pg_sys::Node, tag: pg_sys::NodeTag) -> Vec<*mut T> {
     let mut found = Found { tag, nodes: Vec::new() };
-    // SAFETY: the caller's promise.
+    // SAFETY: `root` is null or a valid raw parse tree, and `found` outlives the walk.
     unsafe { collect_parsed(root, (&raw mut found).cast()) };
     found.nodes.into_iter().map(<*mut pg_sys::Node>::cast).collect()
 }
@@ -201,7 +201,7 @@ struct Found {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn collect_parsed(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
-    // SAFETY: the context is the one of `parsed`.
+    // SAFETY: `context` points to the `Found` that `parsed` owns.
     unsafe {
         if node.is_null() {
             return false;
@@ -214,9 +214,9 @@ unsafe extern "C-unwind" fn collect_parsed(node: *mut pg_sys::Node, context: *mu
     }
 }
 
-/// A palloc'd C string.
+/// Copies a string to a palloc'd C string.
 pub fn c_string(text: &str) -> *mut c_char {
     let text = CString::new(text).expect("names and SQL text have no NUL");
-    // SAFETY: a valid C string.
+    // SAFETY: `text` is NUL-terminated and outlives the call.
     unsafe { pg_sys::pstrdup(text.as_ptr()) }
 }

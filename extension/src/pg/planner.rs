@@ -1,9 +1,9 @@
-//! PostgreSQL's planner, behind the hooks that came before ours.
+//! Calls PostgreSQL's planner through any previously installed hook.
 
 use pgrx::pg_sys;
 
 unsafe extern "C-unwind" {
-    /// `optimizer/planner.h`, without the guard of the generated binding: errors only pass through here.
+    /// Declared without pgrx's guard, so that errors pass through unchanged (`optimizer/planner.h`).
     fn standard_planner(
         query: *mut pg_sys::Query,
         text: *const std::ffi::c_char,
@@ -40,6 +40,6 @@ pub unsafe fn call_next(
 
 /// Makes this session plan its prepared statements again.
 pub fn forget_plans() {
-    // SAFETY: marks saved plans, and cannot fail.
+    // SAFETY: the function only marks cached plans as invalid, and cannot fail.
     unsafe { pg_sys::ResetPlanCache() };
 }

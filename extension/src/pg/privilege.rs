@@ -1,8 +1,8 @@
-//! Runs a piece of code with other privileges than the session user's, and always switches back.
+//! Checks privileges, and runs code temporarily as a different user.
 
 use pgrx::pg_sys;
 
-/// Restores the user and security context when it goes out of scope, also by unwinding.
+/// Restores the user and the security context when dropped, including during unwinding.
 struct Restore {
     user: pg_sys::Oid,
     context: i32,
@@ -48,13 +48,13 @@ pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
 
 /// The user whose privileges apply now.
 pub fn current_user() -> pg_sys::Oid {
-    // SAFETY: reads process-local state.
+    // SAFETY: the function only reads process-local state.
     unsafe { pg_sys::GetUserId() }
 }
 
-/// Whether `user` owns a relation, also by way of a role or as a superuser.
+/// Whether `user` owns a relation, directly or through a role, or is a superuser.
 pub fn owns_relation(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
-    // SAFETY: a look-up in the catalogue; a relation that is gone is an error there.
+    // SAFETY: the lookup accepts any OID, and raises an error if the relation does not exist.
     unsafe { pg_sys::object_ownercheck(pg_sys::RelationRelationId, relation, user) }
 }
 
@@ -64,7 +64,8 @@ pub fn is_ordinary_member(user: pg_sys::Oid, role: pg_sys::Oid) -> bool {
     unsafe { pg_sys::has_privs_of_role(user, role) && !pg_sys::superuser_arg(user) }
 }
 
-/// Whether the ACL of a relation, or that of each of `columns`, gives `user` a privilege. Predefined roles imply nothing here.
+/// Whether the ACL of a relation, or that of each of `columns`, gives `user` a privilege. Predefined roles imply
+/// nothing here.
 pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, privilege: u32) -> bool {
     let (cache, mode) = (pg_sys::SysCacheIdentifier::RELOID as i32, pg_sys::AclMode::from(privilege));
     // SAFETY: the pg_class tuple stays pinned until its ACL has been evaluated.
@@ -90,18 +91,18 @@ pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, pri
     }
 }
 
-/// Whether the current user may call what is for administrators.
+/// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
 pub fn administers() -> bool {
-    // SAFETY: look-ups in the catalogue; a role that is missing gives InvalidOid.
+    // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.
     unsafe {
         let role = pg_sys::get_role_oid(c"coldfront_admin".as_ptr(), true);
         pg_sys::superuser() || role != pg_sys::InvalidOid && pg_sys::has_privs_of_role(current_user(), role)
     }
 }
 
-/// Raises where the current user owns neither a relation nor its schema, as DROP TABLE does.
+/// Raises an error unless the current user owns a relation or its schema, as DROP TABLE does.
 pub fn require_owner(relation: pg_sys::Oid) {
-    // SAFETY: look-ups in the catalogue; the name is palloc'd.
+    // SAFETY: the lookups run inside a transaction, and the name is a palloc'd C string.
     unsafe {
         let schema = pg_sys::get_rel_namespace(relation);
         if !owns_relation(relation, current_user())
@@ -113,9 +114,9 @@ pub fn require_owner(relation: pg_sys::Oid) {
     }
 }
 
-/// Raises where the current user lacks a privilege on a view.
+/// Raises an error if the current user lacks a privilege on a view.
 pub fn require(view: pg_sys::Oid, privilege: u32) {
-    // SAFETY: look-ups in the catalogue; the name is palloc'd.
+    // SAFETY: the lookups run inside a transaction, and the name is a palloc'd C string.
     unsafe {
         let answer = pg_sys::pg_class_aclcheck(view, current_user(), pg_sys::AclMode::from(privilege));
         if answer != pg_sys::AclResult::ACLCHECK_OK {

@@ -1,5 +1,5 @@
-//! A connection from this backend to a PostgreSQL server, by the client library that logical replication brings along. It
-//! waits on the backend's latch, so that a wait can be cancelled.
+//! A client connection from this backend to a PostgreSQL server, through `libpqwalreceiver`. It waits on the backend's
+//! latch, so waits can be canceled.
 
 use std::{
     ffi::{CString, c_char},
@@ -11,7 +11,7 @@ use pgrx::{FromDatum, PgMemoryContexts, PgTryBuilder, pg_sys};
 
 use super::{catalog, compat};
 
-/// The first three characters of SQLSTATE 57P01 and its kin, packed as `MAKE_SQLSTATE` does.
+/// The SQLSTATE prefix 57P, packed as `MAKE_SQLSTATE` does.
 const SESSION_ENDED: i32 = (b'5' - b'0') as i32 | ((b'7' - b'0') as i32) << 6 | ((b'P' - b'0') as i32) << 12;
 
 /// A session on a server.
@@ -19,11 +19,11 @@ pub struct Remote {
     connection: *mut pg_sys::WalReceiverConn,
 }
 
-/// What a server, or the way to it, said.
+/// An error from the server or the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub message: String,
-    /// Whether the connection is of no use any more.
+    /// The connection can no longer be used.
     pub is_connection_lost: bool,
 }
 
@@ -34,11 +34,11 @@ impl Failure {
 }
 
 impl Remote {
-    /// Connects as libpq does, with every option that its connection strings have. Other words in `name` than in the string are
-    /// a default for `application_name`.
+    /// Connects with a libpq connection string. `name` is the default for `application_name`.
     pub fn connect(dsn: &str, name: &str) -> Result<Self, Failure> {
         let (dsn, name) = (c_string(dsn), c_string(name));
-        // SAFETY: valid C strings and out-pointer. The connection outlives the transaction, and so does what it is allocated in.
+        // SAFETY: the strings and the output pointer are valid. The connection outlives the transaction, so it is
+        // allocated in TopMemoryContext.
         let (connection, error) = unsafe {
             if pg_sys::WalReceiverFunctions.is_null() {
                 pg_sys::load_file(c"libpqwalreceiver".as_ptr(), false);
@@ -55,14 +55,14 @@ impl Remote {
         Ok(Self { connection })
     }
 
-    /// Runs a statement without a result while a transaction ends, where an ERROR must not get through.
+    /// Runs a command during commit or abort, when no ERROR may be raised.
     pub fn command_at_end(&mut self, sql: &str) -> Result<(), Failure> {
         PgTryBuilder::new(AssertUnwindSafe(|| self.run(sql, 0).map(drop)))
-            .catch_others(|_| Err(Failure::of("an error came between")))
+            .catch_others(|_| Err(Failure::of("the command was interrupted by an error")))
             .execute()
     }
 
-    /// Runs a query of so many columns, and returns them as text.
+    /// Runs a query with the given number of columns, and returns its rows as text.
     pub fn rows(&mut self, sql: &str, columns: usize) -> Result<Vec<Vec<Option<String>>>, Failure> {
         self.run(sql, columns)
     }
@@ -70,15 +70,15 @@ impl Remote {
     fn run(&mut self, sql: &str, columns: usize) -> Result<Vec<Vec<Option<String>>>, Failure> {
         let sql = c_string(sql);
         let types = vec![pg_sys::TEXTOID; columns];
-        // SAFETY: the connection is open, the types are as many as said; the result is read before it is cleared. The boundary
-        // turns an ERROR, as of a cancel, into an unwinding panic.
+        // SAFETY: the connection is open, `types` has `columns` elements, and the result is read before it is freed.
+        // The FFI boundary turns an ERROR, such as a cancellation, into a panic.
         unsafe {
             let Some(exec) = (*pg_sys::WalReceiverFunctions).walrcv_exec else { return Ok(Vec::new()) };
             let types = if columns == 0 { null() } else { types.as_ptr() };
             let result =
                 pg_sys::ffi::pg_guard_ffi_boundary(|| exec(self.connection, sql.as_ptr(), columns as i32, types));
             let outcome = match (*result).status {
-                // Only a server gives a SQLSTATE; 57P is what it says when it ends a session.
+                // A connection failure has no SQLSTATE, and a server that ends the session reports 57Pxx.
                 pg_sys::WalRcvExecStatus::WALRCV_ERROR => Err(Failure {
                     is_connection_lost: (*result).sqlstate == 0 || (*result).sqlstate & 0x3_ffff == SESSION_ENDED,
                     ..Failure::of(&catalog::text((*result).err))
@@ -96,10 +96,10 @@ impl Remote {
 }
 
 /// # Safety
-/// A result with rows of that many columns of type text.
+/// `result` has a tuple store with `columns` columns of type text.
 unsafe fn read(result: *mut pg_sys::WalRcvExecResult, columns: usize) -> Vec<Vec<Option<String>>> {
     let mut rows = Vec::new();
-    // SAFETY: the caller's promise; the slot is dropped before the result is.
+    // SAFETY: the tuple store has `columns` text columns, and the slot is dropped before the result is freed.
     unsafe {
         let slot = pg_sys::MakeSingleTupleTableSlot((*result).tupledesc, &raw const pg_sys::TTSOpsMinimalTuple);
         while pg_sys::tuplestore_gettupleslot((*result).tuplestore, true, false, slot) {
@@ -114,7 +114,7 @@ unsafe fn read(result: *mut pg_sys::WalRcvExecResult, columns: usize) -> Vec<Vec
 
 impl Drop for Remote {
     fn drop(&mut self) {
-        // SAFETY: the connection is open and not used again; closing it waits for nobody.
+        // SAFETY: the connection is open and is not used again. Closing it does not block.
         unsafe {
             if let Some(disconnect) = (*pg_sys::WalReceiverFunctions).walrcv_disconnect {
                 disconnect(self.connection);
@@ -123,7 +123,7 @@ impl Drop for Remote {
     }
 }
 
-/// PostgreSQL's texts have no NUL; what comes behind one is no part of a statement.
+/// Converts to a C string, truncating at the first NUL, which PostgreSQL text cannot contain.
 fn c_string(text: &str) -> CString {
     CString::new(text.split('\0').next().unwrap_or_default()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Reads a value of the extension's own tables by its key, without SQL.
+//! Looks up a value by key in one of the extension's tables, without SQL.
 
 use pgrx::{FromDatum, IntoDatum, pg_sys};
 
@@ -9,9 +9,9 @@ pub struct Lookup<'a> {
     pub relation: pg_sys::Oid,
     /// An index of the relation on the columns of the keys.
     pub index: pg_sys::Oid,
-    /// Numbers of text columns, and what stands there.
+    /// The attribute number and the value of each key column, which must have type text.
     pub keys: &'a [(i16, &'a str)],
-    /// Number of the text column that is wanted.
+    /// The attribute number of the text column to return.
     pub column: i16,
 }
 
@@ -21,9 +21,10 @@ pub struct Found {
 }
 
 impl Lookup<'_> {
-    /// The row as committed now, with what this transaction has changed.
+    /// Returns the latest committed row, including this transaction's changes.
     pub fn newest(&self) -> Option<Found> {
-        // SAFETY: the snapshot is registered while it is used. In parallel mode none can be taken, and nothing is written.
+        // SAFETY: the snapshot is registered while it is used. In parallel mode none can be taken, and nothing is
+        // written.
         unsafe {
             if pg_sys::IsInParallelMode() && pg_sys::ActiveSnapshotSet() {
                 return self.seen_by(pg_sys::GetActiveSnapshot());
@@ -35,12 +36,13 @@ impl Lookup<'_> {
         }
     }
 
-    /// The row as a snapshot sees it.
+    /// Returns the row that is visible to a snapshot.
     ///
     /// # Safety
     /// `snapshot` is a valid snapshot that stays registered or active.
     pub unsafe fn seen_by(&self, snapshot: pg_sys::Snapshot) -> Option<Found> {
-        // SAFETY: the caller's promise; the relation stays open while it is read; there is a scan key for each column.
+        // SAFETY: the snapshot is registered or active, the relation is open during the scan, and all scan keys are
+        // initialized.
         unsafe {
             let relation = pg_sys::table_open(self.relation, pg_sys::AccessShareLock as i32);
             let descriptor = (*relation).rd_att;
@@ -53,7 +55,7 @@ impl Lookup<'_> {
                     pg_sys::Oid::from(pg_sys::F_TEXTEQ),
                     value.into_datum().unwrap_or(pg_sys::Datum::null()),
                 );
-                // That of the index, which is in its order.
+                // The key must use the collation by which the index is ordered.
                 key.sk_collation = (*compat::attribute(descriptor, i32::from(*column) - 1)).attcollation;
             }
             let count = i32::try_from(keys.len()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Sequences.
+//! Access to sequences.
 
 use pgrx::pg_sys;
 
@@ -7,8 +7,9 @@ unsafe extern "C-unwind" {
     fn nextval_internal(sequence: pg_sys::Oid, check_permissions: bool) -> i64;
 }
 
-/// The next value of a sequence, whoever asks.
+/// Returns the next value of a sequence without checking privileges.
 pub fn next(sequence: pg_sys::Oid) -> i64 {
-    // SAFETY: raises for anything but a sequence; the boundary turns an ERROR into an unwinding panic.
+    // SAFETY: the function raises an ERROR for an OID that is not a sequence, and the FFI boundary turns it into a
+    // panic.
     unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| nextval_internal(sequence, false)) }
 }

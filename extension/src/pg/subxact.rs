@@ -17,8 +17,8 @@ pub fn attempt<T>(action: impl FnOnce() -> T) -> Option<T> {
     if !compat::may_begin_subtransaction() {
         return Some(action());
     }
-    // SAFETY: the subtransaction ends on both paths, and each restores the caller's memory context and resource owner, as an
-    // EXCEPTION block of PL/pgSQL does.
+    // SAFETY: the subtransaction ends on both paths, and each restores the caller's memory context and resource owner,
+    // as an EXCEPTION block of PL/pgSQL does.
     unsafe {
         let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
         pg_sys::BeginInternalSubTransaction(std::ptr::null());

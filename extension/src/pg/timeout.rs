@@ -1,4 +1,4 @@
-//! The server's own timer of statements, for a part of one.
+//! Applies the server's statement timer to a part of a statement.
 
 use std::{cell::Cell, ffi::c_int};
 
@@ -16,30 +16,30 @@ unsafe extern "C-unwind" {
 }
 
 thread_local! {
-    /// When the statement itself has to end, if the user limits it, while [`limit`] holds.
-    static OWN: Cell<Option<pg_sys::TimestampTz>> = const { Cell::new(None) };
+    /// The deadline from the user's `statement_timeout`, saved while [`limit`] is in effect.
+    static USER_DEADLINE: Cell<Option<pg_sys::TimestampTz>> = const { Cell::new(None) };
 }
 
-/// Cancels the statement as `statement_timeout` does if [`unlimit`] is not called within so many milliseconds.
-/// A limit of the user's that ends sooner stays. The end of the statement ends this one too.
+/// Cancels the statement as `statement_timeout` would, unless [`unlimit`] is called within `ms` milliseconds. An
+/// earlier user deadline still applies. The limit ends with the statement.
 pub fn limit(ms: i32) {
     // SAFETY: the functions of `timeout.c` may be called by a backend at any time, and the timeout is registered.
     unsafe {
-        let own = get_timeout_active(STATEMENT_TIMEOUT).then(|| get_timeout_finish_time(STATEMENT_TIMEOUT));
-        OWN.set(own);
+        let deadline = get_timeout_active(STATEMENT_TIMEOUT).then(|| get_timeout_finish_time(STATEMENT_TIMEOUT));
+        USER_DEADLINE.set(deadline);
         let end = pg_sys::GetCurrentTimestamp() + i64::from(ms) * 1_000;
-        if own.is_none_or(|own| end < own) {
+        if deadline.is_none_or(|deadline| end < deadline) {
             enable_timeout_after(STATEMENT_TIMEOUT, ms);
         }
     }
 }
 
-/// Lets the statement go on for as long as the user allows.
+/// Restores the user's statement timeout.
 pub fn unlimit() {
-    // SAFETY: as above.
+    // SAFETY: every backend registers STATEMENT_TIMEOUT, and may enable or disable it at any time.
     unsafe {
-        match OWN.take() {
-            Some(own) => enable_timeout_at(STATEMENT_TIMEOUT, own),
+        match USER_DEADLINE.take() {
+            Some(deadline) => enable_timeout_at(STATEMENT_TIMEOUT, deadline),
             None => disable_timeout(STATEMENT_TIMEOUT, false),
         }
     }

@@ -1,10 +1,10 @@
-//! Small facts about the running transaction and process.
+//! Wrappers for the state of the current transaction and process.
 
 use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
-/// Name of the database this backend is connected to.
+/// Returns the name of the current database.
 pub fn database_name() -> String {
     // SAFETY: MyDatabaseId is set in a connected backend; the result is palloc'd or null.
     unsafe {
@@ -13,68 +13,69 @@ pub fn database_name() -> String {
     }
 }
 
-/// Whether the transaction keeps one snapshot (REPEATABLE READ and above).
+/// Whether the isolation level is REPEATABLE READ or SERIALIZABLE.
 pub fn uses_transaction_snapshot() -> bool {
-    // SAFETY: a plain read of process-local state.
+    // SAFETY: only the backend's single thread accesses this variable.
     unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 }
 }
 
-/// Whether the transaction keeps one snapshot and has taken it.
+/// Whether a REPEATABLE READ or SERIALIZABLE transaction has taken its snapshot.
 pub fn has_its_snapshot() -> bool {
-    // SAFETY: a plain read of process-local state.
+    // SAFETY: only the backend's single thread accesses this variable.
     uses_transaction_snapshot() && unsafe { pg_sys::FirstSnapshotSet }
 }
 
-/// Whether this process may start engine work: a leader, in a transaction that is not aborted.
+/// Whether this process may use the engine: it is in a valid transaction and is not a parallel worker.
 pub fn may_work() -> bool {
-    // SAFETY: plain reads of process-local state.
+    // SAFETY: this only reads the transaction state of the current process.
     unsafe { pg_sys::IsTransactionState() && pg_sys::ParallelWorkerNumber < 0 }
 }
 
-/// Whether the server replays what another one writes.
+/// Whether the server is in recovery.
 pub fn is_on_standby() -> bool {
-    // SAFETY: reads the server's state.
+    // SAFETY: the process is attached to shared memory, which the function only reads.
     unsafe { pg_sys::RecoveryInProgress() }
 }
 
-/// Number of the transaction, which is not used again. Gives it one if it has none.
+/// Returns the 64-bit ID of the top-level transaction, assigning one if necessary.
 pub fn current_id() -> i64 {
-    // SAFETY: inside a transaction.
+    // SAFETY: a transaction is in progress.
     unsafe { pg_sys::GetTopFullTransactionId().value as i64 }
 }
 
-/// Runs `f`, which runs SQL, where PostgreSQL has no statement under way any more.
+/// Runs `f` with an active snapshot, so that it can run SQL outside a statement.
 pub fn with_snapshot<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: inside a transaction; an error ends that, and the snapshot with it.
+    // SAFETY: a transaction is in progress. If `f` raises an error, the abort pops the snapshot.
     unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
     let result = f();
-    // SAFETY: whatever `f` pushed is gone by then.
+    // SAFETY: `f` has popped any snapshots that it pushed, so ours is on top.
     unsafe { pg_sys::PopActiveSnapshot() };
     result
 }
 
-/// Lets snapshots that are taken from now on see what the last statement did.
+/// Makes the changes of the last command visible to new snapshots.
 pub fn see_last_command() {
-    // SAFETY: inside a transaction that may write.
+    // SAFETY: a transaction that may write is in progress.
     unsafe { pg_sys::CommandCounterIncrement() };
 }
 
-/// Present subtransaction.
+/// Returns the ID of the current subtransaction.
 pub fn current_subxact() -> u32 {
-    // SAFETY: reads the transaction state of this process.
+    // SAFETY: this only reads the transaction state of the current process.
     unsafe { pg_sys::GetCurrentSubTransactionId() }
 }
 
-/// Waits until everything that any transaction has written so far is on disk.
+/// Flushes all WAL that any transaction has inserted so far.
 pub fn flush_wal() {
-    // SAFETY: reads the server's state; the position was reached.
+    // SAFETY: the flush position is not beyond the end of the inserted WAL.
     unsafe {
         let (next, segment) = (pg_sys::GetXLogInsertRecPtr(), pg_sys::wal_segment_size as u64);
         pg_sys::XLogFlush(end_of_wal(next, segment));
     }
 }
 
-/// Where the last record ends if the next one begins at `next`: behind a page's header there is none yet.
+/// Returns the end of the last record, given the insert position. If that directly follows a page header, the record
+/// ended at the page boundary.
 fn end_of_wal(next: u64, segment: u64) -> u64 {
     let page = u64::from(pg_sys::XLOG_BLCKSZ);
     let header = match next % segment < page {
@@ -86,9 +87,9 @@ fn end_of_wal(next: u64, segment: u64) -> u64 {
     if next % page == header { next - header } else { next }
 }
 
-/// Makes the COMMIT wait for the disk whatever `synchronous_commit` says.
+/// Makes the commit wait for its WAL flush, regardless of `synchronous_commit`.
 pub fn force_sync_commit() {
-    // SAFETY: sets a flag of the transaction under way.
+    // SAFETY: the function only sets a flag for the current transaction.
     unsafe { pg_sys::ForceSyncCommit() };
 }
 
@@ -97,7 +98,8 @@ unsafe extern "C-unwind" {
     fn PreCommit_CheckForSerializationFailure();
 }
 
-/// Raises if the transaction is part of a dangerous structure; does nothing below SERIALIZABLE. May be repeated.
+/// At SERIALIZABLE, raises a serialization failure if the transaction is part of a dangerous structure. It may be
+/// called more than once.
 pub fn check_for_serialization_failure() {
     // SAFETY: called in a transaction that is about to commit; the boundary turns an ERROR into an unwinding panic.
     unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| PreCommit_CheckForSerializationFailure()) }

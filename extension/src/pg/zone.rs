@@ -1,32 +1,33 @@
-//! Time zones of PostgreSQL, for the engine.
+//! Exports PostgreSQL's time zone rules for the engine.
 
 use std::{cell::RefCell, ffi::CString};
 
 use coldfront_core::zone::Zone;
 use pgrx::pg_sys;
 
-/// Before PostgreSQL's first moment, which is in the year 4714 BC.
+/// A Unix time before PostgreSQL's earliest timestamp, which is in 4714 BC.
 const BEGINNING: i64 = -211_000_000_000;
-/// In the year 2500. Rules of zones are fixed from 2038 on, so that the last 400 years before have all that comes.
+/// A Unix time in the year 2500. Zone rules do not change after 2038, so the preceding 400 years repeat from then on.
 const END: i64 = 16_725_225_600;
 
 thread_local! {
-    /// The zone that was asked for last, by its address, as text.
+    /// The address and the serialized rules of the most recently used zone.
     static LAST: RefCell<(usize, String)> = RefCell::default();
 }
 
-/// Whether `AT TIME ZONE` takes a name for one zone, and not for an abbreviation whose meaning has changed.
+/// Whether `AT TIME ZONE` resolves a name to a zone or a fixed offset, rather than to an abbreviation whose meaning has
+/// changed over time.
 pub fn is_one(name: &str) -> bool {
     let Ok(name) = CString::new(name) else { return false };
     let (mut offset, mut zone) = (0, std::ptr::null_mut());
-    // SAFETY: a C string and places for the results; an unknown name is PostgreSQL's ERROR.
+    // SAFETY: the C string and the output pointers are valid. An unknown name raises an ERROR.
     let kind = unsafe { pg_sys::DecodeTimezoneName(name.as_ptr(), &raw mut offset, &raw mut zone) };
     kind as u32 != pg_sys::TZNAME_DYNTZ
 }
 
-/// A zone by its name, or that of the session, as the engine reads it.
+/// Serializes the rules of a named zone, or of the session's zone, for the engine.
 pub fn text(name: Option<&str>) -> String {
-    // SAFETY: a zone stays where it is as long as the process lives.
+    // SAFETY: PostgreSQL never frees or moves a time zone that it has loaded.
     let zone = unsafe {
         match name.and_then(|name| CString::new(name).ok()) {
             Some(name) => pg_sys::DecodeTimezoneNameToTz(name.as_ptr()),
@@ -35,7 +36,7 @@ pub fn text(name: Option<&str>) -> String {
     };
     LAST.with_borrow_mut(|(known, text)| {
         if *known != zone as usize {
-            // SAFETY: as above.
+            // SAFETY: PostgreSQL never frees or moves a time zone that it has loaded.
             *text = unsafe { read(zone) }.to_string();
             *known = zone as usize;
         }
@@ -44,19 +45,19 @@ pub fn text(name: Option<&str>) -> String {
 }
 
 unsafe fn read(zone: *const pg_sys::pg_tz) -> Zone {
-    let (mut first, mut changes, mut moment) = (None, Vec::new(), BEGINNING);
+    let (mut first, mut changes, mut time) = (None, Vec::new(), BEGINNING);
     loop {
         let (mut before, mut after, mut change) = (0, 0, 0);
-        let (mut is_summer, mut will_be) = (0, 0);
-        // SAFETY: the caller's zone, and places for the results.
+        let (mut was_dst, mut is_dst) = (0, 0);
+        // SAFETY: `zone` is a loaded time zone, and the other pointers refer to local variables.
         let found = unsafe {
             pg_sys::pg_next_dst_boundary(
-                &raw const moment,
+                &raw const time,
                 &raw mut before,
-                &raw mut is_summer,
+                &raw mut was_dst,
                 &raw mut change,
                 &raw mut after,
-                &raw mut will_be,
+                &raw mut is_dst,
                 zone,
             )
         };
@@ -68,6 +69,6 @@ unsafe fn read(zone: *const pg_sys::pg_tz) -> Zone {
             return Zone::new(first, changes, Some(END));
         }
         changes.push((change, after));
-        moment = change;
+        time = change;
     }
 }
