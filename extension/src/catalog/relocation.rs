@@ -33,7 +33,7 @@ pub fn may_need_relocation() -> bool {
 pub fn await_relocation() {
     // SAFETY: `creating_extension` and `MyDatabaseId` are process-local variables of a connected backend.
     let (is_updating, database) = unsafe { (pg_sys::creating_extension, pg_sys::MyDatabaseId) };
-    if CHECKED.get() || is_updating || !xact::may_work() || xact::is_on_standby() {
+    if CHECKED.get() || is_updating || !xact::can_use_engine() || xact::is_on_standby() {
         return;
     }
     let query = "SELECT coldfront._needs_relocation()";

@@ -101,14 +101,14 @@ fn vector_casts(type_oid: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
 ///
 /// # Safety
 /// `datum` is a valid value of the type.
-pub unsafe fn reals_of_vector(datum: pg_sys::Datum, type_oid: u32) -> Result<pg_sys::Datum> {
+pub unsafe fn vector_to_reals(datum: pg_sys::Datum, type_oid: u32) -> Result<pg_sys::Datum> {
     let (to_reals, _) = vector_casts(type_oid.into()).ok_or_else(missing_casts)?;
     // SAFETY: `datum` is a valid value of the cast's source type.
     Ok(unsafe { cast::call(to_reals, datum) })
 }
 
 /// Returns the function that casts `real[]` to a vector type.
-pub fn vector_of_reals(type_oid: u32) -> Result<pg_sys::Oid> {
+pub fn cast_to_vector(type_oid: u32) -> Result<pg_sys::Oid> {
     vector_casts(type_oid.into()).map(|(_, from_reals)| from_reals).ok_or_else(missing_casts)
 }
 

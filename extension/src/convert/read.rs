@@ -181,7 +181,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Float4Array => real_arrays(array),
         ColumnType::Vector { type_oid } => {
-            let from_reals = crate::convert::vector_of_reals(type_oid)?;
+            let from_reals = crate::convert::cast_to_vector(type_oid)?;
             // SAFETY: the function takes a real[].
             let vector = |reals| unsafe { cast::call(from_reals, reals) };
             real_arrays(array)

@@ -144,7 +144,7 @@ impl Column {
                 }
                 (Builder::Floats(c), ty) => {
                     let datum = match ty {
-                        ColumnType::Vector { type_oid } => crate::convert::reals_of_vector(datum, type_oid)?,
+                        ColumnType::Vector { type_oid } => crate::convert::vector_to_reals(datum, type_oid)?,
                         _ => datum,
                     };
                     let elements = io::real_elements(datum).ok_or_else(|| dimensions(name))?;

@@ -135,7 +135,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         is_block: false,
         has_snapshot: false,
     };
-    if !xact::may_work() || guard::is_suspended() {
+    if !xact::can_use_engine() || guard::is_suspended() {
         return plan;
     }
     // SAFETY: casts follow tag checks.

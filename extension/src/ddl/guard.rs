@@ -40,7 +40,7 @@ pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
 /// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
-    if xact::may_work() && !is_suspended() && !is_internal(argument) {
+    if xact::can_use_engine() && !is_suspended() && !is_internal(argument) {
         refuse_drop(relation);
         delta::refuse_drop(relation);
         delete_lifecycle(relation);

@@ -212,7 +212,7 @@ pub fn convert(pending: &Pending) {
         Spi::run_with_args(prepare, &[relation.into()])?;
         let sql = "SELECT coldfront._become_iceberg($1::pg_catalog.regclass, $2)";
         let run = || Spi::get_one_with_args::<Vec<String>>(sql, &[relation.into(), terms.into()]);
-        let remaining = match privilege::administers() {
+        let remaining = match privilege::is_administrator() {
             true => run(),
             false => guard::while_suspended(|| privilege::as_bootstrap_superuser(run)),
         }?;

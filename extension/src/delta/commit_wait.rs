@@ -50,7 +50,7 @@ fn wait(written: &[pg_sys::Oid]) {
                 );
                 return;
             }
-            if interrupts::is_dying() {
+            if interrupts::is_terminating() {
                 return;
             }
             interrupts::wait_for_drain(POLL_MS);

@@ -218,7 +218,7 @@ fn compute(call: &Call) -> Shippable<Expr> {
     match (&call.shape, &call.argument) {
         (Shape::Count, _) => Ok(Expr::computed(call.render("count", argument), ColumnType::Int8)),
         (Shape::SumToInt8, Some(input)) => {
-            Ok(Expr::computed(call.render("sum", &checked(input)), ColumnType::Int8).loose())
+            Ok(Expr::computed(call.render("sum", &checked(input)), ColumnType::Int8).needing_cast())
         }
         (Shape::SumToNumeric, Some(input)) => Ok(sum(call, input)),
         (Shape::Extreme(function), Some(input)) if functions::is_uniform(input) => {
@@ -250,7 +250,10 @@ fn mean(call: &Call, input: &Expr) -> Shippable<Expr> {
     }
     let is_uniform = functions::is_uniform(&sum);
     let pattern = "coldfront_quotient(CAST({} AS VARCHAR), CAST(nullif({}, 0) AS VARCHAR))";
-    let mean = Expr::exact_text(Template::format(pattern, &[&sum.firm().sql, &call.render("count", &input.sql)]), true);
+    let mean = Expr::exact_text(
+        Template::format(pattern, &[&sum.with_storage_type().sql, &call.render("count", &input.sql)]),
+        true,
+    );
     Ok(if is_uniform { mean } else { Expr { decimals: Decimals::Unknown, ..mean } })
 }
 
@@ -267,7 +270,7 @@ fn deviation(call: &Call, input: &Expr, function: &str) -> Shippable<Expr> {
         _ => return not_shippable(format!("{function} of numbers with more than {VARIANCE_PRECISION_MAX} digits")),
     };
     let sum = match input.ty {
-        ColumnType::Numeric { .. } => sum_as_text(call, &input.clone().firm().sql),
+        ColumnType::Numeric { .. } => sum_as_text(call, &input.clone().with_storage_type().sql),
         _ => sum_as_text(call, &hugeint(input)),
     };
     // The sample statistics of a single row are NULL.
@@ -319,8 +322,11 @@ fn sum(call: &Call, input: &Expr) -> Expr {
         ColumnType::Numeric { .. } => number::total(input),
         _ => ColumnType::Numeric { precision: 38, scale: 0 },
     };
-    let argument =
-        if matches!(input.ty, ColumnType::Numeric { .. }) { input.clone().firm().sql } else { checked(input) };
+    let argument = if matches!(input.ty, ColumnType::Numeric { .. }) {
+        input.clone().with_storage_type().sql
+    } else {
+        checked(input)
+    };
     Expr {
         decimals,
         needs_cast: !matches!(input.ty, ColumnType::Numeric { .. }),

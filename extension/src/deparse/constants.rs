@@ -66,7 +66,7 @@ impl Statement {
             return not_shippable(format!("a run-time value of type {}", type_name(type_oid)));
         };
         let n = self.run_time_value(expression)?;
-        Ok(Expr { origin: Origin::Value(n), ..Expr::computed(Template(vec![Piece::Value(n, ty)]), ty).loose() })
+        Ok(Expr { origin: Origin::Value(n), ..Expr::computed(Template(vec![Piece::Value(n, ty)]), ty).needing_cast() })
     }
 
     /// Registers an expression that the scan evaluates when it starts, and returns its number.
@@ -129,7 +129,7 @@ impl Statement {
                 return not_shippable(format!("a constant of type {}", type_name(type_oid)));
             };
             let origin = Origin::Constant(io::output((*constant).constvalue, type_oid), (*constant).constvalue);
-            Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).loose() })
+            Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).needing_cast() })
         }
     }
 }

@@ -32,7 +32,7 @@ impl TimeZone {
     /// Resolves the argument of AT TIME ZONE, which must be a constant zone name.
     fn named(name: &Expr) -> Shippable<Self> {
         match &name.origin {
-            Origin::Constant(name, _) if zone::is_one(name) => Ok(Self::Zone(name.clone())),
+            Origin::Constant(name, _) if zone::is_unambiguous(name) => Ok(Self::Zone(name.clone())),
             _ => not_shippable("a time zone that is not a constant zone name"),
         }
     }
@@ -254,7 +254,7 @@ fn extract(field: &Expr, of: &Expr) -> Shippable<Expr> {
     let number = |pattern: &str| {
         let arguments = vec![&of.sql; pattern.matches("{}").count()];
         let ty = ColumnType::Numeric { precision: 10, scale: 0 };
-        Ok(Expr::computed(Template::format(pattern, &arguments), ty).loose())
+        Ok(Expr::computed(Template::format(pattern, &arguments), ty).needing_cast())
     };
     let has_time = of.ty == ColumnType::Timestamp;
     match field.as_str() {

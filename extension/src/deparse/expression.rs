@@ -69,7 +69,7 @@ impl Expr {
         Self::computed(sql, ColumnType::Bool)
     }
 
-    pub fn loose(self) -> Self {
+    pub fn needing_cast(self) -> Self {
         Self { needs_cast: true, ..self }
     }
 
@@ -95,7 +95,7 @@ impl Expr {
     }
 
     /// Casts the value to its storage type if necessary.
-    pub fn firm(self) -> Self {
+    pub fn with_storage_type(self) -> Self {
         if !self.needs_cast {
             return self;
         }

@@ -211,19 +211,29 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
     Ok(match kind {
         Arithmetic::Int4(operator) => {
             let origin = if is_shift(operator, &left, &right) { Origin::Shifted } else { Origin::Computed };
-            Expr { origin, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ColumnType::Int4) }
+            Expr {
+                origin,
+                ..Expr::computed(
+                    binary(operator, &left.with_storage_type(), &right.with_storage_type()),
+                    ColumnType::Int4,
+                )
+            }
         }
         Arithmetic::Int8(operator) => Expr::computed(binary(operator, &bigint(left), &bigint(right)), ColumnType::Int8),
         Arithmetic::Sum(operator) => number::sum(left, operator, right),
         Arithmetic::Product => number::product(left, right)?,
         Arithmetic::Quotient => quotient::by_constant(left, &right)?,
-        Arithmetic::Days(operator) => Expr::computed(binary(operator, &left, &right.firm()), ColumnType::Date),
-        Arithmetic::DateDifference => Expr::computed(binary("-", &left, &right), ColumnType::Int4).loose(),
+        Arithmetic::Days(operator) => {
+            Expr::computed(binary(operator, &left, &right.with_storage_type()), ColumnType::Date)
+        }
+        Arithmetic::DateDifference => Expr::computed(binary("-", &left, &right), ColumnType::Int4).needing_cast(),
         Arithmetic::IntegerDivision(operator, ty) => match right.origin {
             // Division by 0 or -1 could fail for a row that PostgreSQL would have skipped.
-            Origin::Constant(_, by) if !matches!(by.value() as i32, 0 | -1) => {
-                Expr { ty, ..Expr::computed(binary(operator, &left.firm(), &right.firm()), ty).loose() }
-            }
+            Origin::Constant(_, by) if !matches!(by.value() as i32, 0 | -1) => Expr {
+                ty,
+                ..Expr::computed(binary(operator, &left.with_storage_type(), &right.with_storage_type()), ty)
+                    .needing_cast()
+            },
             _ => not_shippable("integer division by 0, -1 or a non-constant value")?,
         },
         Arithmetic::Concat => Expr::computed(binary("||", &left, &right), ColumnType::Text),
@@ -244,7 +254,8 @@ fn is_shift(operator: &str, column: &Expr, constant: &Expr) -> bool {
 
 /// Casts an integer to `bigint`.
 fn bigint(integer: Expr) -> Expr {
-    Expr { ty: ColumnType::Int8, needs_cast: integer.needs_cast || integer.ty != ColumnType::Int8, ..integer }.firm()
+    Expr { ty: ColumnType::Int8, needs_cast: integer.needs_cast || integer.ty != ColumnType::Int8, ..integer }
+        .with_storage_type()
 }
 
 /// Whether the engine and PostgreSQL agree on equality for a type, so that the engine can group by it.

@@ -106,7 +106,7 @@ impl Statement {
                 sql.append(self.expression(argument, at)?.sql);
             }
             sql.push(")");
-            Ok(Expr::computed(sql, ColumnType::Int4).loose())
+            Ok(Expr::computed(sql, ColumnType::Int4).needing_cast())
         }
     }
 

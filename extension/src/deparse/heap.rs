@@ -22,7 +22,7 @@ use crate::{
 
 /// Heap tables up to this total size (1 MiB) are sent without comparing plan costs. All their rows are sent, regardless
 /// of the query's predicates.
-pub const PAGES_OF_FEW: u32 = 128;
+pub const SMALL_HEAP_PAGES: u32 = 128;
 /// The maximum total size (64 MiB), which applies if PostgreSQL's own plan would be slower.
 pub const PAGES_MAX: u32 = 8192;
 

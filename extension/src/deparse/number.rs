@@ -75,7 +75,7 @@ pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
         let ((lw, ls), (rw, rs)) = (digits(left), digits(right));
         ((lw - ls).max(rw - rs) + ls.max(rs) + 1, lw.max(rw), ls.max(rs))
     };
-    let (mut left, right) = (left.firm(), right.firm());
+    let (mut left, right) = (left.with_storage_type(), right.with_storage_type());
     let (needed, longest, _) = width(&left, &right);
     if needed > SHORT && longest <= SHORT {
         left = widened_on_retry(left);
@@ -88,7 +88,7 @@ pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
 }
 
 pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
-    let (mut left, right) = (left.firm(), right.firm());
+    let (mut left, right) = (left.with_storage_type(), right.with_storage_type());
     let ((lw, ls), (rw, rs)) = (digits(&left), digits(&right));
     let scale = ls + rs;
     if scale > LONG {
@@ -126,10 +126,10 @@ pub fn as_text(number: &Expr) -> Option<Template> {
     match (&number.decimals, number.ty) {
         (Decimals::Written { text, .. }, _) => Some(text.clone()),
         (Decimals::Fixed, ColumnType::Numeric { .. }) => {
-            Some(Template::format("CAST({} AS VARCHAR)", &[&number.clone().firm().sql]))
+            Some(Template::format("CAST({} AS VARCHAR)", &[&number.clone().with_storage_type().sql]))
         }
         (Decimals::ByRow(decimals), ColumnType::Numeric { scale: 1.., .. }) => {
-            let text = Template::format("CAST({} AS VARCHAR)", &[&number.clone().firm().sql]);
+            let text = Template::format("CAST({} AS VARCHAR)", &[&number.clone().with_storage_type().sql]);
             let more = Template::format(&format!("({{}} - {})", scale(number.ty)), &[decimals]);
             // A trailing decimal point is removed too.
             let pattern = "CASE WHEN {} >= 0 THEN {} || repeat('0', {}) ELSE rtrim(left({}, {}), '.') END";
@@ -145,7 +145,7 @@ pub fn order_key(number: &Expr) -> Shippable<Template> {
         (_, Origin::Null, _) => Ok(Template::text("NULL")),
         (Decimals::Written { text, .. }, ..) => Ok(Template::format("coldfront_order({})", &[text])),
         (.., ColumnType::Numeric { .. }) => {
-            Ok(Template::format("coldfront_order(CAST({} AS VARCHAR))", &[&number.clone().firm().sql]))
+            Ok(Template::format("coldfront_order(CAST({} AS VARCHAR))", &[&number.clone().with_storage_type().sql]))
         }
         _ => not_shippable("a comparison of a quotient with a type other than numeric"),
     }
@@ -225,7 +225,7 @@ pub fn total(number: &Expr) -> ColumnType {
 
 /// Deparses `round(number, decimals)`. PostgreSQL and the engine both round ties away from zero.
 pub fn rounded(number: &Expr, decimals: &Expr) -> Shippable<Expr> {
-    let number = number.clone().firm();
+    let number = number.clone().with_storage_type();
     let (precision, scale) = digits(&number);
     let Origin::Constant(_, value) = decimals.origin else {
         return not_shippable("round with a scale that is not constant");

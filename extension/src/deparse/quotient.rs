@@ -128,7 +128,7 @@ pub fn in_case(dividend: &Expr, divisor: &Expr) -> Shippable<Expr> {
 
 /// Deparses a division by a constant, if the engine's decimals can hold PostgreSQL's result.
 pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shippable<Expr> {
-    let (dividend, Origin::Constant(text, _)) = (dividend.firm(), &divisor.origin) else {
+    let (dividend, Origin::Constant(text, _)) = (dividend.with_storage_type(), &divisor.origin) else {
         return not_shippable("numeric division by a non-constant value");
     };
     let (ColumnType::Numeric { precision, scale }, Decimals::Fixed) = (dividend.ty, &dividend.decimals) else {

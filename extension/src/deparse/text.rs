@@ -12,7 +12,7 @@ use crate::pg::{collation, node};
 
 /// Deparses `upper` and `lower`.
 pub fn convert_case(text: &Expr, case: Case, collation_oid: pg_sys::Oid) -> Shippable<Expr> {
-    let Some([unchanged, changed]) = collation::letter_exceptions(collation_oid, case) else {
+    let Some([unchanged, changed]) = collation::case_exceptions(collation_oid, case) else {
         return not_shippable("a collation with unsupported case conversion rules");
     };
     let function = match case {

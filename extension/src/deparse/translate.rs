@@ -258,7 +258,7 @@ impl Statement {
         unsafe {
             let mut values = Vec::new();
             for argument in node::members::<pg_sys::Node>((*extreme).args) {
-                values.push(self.expression(argument, at)?.firm());
+                values.push(self.expression(argument, at)?.with_storage_type());
             }
             let ty = values[0].ty;
             let is_alike = values.iter().all(|value| value.ty == ty && functions::is_uniform(value));
@@ -323,12 +323,12 @@ fn one_of(
             return not_shippable("CASE or COALESCE results of different types");
         }
         let values: Vec<Template> = results.into_iter().map(|result| result.sql).collect();
-        return Ok(Expr::computed(text(&values), ty).loose());
+        return Ok(Expr::computed(text(&values), ty).needing_cast());
     }
     if results.iter().any(|result| matches!(result.decimals, Decimals::Written { .. })) {
         return one_as_text(&results, text);
     }
-    let results = number::aligned(results.into_iter().map(Expr::firm).collect());
+    let results = number::aligned(results.into_iter().map(Expr::with_storage_type).collect());
     let (ty, is_uniform) = number::common(&results);
     let values: Vec<Template> = results.iter().map(|result| result.sql.clone()).collect();
     let scales: Option<Vec<Template>> = results.iter().map(number::decimals).collect();

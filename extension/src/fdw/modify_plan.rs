@@ -91,7 +91,7 @@ pub unsafe extern "C-unwind" fn plan(
         });
         pg_sys::RelationClose(relation);
         let lock_late = match kind {
-            ModifyKind::Insert => tier::is_for_some_rows((*root).parse),
+            ModifyKind::Insert => tier::is_routed_insert((*root).parse),
             ModifyKind::Update | ModifyKind::Delete => tier::is_part((*root).parse),
         };
         let plan = ModifyPlan {

@@ -39,7 +39,7 @@ pub fn is_bytewise(collation: pg_sys::Oid) -> bool {
 
 /// Returns the [`case_mapping::Exceptions`] of `upper` or `lower` under a collation, or `None` if the conversion is not
 /// character by character. They are found by converting all characters once per session.
-pub fn letter_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
+pub fn case_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
     let key = (collation.to_u32(), case == Case::Upper);
     if let Some(known) = CASE_EXCEPTIONS.with_borrow(|cache| cache.get(&key).cloned()) {
         return known;
@@ -50,7 +50,7 @@ pub fn letter_exceptions(collation: pg_sys::Oid, case: Case) -> Changes {
         }
         Case::Upper => None,
         // Some collations reveal their multi-character mappings only in upper case.
-        Case::Lower => letter_exceptions(collation, Case::Upper).and_then(|_| find_exceptions(collation, case)),
+        Case::Lower => case_exceptions(collation, Case::Upper).and_then(|_| find_exceptions(collation, case)),
     };
     CASE_EXCEPTIONS.with_borrow_mut(|cache| cache.insert(key, answer.clone()));
     answer

@@ -247,7 +247,7 @@ pub unsafe fn forget_groups(query: *mut pg_sys::Query) {
 }
 
 /// Whether a MERGE query has the fields that the functions below use (PostgreSQL 17 and later).
-pub const KNOWS_MERGE: bool = cfg!(not(feature = "pg16"));
+pub const SUPPORTS_MERGE: bool = cfg!(not(feature = "pg16"));
 
 /// Which sides of a MERGE have a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -104,7 +104,7 @@ pub fn take_cancel() -> bool {
 }
 
 /// Whether the session has been asked to terminate.
-pub fn is_dying() -> bool {
+pub fn is_terminating() -> bool {
     // SAFETY: the flags are process-local integers, which signal handlers set atomically.
     unsafe { pg_sys::ProcDiePending != 0 }
 }

@@ -92,7 +92,7 @@ pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, pri
 }
 
 /// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
-pub fn administers() -> bool {
+pub fn is_administrator() -> bool {
     // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.
     unsafe {
         let role = pg_sys::get_role_oid(c"coldfront_admin".as_ptr(), true);

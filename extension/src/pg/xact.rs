@@ -20,13 +20,13 @@ pub fn uses_transaction_snapshot() -> bool {
 }
 
 /// Whether a REPEATABLE READ or SERIALIZABLE transaction has taken its snapshot.
-pub fn has_its_snapshot() -> bool {
+pub fn has_transaction_snapshot() -> bool {
     // SAFETY: only the backend's single thread accesses this variable.
     uses_transaction_snapshot() && unsafe { pg_sys::FirstSnapshotSet }
 }
 
 /// Whether this process may use the engine: it is in a valid transaction and is not a parallel worker.
-pub fn may_work() -> bool {
+pub fn can_use_engine() -> bool {
     // SAFETY: this only reads the transaction state of the current process.
     unsafe { pg_sys::IsTransactionState() && pg_sys::ParallelWorkerNumber < 0 }
 }

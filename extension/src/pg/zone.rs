@@ -17,7 +17,7 @@ thread_local! {
 
 /// Whether `AT TIME ZONE` resolves a name to a zone or a fixed offset, rather than to an abbreviation whose meaning has
 /// changed over time.
-pub fn is_one(name: &str) -> bool {
+pub fn is_unambiguous(name: &str) -> bool {
     let Ok(name) = CString::new(name) else { return false };
     let (mut offset, mut zone) = (0, std::ptr::null_mut());
     // SAFETY: the C string and the output pointers are valid. An unknown name raises an ERROR.

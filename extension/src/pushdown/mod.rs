@@ -141,12 +141,12 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
             relocation::await_relocation();
         }
         REASONS.with_borrow_mut(Vec::clear);
-        if !gucs::whole_queries() || !xact::may_work() || !reads(query, is_cold) || node::is_deep(query.cast()) {
+        if !gucs::whole_queries() || !xact::can_use_engine() || !reads(query, is_cold) || node::is_deep(query.cast()) {
             return std::ptr::null_mut();
         }
         let original = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
         visit(query, &mut *pass, Position::Top, false);
-        if original.is_null() || (*pass).heap_pages <= heap::PAGES_OF_FEW {
+        if original.is_null() || (*pass).heap_pages <= heap::SMALL_HEAP_PAGES {
             return std::ptr::null_mut();
         }
         let reasons = REASONS.take();

@@ -363,7 +363,7 @@ impl Targets<'_> {
             let (value, scale) = match &value.decimals {
                 Decimals::Fixed => (value, None),
                 Decimals::ByRow(scale) => {
-                    let scale = Expr::computed(scale.clone(), ColumnType::Int4).loose();
+                    let scale = Expr::computed(scale.clone(), ColumnType::Int4).needing_cast();
                     (value, Some(scale))
                 }
                 // Let PostgreSQL divide the sum by the count, which is faster for many rows.
@@ -428,7 +428,7 @@ impl Targets<'_> {
         // SAFETY: the argument is a valid expression of the query that is being planned.
         unsafe {
             let ColumnType::Numeric { scale, .. } = sum.ty else { return not_shippable("an average") };
-            let mut sql = sum.firm().sql;
+            let mut sql = sum.with_storage_type().sql;
             sql.push(", ");
             sql.append(count.sql);
             self.items.push(sql);
@@ -443,7 +443,7 @@ impl Targets<'_> {
     unsafe fn add(&mut self, origin: *mut pg_sys::Node, value: Expr) -> *mut pg_sys::Node {
         // SAFETY: `origin` is a valid expression, and the Var is newly allocated.
         unsafe {
-            let value = value.firm();
+            let value = value.with_storage_type();
             let var = self.var(origin);
             let output = Output::Column {
                 attribute: (*var).varattno,

@@ -159,7 +159,7 @@ unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
             ColumnType::AsText { type_oid } => bytes(io::output_stored(value, type_oid.into()).as_bytes()),
             ColumnType::Uuid => bytes(&io::uuid_bytes(value)),
             ColumnType::Vector { type_oid } => {
-                let reals = convert::reals_of_vector(value, type_oid).or_raise();
+                let reals = convert::vector_to_reals(value, type_oid).or_raise();
                 add(hasher, reals, ColumnType::Float4Array);
             }
             ColumnType::Float4Array => match io::real_elements(value) {

@@ -51,7 +51,7 @@ pub unsafe fn retarget(query: *mut pg_sys::Query, cold: &Side) {
 pub unsafe fn target(query: *mut pg_sys::Query) -> Option<String> {
     // SAFETY: `query` is a valid query tree.
     unsafe {
-        if (*query).commandType != pg_sys::CmdType::CMD_MERGE || !compat::KNOWS_MERGE {
+        if (*query).commandType != pg_sys::CmdType::CMD_MERGE || !compat::SUPPORTS_MERGE {
             return None;
         }
         let target = (*quals::entry(query, (*query).resultRelation)).relid;

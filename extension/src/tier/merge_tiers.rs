@@ -151,7 +151,7 @@ unsafe fn insert(
             let below = quals::condition_on(&tiered.cold, node::copy(key));
             let belongs = if tier == Tier::Cold { below } else { quals::is_not_true(below) };
             when.require(out, belongs);
-            route::mark_for_some_rows(out, query);
+            route::mark_routed_insert(out, query);
         }
         when.apply(out);
         if tier == Tier::Cold {

@@ -32,7 +32,7 @@ use pgrx::pg_sys;
 
 pub use merge_conflict::OtherActions;
 pub use reads::{LOOK_AT_HOT, reads_cold_tier};
-pub use route::{is_for_some_rows, is_view};
+pub use route::{is_routed_insert, is_view};
 pub use view::Tiered;
 
 /// Whether a planned query is part of a statement on a tiered relation.

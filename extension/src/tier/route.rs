@@ -110,7 +110,7 @@ unsafe extern "C-unwind" fn prepare(
     params: pg_sys::ParamListInfo,
     undecided: *mut bool,
 ) -> *mut pg_sys::Query {
-    if !xact::may_work() {
+    if !xact::can_use_engine() {
         return std::ptr::null_mut();
     }
     // SAFETY: the planner owns the tree.
@@ -173,7 +173,7 @@ pub fn names_tiered_view(query: *mut pg_sys::Query) -> bool {
 }
 
 /// Whether an INSERT is a part that receives only the rows that are routed to its tier at run time.
-pub fn is_for_some_rows(query: *mut pg_sys::Query) -> bool {
+pub fn is_routed_insert(query: *mut pg_sys::Query) -> bool {
     // SAFETY: `query` is a valid query tree from the planner.
     unsafe {
         node::members::<pg_sys::RangeTblEntry>((*query).rtable)
@@ -182,12 +182,12 @@ pub fn is_for_some_rows(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Marks an INSERT for [`is_for_some_rows`] by adding the view without a permission entry. `query` is the user's
+/// Marks an INSERT for [`is_routed_insert`] by adding the view without a permission entry. `query` is the user's
 /// statement.
 ///
 /// # Safety
 /// The statement has a tiered target.
-pub unsafe fn mark_for_some_rows(part: *mut pg_sys::Query, query: *mut pg_sys::Query) {
+pub unsafe fn mark_routed_insert(part: *mut pg_sys::Query, query: *mut pg_sys::Query) {
     // SAFETY: a copy is changed; nothing refers to the new entry.
     unsafe {
         let view: *mut pg_sys::RangeTblEntry = node::copy(tiered_view(query));

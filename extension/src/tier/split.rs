@@ -131,7 +131,7 @@ pub unsafe fn insert(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Nam
                 Tier::Cold => node::copy(below),
             });
             let insert = from.insert(query, tiered, tier);
-            route::mark_for_some_rows(insert, query);
+            route::mark_routed_insert(insert, query);
             condition.into_iter().for_each(|condition| quals::restrict(insert, condition));
             let positions = is_returning.then(|| from.positions(condition));
             let result = Part { positions, ..Part::result(names.make(label), insert) };
@@ -354,11 +354,11 @@ unsafe fn add_move(
             }
             let expression = new_row.substitute(expression).map_err(|why| match why {
                 Unknown::WholeRow => tiered.refused(
-                    "returning a whole row from an update of the partition column is not supported",
+                    "RETURNING a whole row from an update of the partition column is not supported",
                     "Name the columns in RETURNING.",
                 ),
                 Unknown::Volatile => tiered.refused(
-                    "returning an expression over a column with a volatile new value from an update of the \
+                    "RETURNING an expression over a column with a volatile new value from an update of the \
                      partition column is not supported",
                     "Name the column itself in RETURNING, or compute its new values in a WITH clause.",
                 ),
@@ -387,7 +387,7 @@ unsafe fn add_move(
         if !key.is_cold_now && route::is_value(key.expression) {
             quals::restrict(insert, moves);
         } else if !key.is_cold_now {
-            route::mark_for_some_rows(insert, query);
+            route::mark_routed_insert(insert, query);
         }
         let insert_name = names.make(if to == Tier::Hot { "into hot" } else { "into cold" });
         parts.push(Part { returned: Some(returned), ..Part::source(name, delete) });

@@ -41,7 +41,7 @@ pub unsafe fn may_write_to_view(query: *mut pg_sys::Query) -> bool {
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn redirect_all(query: *mut pg_sys::Query) {
-    if xact::may_work() {
+    if xact::can_use_engine() {
         // SAFETY: `query` is the valid result of parse analysis, which the hook may modify.
         unsafe { redirect(query) };
     }

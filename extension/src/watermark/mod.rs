@@ -38,7 +38,7 @@ thread_local! {
 
 /// Whether [`await_minimum`] has to be called before a statement.
 pub fn must_wait() -> bool {
-    gucs::is_min_watermark_pending() && xact::may_work()
+    gucs::is_min_watermark_pending() && xact::can_use_engine()
 }
 
 /// Waits until the server has reached `coldfront.min_watermark`. Returns whether an existing snapshot may be too old.
@@ -46,7 +46,7 @@ pub fn must_wait() -> bool {
 /// # Errors
 /// 57014 on timeout; 40001 if the transaction snapshot has already been taken.
 pub fn await_minimum() -> Result<bool> {
-    let mut is_too_late = xact::is_on_standby() && xact::has_its_snapshot();
+    let mut is_too_late = xact::is_on_standby() && xact::has_transaction_snapshot();
     if let Ok(required) = gucs::min_watermark().parse::<Watermark>() {
         reach(&required)?;
         refresh_heads();
