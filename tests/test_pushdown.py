@@ -196,3 +196,10 @@ def test_a_top_n_sort_does_not_filter_below_an_outer_join(db):
         db.execute("INSERT INTO t SELECT %s * 4000 + generate_series(0, 3999)", [file])
     for join, order, first in [("LEFT", "DESC", 31996), ("LEFT", "NULLS FIRST", 0), ("FULL", "DESC", 31999), ("FULL", "NULLS FIRST", 0)]:
         assert db.execute(f"SELECT t.id FROM h {join} JOIN t ON t.id = h.id ORDER BY 1 {order} LIMIT 1").fetchall() == [(first,)]
+
+
+def test_explain_names_the_argument_type_of_an_unsupported_aggregate(app):
+    with app.transaction(force_rollback=True):
+        app.execute("SET LOCAL search_path = lake")
+        plan = [line.strip() for (line,) in app.execute("EXPLAIN (VERBOSE) SELECT sum(a::float8) FROM t")]
+    assert "Engine Does Not Answer Because Of: the aggregate sum(double precision)" in plan
