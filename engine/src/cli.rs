@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use coldfront_core::address::{AddressError, loopback};
-use coldfront_core::config::{ConfigError, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig};
+use coldfront_core::config::{
+    ConfigError, ENGINE_CACHE_SIZE_MB, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,6 +56,12 @@ pub struct Cli {
     /// Size limit of the spill directory, in MiB [default: 20480]
     #[arg(long, env = "COLDFRONT_ENGINE_SPILL_LIMIT_MB")]
     spill_limit_mb: Option<u64>,
+    /// Directory of the disk cache [default: pgsql_tmp_cache in the state directory]
+    #[arg(long, env = "COLDFRONT_ENGINE_CACHE_DIR")]
+    cache_dir: Option<PathBuf>,
+    /// Size of the disk cache, in MiB; 0 disables it [default: 1024]
+    #[arg(long, env = "COLDFRONT_ENGINE_CACHE_SIZE_MB")]
+    cache_size_mb: Option<u64>,
     /// How long reads may use cached table metadata, in milliseconds; 0 disables the cache [default: 0]
     #[arg(long, env = "COLDFRONT_ENGINE_HEAD_REFRESH_MS")]
     head_refresh_ms: Option<u64>,
@@ -72,6 +80,8 @@ pub struct Settings {
     pub memory_limit_mb: u64,
     pub threads: u32,
     pub spill_limit_mb: u64,
+    pub cache_dir: Option<PathBuf>,
+    pub cache_size_mb: u64,
     pub head_refresh_ms: u64,
 }
 
@@ -131,6 +141,8 @@ impl Cli {
             memory_limit_mb,
             threads,
             spill_limit_mb: self.spill_limit_mb.or(file.spill_limit_mb).unwrap_or(SPILL_LIMIT_MB),
+            cache_dir: self.cache_dir.clone().or(file.cache_dir),
+            cache_size_mb: self.cache_size_mb.or(file.cache_size_mb).unwrap_or(ENGINE_CACHE_SIZE_MB),
             head_refresh_ms: self.head_refresh_ms.or(file.head_refresh_ms).unwrap_or(0),
         })
     }

@@ -50,6 +50,7 @@ impl Engine {
 
     /// Waits a limited time for the cleanup thread to exit. The next start completes any unfinished cleanup.
     pub fn join(&self) {
+        self.instances.flush_cache();
         let thread = self.background.lock().unwrap_or_else(PoisonError::into_inner).take();
         let began = Instant::now();
         while thread.as_ref().is_some_and(|thread| !thread.is_finished()) && began.elapsed() < STOP_TIMEOUT {

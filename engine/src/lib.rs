@@ -1,5 +1,6 @@
 //! The engine as a library, so that its tests can start its parts; `main.rs` only wires them together.
 
+pub mod cache;
 pub mod cli;
 pub mod commit_time;
 pub mod duckdb;
@@ -9,8 +10,9 @@ pub mod gateway;
 pub mod instance;
 pub mod ipc;
 pub mod metrics;
-pub mod pick;
+pub mod scan;
 pub mod server;
 pub mod spill;
 pub mod staging;
 pub mod state;
+pub mod storage;

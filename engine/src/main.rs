@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+use coldfront_engine::cache::{Cache, CacheSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
-use coldfront_engine::duckdb::library_version;
+use coldfront_engine::duckdb::{REQUIRED_VERSION, library_version};
 use coldfront_engine::engine::Engine;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::instance::Instances;
@@ -76,6 +77,11 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     if cli.die_with_parent {
         end_with_parent()?;
     }
+    let found = library_version();
+    anyhow::ensure!(
+        found == REQUIRED_VERSION,
+        "libduckdb.so has version {found}, but the engine requires {REQUIRED_VERSION}"
+    );
     raise_open_file_limit();
     // Signals are caught from here on, so that a stop during start-up is clean too.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -118,7 +124,12 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     };
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     let (wake, woken) = std::sync::mpsc::channel();
-    let instances = Instances::new(limits, gateway, journals, wake.clone());
+    let cache = Cache::new(&CacheSettings {
+        memory_mb: limits.cache_memory_mb(),
+        directory: settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir()),
+        disk_mb: settings.cache_size_mb,
+    });
+    let instances = Instances::new(limits, gateway, journals, cache, wake.clone());
     let engine = Engine::start(instances, spill, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
 }

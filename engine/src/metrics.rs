@@ -34,6 +34,15 @@ pub const SPILLED_BYTES_TOTAL: &str = "coldfront_engine_spilled_bytes_total";
 pub const SPILL_BYTES: &str = "coldfront_engine_spill_bytes";
 pub const STAGED_REMOVED_TOTAL: &str = "coldfront_engine_staged_objects_removed_total";
 
+/// Label: `tier` (`memory`, `disk`).
+pub const CACHE_HITS: &str = "coldfront_engine_cache_hits_total";
+pub const CACHE_MISSES: &str = "coldfront_engine_cache_misses_total";
+pub const CACHE_ERRORS: &str = "coldfront_engine_cache_errors_total";
+pub const CACHE_MEMORY_BYTES: &str = "coldfront_engine_cache_memory_bytes";
+pub const CACHE_DISK_CAPACITY_BYTES: &str = "coldfront_engine_cache_disk_capacity_bytes";
+pub const STORE_READS: &str = "coldfront_engine_store_reads_total";
+pub const STORE_READ_BYTES: &str = "coldfront_engine_store_read_bytes_total";
+
 /// The delta metrics describe relations on the write path `wal`. Labels: `database`, `table`.
 pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
@@ -56,6 +65,11 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (RECEIVED_BYTES_TOTAL, "Bytes of Arrow data received from PostgreSQL"),
     (PARKED_STREAMS_TOTAL, "Result streams buffered so that another statement of their transaction could run"),
     (SPILLED_BYTES_TOTAL, "Bytes of parked streams and spooled inputs written to disk"),
+    (CACHE_HITS, "Blocks of table files that were found in the cache, by tier"),
+    (CACHE_MISSES, "Blocks of table files that had to be read from the store"),
+    (CACHE_ERRORS, "Failures of the disk cache, such as damaged entries"),
+    (STORE_READS, "Requests that read table files from the store"),
+    (STORE_READ_BYTES, "Bytes of table files that were read from the store"),
     (STAGED_REMOVED_TOTAL, "Staged objects removed because their transaction did not commit"),
 ];
 
@@ -76,6 +90,12 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::Data.label())]),
     (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::Parameter.label())]),
     (PUSHDOWN_FALLBACKS_TOTAL, &[("cause", FallbackCause::HeapRows.label())]),
+    (CACHE_HITS, &[("tier", "memory")]),
+    (CACHE_HITS, &[("tier", "disk")]),
+    (CACHE_MISSES, &[]),
+    (CACHE_ERRORS, &[]),
+    (STORE_READS, &[]),
+    (STORE_READ_BYTES, &[]),
     (ROWS_SENT_TOTAL, &[]),
     (SENT_BYTES_TOTAL, &[]),
     (ROWS_RECEIVED_TOTAL, &[]),
@@ -88,6 +108,8 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
 /// Gauges with their help texts.
 pub const GAUGES: &[(&str, &str)] = &[
     (GATEWAY_REGISTRATIONS, "Lakes registered with the Iceberg gateway"),
+    (CACHE_MEMORY_BYTES, "Bytes of blocks and metadata in the memory cache"),
+    (CACHE_DISK_CAPACITY_BYTES, "Capacity of the disk cache, or 0 if it is not open"),
     (SESSIONS, "Connected sessions"),
     (INSTANCES, "Open DuckDB instances"),
     (SPILL_BYTES, "Bytes of parked streams and spooled inputs currently on disk"),

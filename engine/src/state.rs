@@ -54,6 +54,11 @@ impl StateDir {
         self.root.join("spill")
     }
 
+    /// The prefix of the name makes base backups and `pg_rewind` skip the directory.
+    pub fn cache_dir(&self) -> PathBuf {
+        self.root.join("pgsql_tmp_cache")
+    }
+
     pub fn journal_dir(&self) -> PathBuf {
         self.root.join("journal")
     }

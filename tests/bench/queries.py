@@ -68,12 +68,12 @@ def suite(name: str) -> Suite:
     return Suite(tpch.TABLES, tpch.QUERIES, generator, INDEXES, MORE_INDEXES)
 
 
-def attach(stack: Stack) -> duckdb.DuckDBPyConnection:
+def attach(stack: Stack, endpoint: str | None = None) -> duckdb.DuckDBPyConnection:
     """DuckDB as a client of the same catalog and store."""
     weed, client = stack.weed, open_duckdb()
     for name in ("avro", "httpfs", "iceberg"):
         client.execute(f"LOAD {name}")
-    endpoint = weed.s3_endpoint.removeprefix("http://")
+    endpoint = endpoint or weed.s3_endpoint.removeprefix("http://")
     client.execute(
         f"CREATE SECRET (TYPE s3, KEY_ID '{weed.access_key}', SECRET '{weed.secret_key}', REGION '{weed.region}',"
         f" ENDPOINT '{endpoint}', URL_STYLE 'path', USE_SSL false)"

@@ -12,6 +12,8 @@ use serde::Deserialize;
 pub const ENGINE_MEMORY_LIMIT_MIN_MB: u64 = 64;
 /// The maximum number of engine threads.
 pub const ENGINE_THREADS_MAX: u32 = 1024;
+/// The default size of the disk cache is modest, because it shares a disk with the database.
+pub const ENGINE_CACHE_SIZE_MB: u64 = 1024;
 
 /// The file as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -43,6 +45,9 @@ pub struct EngineConfig {
     pub threads: Option<u32>,
     /// Cap of the spill directory, in MiB.
     pub spill_limit_mb: Option<u64>,
+    pub cache_dir: Option<PathBuf>,
+    /// Size of the disk cache, in MiB.
+    pub cache_size_mb: Option<u64>,
     pub head_refresh_ms: Option<u64>,
 }
 

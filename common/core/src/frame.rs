@@ -66,6 +66,10 @@ pub enum Kind {
     Fallback = 32,
     /// JSON [`crate::upkeep::Upkeep`]. Response: `Done`, with the JSON result of the request.
     Upkeep = 20,
+    /// JSON [`StreamId`]. Response: `End`, with the statistics so far. The stream stays open.
+    Progress = 23,
+    /// JSON [`crate::ident::TableRef`]. Response: `Done`, with the JSON number of bytes that were cached.
+    Prewarm = 24,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -107,6 +111,8 @@ impl TryFrom<u8> for Kind {
             Deltas,
             Fallback,
             Upkeep,
+            Progress,
+            Prewarm,
             Ready,
             Kind::Error,
             Schema,

@@ -51,6 +51,43 @@ pub fn rename(sql: &str, name: &mut dyn FnMut(&str, Option<&str>) -> String) -> 
     out
 }
 
+/// A table in a FROM clause, written as `ice.namespace.table [AT (VERSION => n)] [WITHOUT coldfront_input(n)]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableUse {
+    pub table: TableRef,
+    pub snapshot: Option<i64>,
+    /// An input with the file names and positions of rows to leave out.
+    pub tombstones: Option<u64>,
+}
+
+/// Replaces each table in a query that the extension has generated.
+pub fn replace<E>(sql: &str, mut source: impl FnMut(&TableUse) -> Result<String, E>) -> Result<String, E> {
+    let (mut out, mut copied) = (String::with_capacity(sql.len()), 0);
+    for tokens in scan(sql).windows(5) {
+        let text = |at: usize| tokens.get(at).map(|(token, from, to)| (*token, &sql[*from..*to]));
+        if tokens[0].1 >= copied
+            && is(text(1), Token::Dot)
+            && is(text(3), Token::Dot)
+            && is_lake(text(0))
+            && let [Some(namespace), Some(name)] = [2, 4].map(|at| text(at).and_then(identifier))
+        {
+            let mut rest = &sql[tokens[4].2..];
+            let snapshot = take_clause(&mut rest, " AT (VERSION => ");
+            let tombstones = take_clause(&mut rest, " WITHOUT coldfront_input(");
+            out.push_str(&sql[copied..tokens[0].1]);
+            out.push_str(&source(&TableUse { table: TableRef::new(namespace, name), snapshot, tombstones })?);
+            copied = sql.len() - rest.len();
+        }
+    }
+    Ok(out + &sql[copied..])
+}
+
+/// Consumes `opening`, a number and a closing parenthesis.
+fn take_clause<T: std::str::FromStr>(sql: &mut &str, opening: &str) -> Option<T> {
+    let (number, rest) = sql.strip_prefix(opening)?.split_once(')')?;
+    number.parse().ok().inspect(|_| *sql = rest)
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
     Word,
@@ -157,6 +194,15 @@ fn dollar_quoted(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_are_replaced_with_their_clauses() {
+        let sql =
+            r#"SELECT 'ice.a.b' FROM "ice"."ice"."t""" AT (VERSION => -5) WITHOUT coldfront_input(7) AS r, ice.n.u"#;
+        let replaced =
+            replace(sql, |used| Ok::<_, ()>(format!("{} {:?} {:?}", used.table.name, used.snapshot, used.tombstones)));
+        assert_eq!(replaced.unwrap(), r#"SELECT 'ice.a.b' FROM t" Some(-5) Some(7) AS r, u None None"#);
+    }
 
     fn numbered(sql: &str) -> String {
         rename(sql, &mut |namespace, _| format!("{namespace}~7"))

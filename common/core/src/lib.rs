@@ -15,7 +15,6 @@ pub mod ident;
 pub mod lake_names;
 pub mod numeric;
 pub mod partition;
-pub mod pick;
 pub mod quote;
 pub mod ranges;
 pub mod redact;

@@ -59,3 +59,5 @@ pub const SYNTAX_ERROR: &str = "42601";
 pub const INVALID_PARAMETER: &str = "22023";
 /// `internal_error`
 pub const INTERNAL: &str = "XX000";
+/// `data_corrupted`
+pub const DATA_CORRUPTED: &str = "XX001";

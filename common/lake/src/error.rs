@@ -57,6 +57,8 @@ pub enum LakeError {
     Upload { what: String, source: std::io::Error },
     #[error("file {url} is damaged: {cause}")]
     Damaged { url: String, cause: String },
+    #[error("cannot open {url} because it is not in the warehouse {warehouse}")]
+    Outside { url: String, warehouse: String },
     #[error("{0}")]
     Refused(String),
     #[error("a background task ended unexpectedly")]

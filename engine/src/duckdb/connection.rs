@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use libduckdb_sys as ffi;
 
+use super::bridge;
 use super::convert::LogicalTypes;
 use super::database::{Database, c_string};
 use super::error::{Error, Kind};
@@ -39,7 +40,7 @@ impl RawConnection {
     /// the others and may report that interrupt instead of the original error.
     pub(super) fn classify(&self, error: Error) -> Error {
         match error.is_interrupt() && !self.interrupted.load(Ordering::Acquire) {
-            true => Error::new(Kind::CauseLost, error.message),
+            true => bridge::first_error(self).unwrap_or_else(|| Error::new(Kind::CauseLost, error.message)),
             false => error,
         }
     }

@@ -9,7 +9,6 @@ use libduckdb_sys as ffi;
 use super::connection::Connection;
 use super::error::{Error, Kind};
 use super::input::{self, InputSource};
-use super::log::{self, LogSink};
 use super::udf;
 
 /// An in-memory database. Its connections keep it open.
@@ -73,11 +72,6 @@ impl Database {
     /// Adds the functions that DuckDB lacks, for every connection of this database.
     pub fn add_functions(self: &Arc<Self>) -> Result<(), Error> {
         udf::register(&self.connect()?)
-    }
-
-    /// Registers `sink` as the log storage `name`; nothing is written to it until logging is enabled by SQL.
-    pub fn register_log(&self, name: &str, sink: Arc<dyn LogSink>) -> Result<(), Error> {
-        log::register(self.raw, name, sink)
     }
 
     pub(super) fn raw(&self) -> ffi::duckdb_database {

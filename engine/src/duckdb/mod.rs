@@ -1,25 +1,26 @@
-//! A small safe wrapper around DuckDB's C API: the only place in the engine with `unsafe`.
+//! The safe interface to DuckDB, and the only part of the engine with `unsafe` code.
 //!
-//! It covers databases, connections, statements, result streams, Arrow conversion, table inputs and log storage. It
-//! must not depend on sessions, frames, Iceberg or configuration.
+//! It covers databases, connections, statements, result streams, Arrow conversion, table inputs and scalar functions through
+//! DuckDB's C API, and a file system and a scan through the C++ layer in `shim/`. It must not depend on sessions, frames,
+//! Iceberg or the configuration.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 
+mod bridge;
 mod connection;
 mod convert;
 mod database;
 mod error;
+pub mod file_system;
 mod input;
-mod log;
 mod pending;
-mod profile;
 mod stream;
+pub mod table_scan;
 mod udf;
 
+pub use bridge::REQUIRED_VERSION;
 pub use connection::{Connection, Interrupter};
 pub use database::{Database, library_version};
 pub use error::{Error, Kind};
 pub use input::{BatchSource, INPUT_FUNCTION, InputReader, InputSource};
-pub use log::{LogEntry, LogSink};
-pub use profile::ENABLE_SQL as PROFILE_SQL;
 pub use stream::ResultStream;

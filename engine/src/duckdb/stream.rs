@@ -12,7 +12,6 @@ use super::connection::{OwnedResult, Prepared, RawConnection};
 use super::convert::{ArrowOptions, Chunk, LogicalTypes};
 use super::error::Error;
 use super::pending::Pending;
-use super::profile;
 
 /// The rows of one statement. Dropping it early stops the statement.
 pub struct ResultStream {
@@ -64,11 +63,6 @@ impl ResultStream {
 
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
-    }
-
-    /// Returns the number of files that the statement scanned, if any. It is valid only at the end of the stream.
-    pub fn files_read(&self) -> Option<u64> {
-        profile::files_read(&self.connection)
     }
 
     /// Returns the next chunk of rows, or `None` at the end.

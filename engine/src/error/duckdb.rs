@@ -1,13 +1,13 @@
-//! Translates DuckDB's errors and identifies their source: the statement, the catalog, the object store, the memory
+//! Translates DuckDB's errors and identifies their source: the statement, the catalog, the memory
 //! limit or the spill directory.
 
 use std::time::Instant;
 
-use coldfront_core::frame::{Failure, Lake, Storage};
+use coldfront_core::frame::{Failure, Lake};
 use coldfront_core::sqlstate;
 
 use super::failure;
-use super::rules::{self, STATEMENT, STORE};
+use super::rules::{self, STATEMENT};
 use crate::duckdb::{Error, Kind};
 use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::{Registration, client};
@@ -34,12 +34,17 @@ impl ErrorContext<'_> {
 pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
     let text = error.message.as_str();
     if error.is_interrupt() {
-        return failure(sqlstate::QUERY_CANCELED, "the statement was cancelled");
+        return super::canceled();
     }
     if error.kind == Kind::CauseLost {
         let hint = "Run the statement again; it will probably report the original error.";
         let message = "the statement failed in an engine thread, and the original error was lost";
         return Failure { hint: Some(hint.into()), ..failure(sqlstate::INTERNAL, message) };
+    }
+    // Errors about values quote user data, which must not be decoded.
+    let quotes_data = matches!(error.kind, Kind::Conversion | Kind::OutOfRange | Kind::Parser | Kind::Binder);
+    if let Some(failure) = super::extract(text).filter(|_| !quotes_data) {
+        return failure;
     }
     if let Some(failure) = explicit_sqlstate(error) {
         return failure;
@@ -65,9 +70,6 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
     }
     if let Some(failure) = catalog_error(error, at) {
         return failure;
-    }
-    if is_store_error(error) {
-        return store_error(error, at);
     }
     if matches!(error.kind, Kind::Fatal | Kind::Internal) {
         let state = rules::find(STATEMENT, error.kind, text).unwrap_or(sqlstate::INTERNAL);
@@ -223,98 +225,12 @@ fn catalog_message(text: &str) -> Option<String> {
     Some(line.trim_end_matches('"').to_owned())
 }
 
-/// True if the text is about a request to the object store.
-fn is_store_error(error: &Error) -> bool {
-    const SIGNS: &[&str] = &["HTTP ", "http://", "https://", "s3://", "abfss://", "az://", "azure://", "gs://"];
-    matches!(error.kind, Kind::Io | Kind::Http | Kind::Permission | Kind::Other | Kind::Connection | Kind::Transaction)
-        && SIGNS.iter().any(|sign| error.message.contains(sign))
-        // No request was sent: the path is outside the embedded lake.
-        && !error.message.contains("disabled by configuration")
-}
-
-fn store_error(error: &Error, at: &ErrorContext<'_>) -> Failure {
-    let store = store_name(at.lake);
-    let text = &error.message;
-    let state = rules::find(STORE, error.kind, text).unwrap_or(sqlstate::IO_ERROR);
-    let (message, hint) = match state {
-        sqlstate::UNABLE_TO_CONNECT if at.lake.storage.is_none() => (
-            format!("{store} does not answer"),
-            "This database has no storage credentials or endpoint. Set them with coldfront.set_storage_secret.",
-        ),
-        sqlstate::UNABLE_TO_CONNECT if text.contains("SSL connect error") => (
-            format!("{store} does not speak TLS"),
-            "An endpoint without a scheme uses TLS. Pass one that begins with http:// to coldfront.set_storage_secret.",
-        ),
-        sqlstate::UNABLE_TO_CONNECT => (
-            format!("{store} does not answer"),
-            "Check the endpoint given to coldfront.set_storage_secret and that the store is running. The next statement will reconnect.",
-        ),
-        sqlstate::INVALID_AUTHORIZATION | sqlstate::INSUFFICIENT_PRIVILEGE if at.lake.storage.is_none() => (
-            format!("{store} requires credentials, but this database has none"),
-            "Set them in this database with coldfront.set_storage_secret.",
-        ),
-        sqlstate::INVALID_AUTHORIZATION => (
-            format!("{store} rejected the credentials"),
-            "Check the credentials given to coldfront.set_storage_secret.",
-        ),
-        sqlstate::INSUFFICIENT_PRIVILEGE if has_empty_value(text) => (
-            format!("{store} does not allow the path for the empty string in a partition column"),
-            "Use NULL instead, or partition by bucket(n, column).",
-        ),
-        sqlstate::INSUFFICIENT_PRIVILEGE => (
-            format!("{store} does not allow this with the configured credentials"),
-            "Grant the storage credentials read and write access to the warehouse.",
-        ),
-        sqlstate::UNDEFINED_OBJECT => {
-            (format!("{store} has no such bucket"), "Create the bucket, or check coldfront.warehouse.")
-        }
-        _ if text.contains("404") => {
-            (format!("{store} lacks an object that the table refers to"), "The object was removed outside ColdFront.")
-        }
-        _ => (format!("{store} failed"), "The statement may be retried."),
-    };
-    let detail =
-        text.split("\n\nLINE ").next().unwrap_or(text).split("\n\nAuthentication Failure").next().unwrap_or(text);
-    let detail = detail.split_whitespace().collect::<Vec<_>>().join(" ");
-    Failure { detail: Some(detail), hint: Some(hint.into()), ..failure(state, message) }
-}
-
-/// Whether a path has a part such as `k=`, for the empty string in a column `k`.
-fn has_empty_value(text: &str) -> bool {
-    text.split_whitespace().any(|word| word.contains("://") && word.contains("=/"))
-}
-
-fn store_name(lake: &Lake) -> String {
-    match &lake.storage {
-        Some(Storage::S3 { endpoint: Some(endpoint), .. }) => {
-            let bare = endpoint.split_once("://").map_or(endpoint.as_str(), |(_, rest)| rest);
-            format!("the object store at {bare}")
-        }
-        Some(Storage::S3 { region, .. }) => format!("the object store (S3, region {region})"),
-        Some(Storage::Azure { .. }) => "the object store (Azure)".to_owned(),
-        Some(Storage::Vended { .. } | Storage::Identity { .. }) | None => "the object store".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn map(text: &str) -> Failure {
-        let storage = Storage::S3 {
-            session_token: None,
-            key: "k".into(),
-            secret: "s".into(),
-            endpoint: Some("http://127.0.0.1:9000".into()),
-            region: "r".into(),
-            url_style: "path".into(),
-            use_ssl: false,
-        };
-        map_with(Some(storage), text)
-    }
-
-    fn map_with(storage: Option<Storage>, text: &str) -> Failure {
-        let lake = Lake { storage, ..Lake::default() };
+        let lake = Lake::default();
         let limits = Limits {
             extension_dir: "/x".into(),
             spill_dir: "/state/spill".into(),
@@ -358,29 +274,6 @@ mod tests {
                 "53100",
             ),
             ("IO Error: Could not write file \"/state/spill/duckdb-1/x\": No space left on device", "53100"),
-            (
-                "IO Error: Could not connect to server error for HTTP GET to 'http://127.0.0.1:9000/lake/x.avro'",
-                "08001",
-            ),
-            ("IO Error: SSL connect error error for HTTP GET to 'https://127.0.0.1:9000/lake/x.avro'", "08001"),
-            (
-                "TransactionContext Error: Failed to commit: Could not connect to server error for HTTP PUT to 'http://127.0.0.1:9000/lake/m.avro'",
-                "08001",
-            ),
-            (
-                "HTTP Error: Unable to connect to URL s3://lake/x.parquet: Forbidden (HTTP code 403)\n\nAccessDenied: Access Denied.",
-                "42501",
-            ),
-            (
-                "HTTP Error: Unable to connect to URL s3://lake/d7bbd5d6-4018-403f.parquet: Forbidden (HTTP code 403)\n\nAccessDenied: Access Denied.",
-                "42501",
-            ),
-            ("HTTP Error: HTTP GET error on 'http://x' (HTTP 401)", "28000"),
-            ("HTTP Error: HTTP GET error on 'http://x/401/403.parquet' (HTTP 500)", "58030"),
-            (
-                "HTTP Error: HTTP GET error reading 'http://x' in region 'us-east-1' (HTTP 403 Forbidden)\n\nSignatureDoesNotMatch: The",
-                "28000",
-            ),
             ("FATAL Error: Failed: database has been invalidated because of a previous fatal error.", "58000"),
             ("INTERNAL Error: Attempted to access index 3", "XX000"),
         ] {
@@ -400,22 +293,9 @@ mod tests {
     }
 
     #[test]
-    fn a_database_without_credentials_is_told_so() {
-        let unknown =
-            "IO Error: Could not resolve hostname error for HTTP GET to 'https://lake.s3.amazonaws.com/x.avro'";
-        assert_eq!(map_with(None, unknown).message, "the object store does not answer");
-        assert!(map_with(None, unknown).hint.unwrap().starts_with("This database has no storage credentials"));
-        let refused = map_with(None, "HTTP Error: HTTP GET error on 'https://lake.s3.amazonaws.com/x.avro' (HTTP 403)");
-        assert_eq!(refused.message, "the object store requires credentials, but this database has none");
-    }
-
-    #[test]
     fn the_part_at_fault_is_named_and_the_statement_is_not_quoted() {
-        let store =
-            map("IO Error: Could not connect to server error for HTTP GET to 'http://127.0.0.1:9000/lake/x.avro'");
-        assert_eq!(store.message, "the object store at 127.0.0.1:9000 does not answer");
-        let empty = map("HTTP Error: Unable to connect to URL s3://l/t/data/k=/x.parquet: Forbidden (HTTP code 403)");
-        assert!(empty.message.contains("the empty string") && empty.sqlstate == sqlstate::INSUFFICIENT_PRIVILEGE);
+        let store = failure(sqlstate::UNABLE_TO_CONNECT, "the \"store\" (100%) is down");
+        assert_eq!(map(&format!("TransactionContext Error: Failed to commit: {}", crate::error::embed(&store))), store);
         assert!(map("Out of Memory Error: failed to allocate data").message.contains("memory limit of 300 MiB"));
         let conversion =
             map("Conversion Error: Could not convert string 'abc' to INT32\n\nLINE 1: SELECT secret\n   ^");

@@ -3,6 +3,7 @@
 //! The `duckdb` submodule handles DuckDB's errors. The rest of the engine builds each [`Failure`] here.
 
 mod duckdb;
+mod lake;
 mod rules;
 
 use coldfront_core::frame::Failure;
@@ -10,6 +11,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 
 pub use duckdb::{ErrorContext, from_duckdb};
+pub use lake::{embed, extract, from_lake};
 
 use crate::gateway::client::ClientError;
 use crate::gateway::embedded::Refusal;
@@ -85,6 +87,7 @@ pub fn from_catalog(error: &ClientError) -> Failure {
         ClientError::Unauthorized { .. } | ClientError::Anonymous { .. } => {
             Some("Set the credentials with coldfront.set_catalog_secret.".to_owned())
         }
+        ClientError::Status { .. } => Some("See the catalog's log. The statement can be retried.".to_owned()),
         _ => None,
     };
     Failure { hint, ..failure(state, error.message()) }
@@ -112,4 +115,13 @@ pub fn from_commit(error: &CommitError, error_context: &ErrorContext<'_>) -> Fai
         }
     };
     failure(state, error_context.plain(&error.to_string()))
+}
+
+pub fn canceled() -> Failure {
+    failure(sqlstate::QUERY_CANCELED, "the statement was cancelled")
+}
+
+pub fn no_warehouse(error: &ClientError) -> Failure {
+    let hint = "Check coldfront.warehouse, or create the warehouse.";
+    Failure { hint: Some(hint.into()), ..failure(sqlstate::UNDEFINED_OBJECT, error.message()) }
 }

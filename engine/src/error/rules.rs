@@ -100,36 +100,6 @@ pub const STATEMENT: &[Rule] = &[
     rule(&[Kind::Fatal], &[], sqlstate::SYSTEM_ERROR),
 ];
 
-/// Object store errors, as reported by S3, Azure and the network layer.
-pub const STORE: &[Rule] = &[
-    rule(&[], &["Could not connect"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Could not resolve"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Connection refused"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["SSL connect error"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["SSL peer certificate"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Connection reset"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["imeout was reached"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["imed out"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Server returned nothing"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Failure when receiving data"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["Failed sending data"], sqlstate::UNABLE_TO_CONNECT),
-    rule(&[], &["InvalidAccessKeyId"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["SignatureDoesNotMatch"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["InvalidToken"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["ExpiredToken"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["RequestTimeTooSkewed"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["AuthenticationFailed"], sqlstate::INVALID_AUTHORIZATION),
-    // A bare status code could also be part of a file name.
-    rule(&[], &["HTTP code 401"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["HTTP 401"], sqlstate::INVALID_AUTHORIZATION),
-    rule(&[], &["NoSuchBucket"], sqlstate::UNDEFINED_OBJECT),
-    rule(&[], &["ContainerNotFound"], sqlstate::UNDEFINED_OBJECT),
-    rule(&[], &["AccessDenied"], sqlstate::INSUFFICIENT_PRIVILEGE),
-    rule(&[], &["HTTP code 403"], sqlstate::INSUFFICIENT_PRIVILEGE),
-    rule(&[], &["HTTP 403"], sqlstate::INSUFFICIENT_PRIVILEGE),
-    rule(&[], &[], sqlstate::IO_ERROR),
-];
-
 /// The first rule that applies.
 pub fn find(rules: &[Rule], kind: Kind, text: &str) -> Option<&'static str> {
     let applies = |rule: &&Rule| {

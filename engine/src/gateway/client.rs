@@ -3,7 +3,7 @@
 //! Namespaces are named as in DuckDB's SQL, where a dot separates levels: `&["a.b"]` is the same as `&["a", "b"]`. A
 //! level whose name contains a dot cannot be addressed.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 pub use coldfront_lake::LakeError as ClientError;
@@ -16,6 +16,9 @@ use super::problem::ProblemKind;
 use super::table::{LoadedTable, key};
 pub use super::table::{Snapshot, TableMetadata};
 
+/// Below this size, loading a table costs no more than asking whether it has changed.
+const LARGE_RESPONSE_BYTES: usize = 8 << 10;
+
 /// Reads a table's current metadata from the catalog.
 pub fn load_table(lake: &Registration, namespace: &[&str], table: &str) -> Result<TableMetadata, ClientError> {
     let table = TableId::new(&namespace.join("."), table);
@@ -27,7 +30,7 @@ pub fn load_table(lake: &Registration, namespace: &[&str], table: &str) -> Resul
 #[derive(Clone)]
 pub struct Head {
     /// The response to loading the table.
-    pub answer: Bytes,
+    pub response: Bytes,
     name: StateName,
 }
 
@@ -40,51 +43,38 @@ struct StateName {
     metadata: TableVersion,
 }
 
-impl Head {
-    fn read(answer: Bytes) -> Option<Self> {
-        let name = serde_json::from_slice(&answer).ok()?;
-        Some(Self { answer, name })
-    }
-}
-
-/// Returns the newest state of a table, or a recently cached one, if it is available within `limit`. A full response
-/// grows with the table's history, so a cheaper request first checks whether `known` is still current.
-pub fn newest_within(
-    lake: &Registration,
-    namespace: &[&str],
-    table: &str,
-    known: Option<&Head>,
-    limit: Duration,
-) -> Option<Head> {
-    let (entry, client) = (&*lake.entry, lake.catalog().client());
-    let id = TableId::new(&namespace.join("."), table);
-    let is_new = |head: &Head| !entry.is_behind(Some(&head.name.metadata), &id.namespace, table);
-    let read = |answer: Bytes| match known.filter(|known| known.answer == answer) {
-        Some(known) => Some(known.clone()),
-        None => Head::read(answer),
+/// Returns the newest state of a table, or a recently cached one. A full response grows with the table's history, so a
+/// cheaper request first checks whether `known` is still current.
+pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>) -> Result<Head, ClientError> {
+    let (entry, client, what) = (&*lake.entry, lake.catalog().client(), id.to_string());
+    let is_usable = |head: &Head| {
+        let version = &head.name.metadata;
+        !entry.is_behind(Some(version), &id.namespace, &id.name)
+            && !entry.is_other(&id.namespace, &id.name, version.uuid())
     };
-    // Responses to DuckDB are cached under a separate key.
-    let (theirs, ours) = (key(&id.namespace, table), key(&id.namespace, &format!("{table}\0")));
-    let kept = [&theirs, &ours].map(|table| entry.heads.get(table));
-    if let Some(head) = kept.into_iter().flatten().filter_map(read).find(is_new) {
-        return Some(head);
+    let parse = |response: Bytes| match known.filter(|known| known.response == response) {
+        Some(known) => Ok(known.clone()),
+        None => client.parse(&what, &response).map(|name| Head { response: response.clone(), name }),
+    };
+    let (key, began) = (key(&id.namespace, &id.name), Instant::now());
+    if let Some(head) = entry.heads.get(&key).and_then(|response| parse(response).ok()).filter(is_usable) {
+        return Ok(head);
     }
-    let began = Instant::now();
-    let head = lake.block_on(async {
-        let fetch = async {
-            let (path, what) = (client.table_path(&id).await?, id.to_string());
-            if let Some(known) = known.filter(|head| head.name.metadata_location.is_some() && is_new(head))
-                && let Ok(answer) = client.get(format!("{path}?snapshots=refs"), &what).await
-                && serde_json::from_slice::<StateName>(&answer).is_ok_and(|name| name == known.name)
-            {
-                return Ok(Some(known.clone()));
+    let fetch = async {
+        let is_worth_checking =
+            |head: &&Head| head.response.len() > LARGE_RESPONSE_BYTES && head.name.metadata_location.is_some();
+        if let Some(known) = known.filter(is_worth_checking).filter(|head| is_usable(head)) {
+            match client.get(format!("{}?snapshots=refs", client.table_path(id).await?), &what).await {
+                Ok(brief) if serde_json::from_slice(&brief).is_ok_and(|name: StateName| name == known.name) => {
+                    return Ok(known.clone());
+                }
+                Err(error @ ClientError::Unreachable { .. }) => return Err(error),
+                _ => {}
             }
-            Ok::<_, ClientError>(Head::read(client.get(path, &what).await?))
-        };
-        tokio::time::timeout(limit, fetch).await.ok()?.ok()?
-    })?;
-    entry.heads.keep(ours, began, &head.answer);
-    is_new(&head).then_some(head)
+        }
+        parse(lake.catalog().load_response(id).await?)
+    };
+    note_outage(lake, fetch.await).inspect(|head| entry.heads.keep(key, began, &head.response))
 }
 
 /// Removes a table from the catalog. With `purge`, the catalog is fetch to remove its files too.
@@ -117,7 +107,11 @@ pub fn table_name(namespace: &[&str], table: &str) -> String {
 
 /// Waits for a catalog operation, and logs the start and the end of an outage.
 pub fn run<T>(lake: &Registration, operation: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
-    let (result, problems) = (lake.block_on(operation), &lake.entry.problems);
+    note_outage(lake, lake.block_on(operation))
+}
+
+fn note_outage<T>(lake: &Registration, result: Result<T, ClientError>) -> Result<T, ClientError> {
+    let problems = &lake.entry.problems;
     match &result {
         Err(error @ ClientError::Unreachable { .. }) => problems.record(ProblemKind::Unreachable, error.message()),
         Err(error @ ClientError::Unauthorized { .. }) => problems.record(ProblemKind::Unauthorized, error.message()),

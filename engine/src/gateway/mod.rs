@@ -44,8 +44,9 @@ use purge::Purging;
 use registry::{Entry, Registry};
 use store::upstream::Upstream;
 
-/// The gateway mostly waits for I/O, so few threads suffice.
-const WORKER_THREADS: usize = 2;
+/// The runtime has a thread for each core, within these limits. It also decrypts responses and encodes Parquet.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 16;
 
 /// Why the gateway could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,7 @@ impl Gateway {
     /// Like [`Self::start`], but reads may use table metadata that is up to `head_age` old.
     pub fn start_with(head_age: Duration) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(WORKER_THREADS)
+            .worker_threads(std::thread::available_parallelism().map_or(0, usize::from).clamp(THREADS_MIN, THREADS_MAX))
             .thread_name("gateway")
             .enable_all()
             .build()
@@ -206,16 +207,6 @@ impl Registration {
     /// Returns the embedded catalog, if the lake uses it.
     pub fn embedded(&self) -> Option<&Arc<embedded::Catalog>> {
         self.entry.upstream.embedded()
-    }
-
-    /// Runs `future` on the gateway's runtime and waits up to `limit` for its result. It keeps running after a timeout.
-    pub fn wait_for<T: Send + 'static>(
-        &self,
-        limit: Duration,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        let task = self.shared.runtime.as_ref()?.spawn(future);
-        self.block_on(async { tokio::time::timeout(limit, task).await }).ok()?.ok()
     }
 
     /// Runs `future` on the gateway's runtime and waits for it.

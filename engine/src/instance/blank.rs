@@ -6,7 +6,6 @@ use super::inputs::ConnectionInputs;
 use super::optimizers;
 use super::settings::{self, Limits};
 use crate::duckdb::{Database, Error};
-use crate::staging::{Attribution, LOG_STORAGE};
 
 /// Extensions every instance loads, in an order that satisfies their dependencies.
 const EXTENSIONS: &[&str] = &["avro", "httpfs", "icu", "json", "iceberg"];
@@ -16,7 +15,6 @@ pub struct Blank {
     pub number: u64,
     pub database: Arc<Database>,
     pub inputs: Arc<ConnectionInputs>,
-    pub attribution: Arc<Attribution>,
     pub limits: Limits,
 }
 
@@ -27,14 +25,11 @@ impl Blank {
         for name in EXTENSIONS {
             connection.execute(&format!("LOAD {name}"))?;
         }
-        connection.execute(&settings::instance_sql())?;
+        connection.execute(settings::INSTANCE_SQL)?;
         connection.execute(&optimizers::selection_sql())?;
-        let attribution = Arc::new(Attribution::default());
-        database.register_log(LOG_STORAGE, attribution.clone())?;
-        connection.execute(&Attribution::enable_sql())?;
         let inputs = ConnectionInputs::new(&database);
         database.serve_inputs(inputs.clone())?;
         database.add_functions()?;
-        Ok(Self { number, database, inputs, attribution, limits: limits.clone() })
+        Ok(Self { number, database, inputs, limits: limits.clone() })
     }
 }

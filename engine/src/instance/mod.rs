@@ -6,10 +6,11 @@
 
 pub mod attach;
 mod blank;
-mod empty_result_cache;
 mod inputs;
+mod metadata;
 mod optimizers;
 mod pool;
+mod raw_snapshot;
 pub mod settings;
 mod stats;
 mod unsupported;
@@ -25,18 +26,18 @@ use coldfront_lake::Profile;
 use coldfront_lake::store::Stores;
 use metrics::gauge;
 
+use crate::cache::Cache;
 use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream};
 use crate::error::{self, ErrorContext, failure};
 use crate::gateway::{Gateway, RegisterError, Registration};
 use crate::metrics as names;
-use crate::pick::Picker;
 use crate::server::{Request, SessionInputs};
 use crate::staging::{Attribution, JournalDir};
+use crate::storage::{LakeFileSystem, Objects};
 pub use pool::Instances;
 
 use attach::Endpoint;
 use blank::Blank;
-use empty_result_cache::EmptyResultCache;
 use inputs::ConnectionInputs;
 use settings::Limits;
 use stats::StatsCache;
@@ -54,14 +55,10 @@ pub struct Instance {
     registration: Result<Registration, RegisterError>,
     /// Serialises calls of [`Instance::attach_for`].
     attaching: Mutex<()>,
-    /// Whether the object store secret has been created.
-    store: AtomicBool,
     /// The catalog is attached as `ice`.
     ice: AtomicBool,
     stats: Arc<StatsCache>,
-    empty_results: EmptyResultCache,
-    /// Prunes data files, if the lake supports that.
-    pub picker: Option<Arc<Picker>>,
+    pub objects: Arc<Objects>,
     pub attribution: Arc<Attribution>,
     pub journals: Arc<JournalDir>,
     limits: Limits,
@@ -74,26 +71,30 @@ pub struct SessionConnection {
     connection: Connection,
     inputs: Arc<ConnectionInputs>,
     pub instance: Arc<Instance>,
-    /// Whether DuckDB validates its cached files against the object store.
-    validates_cache: bool,
 }
 
 impl Instance {
     /// Assigns a lake to a blank instance, without any network access.
-    fn new(blank: Blank, lake: Lake, gateway: &Gateway, journals: Arc<JournalDir>) -> Result<Arc<Self>, Error> {
-        let Blank { number, database, inputs, attribution, limits } = blank;
-        let mut connection = database.connect()?;
-        if let Some(sql) = attach::store_extension(&lake) {
-            connection.execute(sql)?;
-        }
-        if lake.is_embedded() {
-            connection.execute(&attach::confine(&lake))?;
-        }
+    fn new(
+        blank: Blank,
+        lake: Lake,
+        gateway: &Gateway,
+        journals: Arc<JournalDir>,
+        cache: Arc<Cache>,
+    ) -> Result<Arc<Self>, Error> {
+        let Blank { number, database, inputs, limits } = blank;
+        let attribution = Arc::new(Attribution::default());
         let registration = gateway.register(&lake);
         let stores = match &registration {
             Ok(registration) => registration.catalog().stores().clone(),
             Err(_) => Arc::new(Stores::new(&lake, Profile::Interactive)),
         };
+        let objects = Objects::new(&lake, stores.clone(), cache, gateway.runtime());
+        let (observer, spill_dir) = (attribution.clone(), limits.spill_dir.clone());
+        database.install(Arc::new(LakeFileSystem { objects: objects.clone(), observer, spill_dir }))?;
+        if lake.is_embedded() {
+            database.connect()?.execute(&attach::confine(&lake))?;
+        }
         let stats = Arc::new(StatsCache::default());
         if let Ok(registration) = &registration {
             StatsCache::follow(&stats, registration);
@@ -103,7 +104,7 @@ impl Instance {
         gauge!(names::INSTANCES).increment(1);
         Ok(Arc::new(Self {
             number,
-            picker: Picker::new(stores.clone()),
+            objects,
             stores,
             runtime: gateway.runtime(),
             lake,
@@ -111,10 +112,8 @@ impl Instance {
             inputs,
             registration,
             attaching: Mutex::default(),
-            store: AtomicBool::default(),
             ice: AtomicBool::default(),
             stats,
-            empty_results: EmptyResultCache::default(),
             attribution,
             journals,
             limits,
@@ -127,7 +126,7 @@ impl Instance {
         let mut connection = self.database.connect()?;
         connection.execute(&settings::connection_sql())?;
         self.inputs.add(connection.id(), session);
-        Ok(SessionConnection { connection, inputs: self.inputs.clone(), instance: self.clone(), validates_cache: true })
+        Ok(SessionConnection { connection, inputs: self.inputs.clone(), instance: self.clone() })
     }
 
     /// Returns the lake's registration with the gateway, if a catalog is configured.
@@ -135,10 +134,9 @@ impl Instance {
         self.registration.as_ref().ok()
     }
 
-    /// True if `sql` needs an attachment or a secret that is not there yet. Never waits.
+    /// True if `sql` needs an attachment that is not there yet. Never waits.
     pub fn lacks_attachment(&self, sql: &str) -> bool {
-        (attach::mentions_lake(sql) && self.lacks_catalog_for(sql))
-            || (!self.store.load(Ordering::Acquire) && attach::mentions_store(sql))
+        attach::mentions_lake(sql) && self.lacks_catalog_for(sql)
     }
 
     /// The catalog is not attached, or DuckDB may think that it lacks a namespace that `sql` names.
@@ -152,12 +150,6 @@ impl Instance {
         let _attaching = self.attaching.lock().unwrap_or_else(PoisonError::into_inner);
         let mut connection = self.database.connect().map_err(explain)?;
         let mut run = |sql: &str| request.call(connection.interrupter(), || connection.execute(sql)).map_err(explain);
-        if !self.store.load(Ordering::Acquire) {
-            for secret in attach::storage_secrets(&self.lake) {
-                run(&secret)?;
-            }
-            self.store.store(true, Ordering::Release);
-        }
         if attach::mentions_lake(sql) && self.lacks_catalog_for(sql) {
             let registration = self.registration.as_ref().map_err(no_catalog)?;
             // Clear the flag first, so that a failed attempt is retried.
@@ -196,7 +188,10 @@ impl Instance {
         let name = TableRef::new(&*request.namespace, &*request.table);
         registration.bind(vec![Bound { table: name.clone(), uuid: request.uuid.clone() }]);
         if let (Some(catalog), Some(metadata)) = (registration.embedded(), &request.metadata) {
-            let table = catalog.table(metadata).map_err(|e| error::from_embedded(&e))?;
+            let table = match request.fresh {
+                true => Arc::new(catalog.table(metadata).map_err(|e| error::from_embedded(&e))?),
+                false => self.metadata_file(catalog, metadata, &|| false)?,
+            };
             registration.refuse_other(&name, &table.table_uuid).map_err(|e| error::from_catalog(&e))?;
             let has = request.has.is_some_and(|id| table.snapshot(id).is_some());
             return Ok(TableStats {
@@ -229,33 +224,15 @@ impl SessionConnection {
     }
 
     pub fn stream(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.validate_cache(true)?;
         self.connection.stream(sql)
     }
 
     pub fn stream_query(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.validate_cache(true)?;
         self.connection.stream_query(sql)
     }
 
     pub fn stream_ahead(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.validate_cache(true)?;
         self.connection.stream_ahead(sql)
-    }
-
-    /// Runs a query that reads files of tables only, which never change.
-    pub fn stream_table_files(&mut self, sql: &str) -> Result<ResultStream, Error> {
-        self.validate_cache(false)?;
-        self.connection.stream_query(sql)
-    }
-
-    /// Turns validation of cached files on or off. Files named in raw SQL may have changed since they were cached.
-    pub fn validate_cache(&mut self, validate: bool) -> Result<(), Error> {
-        if self.validates_cache != validate {
-            self.connection.execute(settings::validate_cache_sql(validate))?;
-            self.validates_cache = validate;
-        }
-        Ok(())
     }
 
     pub fn interrupter(&self) -> Interrupter {

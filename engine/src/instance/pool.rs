@@ -11,6 +11,7 @@ use coldfront_core::frame::{Failure, Lake};
 use super::Instance;
 use super::blank::Blank;
 use super::settings::Limits;
+use crate::cache::Cache;
 use crate::duckdb::Error;
 use crate::error::{self, ErrorContext};
 use crate::gateway::Gateway;
@@ -21,6 +22,7 @@ pub struct Instances {
     limits: Limits,
     gateway: Gateway,
     journals: Arc<JournalDir>,
+    cache: Arc<Cache>,
     /// Notified whenever an instance is opened.
     opened: Sender<()>,
     next: AtomicU64,
@@ -33,11 +35,12 @@ pub struct Instances {
 
 impl Instances {
     /// Creates an empty pool, which notifies `opened` whenever it opens an instance.
-    pub fn new(limits: Limits, gateway: Gateway, journals: Arc<JournalDir>, opened: Sender<()>) -> Self {
+    pub fn new(limits: Limits, gateway: Gateway, journals: Arc<JournalDir>, cache: Cache, opened: Sender<()>) -> Self {
         Self {
             limits,
             gateway,
             journals,
+            cache: Arc::new(cache),
             opened,
             next: AtomicU64::new(1),
             spare: Mutex::default(),
@@ -80,7 +83,7 @@ impl Instances {
     fn open(&self, lake: &Lake) -> Result<Arc<Instance>, Error> {
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
         let blank = spare.map_or_else(|| self.blank(), Ok)?;
-        Instance::new(blank, lake.clone(), &self.gateway, self.journals.clone())
+        Instance::new(blank, lake.clone(), &self.gateway, self.journals.clone(), self.cache.clone())
     }
 
     fn blank(&self) -> Result<Blank, Error> {
@@ -109,6 +112,11 @@ impl Instances {
     /// The newest instance of each database.
     pub fn all(&self) -> Vec<Arc<Instance>> {
         self.newest().values().cloned().collect()
+    }
+
+    /// Waits until the disk cache has written the blocks in its queue.
+    pub fn flush_cache(&self) {
+        self.gateway.runtime().block_on(self.cache.disk.flush());
     }
 
     fn newest(&self) -> MutexGuard<'_, HashMap<String, Arc<Instance>>> {

@@ -2,33 +2,22 @@
 
 use std::path::PathBuf;
 
-use crate::duckdb::PROFILE_SQL;
-
 /// How much of a streamed result DuckDB buffers before it returns the first row. The default of 1 MB delays the rows of
 /// a selective scan. A much smaller value reduces throughput, and a tiny one makes DuckDB hang.
 const STREAM_BUFFER: &str = "256KB";
 
-/// The largest object that can be uploaded. DuckDB divides this by 10,000 to get the part size, which it allocates for
-/// every open file. The default gives 80 MB; this gives 5 MB, the minimum for S3.
-const UPLOAD_MAX: &str = "50GB";
+/// The cache takes this part of the memory limit.
+const CACHE_SHARE: u64 = 8;
+/// The cache does not reduce DuckDB's memory below this.
+const DUCKDB_MIN_MB: u64 = 512;
 
 /// SQL that every new connection runs.
 pub fn connection_sql() -> String {
-    format!("SET streaming_buffer_size = '{STREAM_BUFFER}'; {PROFILE_SQL}")
+    format!("SET streaming_buffer_size = '{STREAM_BUFFER}'")
 }
 
-/// Returns SQL that turns validation of cached files on or off. Validating a file takes longer than reading a row.
-pub fn validate_cache_sql(validate: bool) -> &'static str {
-    match validate {
-        true => "SET SESSION validate_external_file_cache = 'VALIDATE_ALL'",
-        false => "SET SESSION validate_external_file_cache = 'NO_VALIDATION'",
-    }
-}
-
-/// SQL that an instance runs once, after its extensions are loaded.
-pub fn instance_sql() -> String {
-    format!("SET GLOBAL TimeZone = 'UTC'; SET GLOBAL s3_uploader_max_filesize = '{UPLOAD_MAX}'")
-}
+/// SQL that an instance runs once, after its extensions are loaded. The engine's cache replaces that of DuckDB.
+pub const INSTANCE_SQL: &str = "SET GLOBAL TimeZone = 'UTC'; SET GLOBAL enable_external_file_cache = false";
 
 /// The directories and resource limits of every instance.
 #[derive(Debug, Clone)]
@@ -42,8 +31,13 @@ pub struct Limits {
 }
 
 impl Limits {
+    pub fn cache_memory_mb(&self) -> u64 {
+        self.memory_limit_mb / CACHE_SHARE
+    }
+
     /// Settings for opening instance `number`.
     pub fn open_settings(&self, number: u64) -> Vec<(&'static str, String)> {
+        let duckdb_mb = (self.memory_limit_mb - self.cache_memory_mb()).max(self.memory_limit_mb.min(DUCKDB_MIN_MB));
         vec![
             // A warehouse whose name looks like an URL would be attached read-only otherwise.
             ("access_mode", "READ_WRITE".into()),
@@ -51,7 +45,7 @@ impl Limits {
             ("autoinstall_known_extensions", "false".into()),
             ("autoload_known_extensions", "false".into()),
             ("allow_persistent_secrets", "false".into()),
-            ("memory_limit", format!("{}MiB", self.memory_limit_mb)),
+            ("memory_limit", format!("{duckdb_mb}MiB")),
             ("threads", self.threads.to_string()),
             ("temp_directory", self.instance_spill_dir(number).display().to_string()),
             ("max_temp_directory_size", format!("{}MiB", self.spill_limit_mb)),

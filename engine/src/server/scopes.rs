@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use coldfront_core::frame::{Failure, MetadataLocation, Scope};
 use coldfront_core::sqlstate;
 
+use super::reads::Pinned;
 use super::request::Request;
 use super::session::SessionInputs;
 use crate::duckdb::{Error, Interrupter};
@@ -16,7 +17,6 @@ use crate::error::failure;
 use crate::gateway::Registration;
 use crate::gateway::embedded::Lease;
 use crate::instance::{Instance, SessionConnection};
-use crate::pick::Pinned;
 use crate::staging::WriteStaging;
 
 /// How long a running statement may take to stop when its transaction is rolled back.
@@ -33,10 +33,8 @@ pub struct Transaction {
     pub failed: bool,
     /// The files that a write transaction has staged in the object store.
     pub staging: Option<WriteStaging>,
-    /// The pinned states of tables that are read through pruned file lists.
+    /// The states of the tables that the transaction has scanned.
     pub pinned: Pinned,
-    /// Whether DuckDB has resolved tables itself in this transaction.
-    pub reads_tables: bool,
     /// The transaction's view of the embedded lake. It must be dropped last.
     pub lease: Option<Lease>,
 }
@@ -149,8 +147,6 @@ impl Scopes {
                 match self.write {
                     Write::Idle => {
                         let mut transaction = self.begin(instance, inputs, "BEGIN TRANSACTION")?;
-                        let validated = transaction.connection.validate_cache(true);
-                        validated.map_err(|e| instance.explain(&e, Instant::now()))?;
                         transaction.staging = Some(WriteStaging::new(instance.clone()));
                         self.write = Write::Open(transaction);
                     }
@@ -187,15 +183,7 @@ impl Scopes {
         };
         connection.execute(sql).map_err(|e| instance.explain(&e, Instant::now()))?;
         let lease = instance.registration().and_then(Registration::embedded).cloned().map(Lease::new);
-        Ok(Transaction {
-            connection,
-            live: None,
-            failed: false,
-            staging: None,
-            pinned: Pinned::new(),
-            reads_tables: false,
-            lease,
-        })
+        Ok(Transaction { connection, live: None, failed: false, staging: None, pinned: Pinned::new(), lease })
     }
 
     /// Takes ownership of the write transaction, if it is open.

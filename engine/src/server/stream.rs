@@ -14,6 +14,7 @@ use crate::duckdb::{self, ResultStream};
 use crate::ipc::Encoder;
 use crate::metrics as names;
 use crate::spill::{Block, Spill, SpillError, SpillFile};
+use crate::storage::Counters;
 
 /// A batch is closed this long after its first row even if it is small, so that a slow query returns rows steadily.
 const BATCH_AGE: Duration = Duration::from_millis(20);
@@ -58,6 +59,7 @@ pub struct Stream {
     failure: Option<StreamError>,
     /// The statistics to send at the end of the stream.
     pub end: End,
+    pub counters: Option<Arc<Counters>>,
     /// The next fetch fills a buffer first, and reports an error in it instead of the rows that precede the error.
     pub is_buffering: bool,
 }
@@ -86,6 +88,7 @@ impl Stream {
             file: None,
             failure: None,
             end: End::default(),
+            counters: None,
             is_buffering: false,
         };
         Ok((stream, schema))
@@ -114,7 +117,6 @@ impl Stream {
                 self.collect(chunk)
             }
             Ok(None) => {
-                self.end.files = self.end.files.or_else(|| live.files_read());
                 self.live = None;
                 self.close_batch()
             }
@@ -148,6 +150,11 @@ impl Stream {
         self.first
             || self.chunk_bytes >= BATCH_TARGET_BYTES
             || self.chunks_since.is_some_and(|since| since.elapsed() >= BATCH_AGE)
+    }
+
+    /// Returns the statistics so far.
+    pub fn progress(&self) -> End {
+        End { scans: self.counters.as_deref().map(Counters::get), ..self.end }
     }
 
     fn close_batch(&mut self) -> Result<(), StreamError> {
@@ -194,7 +201,7 @@ impl Stream {
         let Some(ready) = self.ready.pop_front() else {
             return match self.failure.take() {
                 Some(failure) => Err(failure),
-                None => Ok(Err(self.end)),
+                None => Ok(Err(self.progress())),
             };
         };
         let (message, rows) = match ready {

@@ -24,6 +24,10 @@ impl Streams {
         self.open.contains_key(&number)
     }
 
+    pub fn progress(&self, number: u32) -> Option<End> {
+        self.open.get(&number).map(Stream::progress)
+    }
+
     /// Adds a stream that occupies its transaction.
     pub fn add(&mut self, number: u32, stream: Stream, scopes: &mut Scopes) {
         if let Some(transaction) = scopes.existing(stream.scope) {

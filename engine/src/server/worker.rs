@@ -133,6 +133,8 @@ impl Worker {
         match frame.kind {
             Kind::Query => handlers::query(self, request, frame),
             Kind::Fetch => handlers::fetch(self, request, frame),
+            Kind::Progress => handlers::progress(self, frame),
+            Kind::Prewarm => handlers::prewarm(self, request, frame),
             Kind::Exec => handlers::exec(self, request, frame),
             Kind::Commit => handlers::commit(self, request),
             Kind::Rollback => handlers::rollback(self),
@@ -166,6 +168,8 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Hello => "hello",
         Kind::Query => "query",
         Kind::Fetch => "fetch",
+        Kind::Progress => "progress",
+        Kind::Prewarm => "prewarm",
         Kind::Exec => "exec",
         Kind::Commit => "commit",
         Kind::Rollback => "rollback",

@@ -13,7 +13,7 @@ mod target;
 mod transaction;
 mod verdict;
 
-pub use attribution::{Attribution, LOG_STORAGE};
+pub use attribution::Attribution;
 pub use journal::JournalDir;
 pub use recovery::recover;
 pub use transaction::{CommitError, WriteStaging};

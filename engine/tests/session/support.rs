@@ -205,7 +205,7 @@ impl Client {
             scope,
             sql,
             shortcut: None,
-            pick: None,
+            is_raw: true,
             tracked: Vec::new(),
             delivery: Default::default(),
             release,

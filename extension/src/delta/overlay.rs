@@ -1,7 +1,7 @@
 //! Sends a delta to the engine along with a query: the positions of updated and deleted rows and, if the whole query is
 //! pushed down, the delta's own rows.
 
-use coldfront_core::{pick::WITH_PLACE, quote};
+use coldfront_core::quote;
 use pgrx::pg_sys;
 
 use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, read};
@@ -73,7 +73,7 @@ impl Overlay {
         let files = match self.deletes {
             // Predicates may refer to the file name; see `deparse::template::UNPRUNED`.
             Some(deletes) => format!(
-                "(SELECT t.* FROM ({WITH_PLACE}{files}) AS t \
+                "(SELECT t.* FROM (SELECT *, filename, file_row_number FROM {files}) AS t \
                  ANTI JOIN coldfront_input({deletes}) AS g ON t.file_row_number = g.c1 AND t.filename = g.c0)"
             ),
             None => files.to_owned(),
@@ -122,7 +122,7 @@ impl Source<'_> {
         let files = match self.version {
             Version::Head => table.to_owned(),
             Version::At(id) => format!("{table} AT (VERSION => {id})"),
-            Version::Empty => format!("({WITH_PLACE}{table} WHERE FALSE)"),
+            Version::Empty => format!("(SELECT *, filename, file_row_number FROM {table} WHERE FALSE)"),
         };
         self.overlay.map_or(files.clone(), |overlay| overlay.over(&files))
     }

@@ -11,7 +11,7 @@ use super::{
     operators::{self, Condition},
     statement::{self, Statement},
     table_scan,
-    template::{Piece, Template, When},
+    template::{Piece, Template},
 };
 use crate::pg::{collation, io, node};
 
@@ -89,36 +89,11 @@ fn is_plain_pattern(pattern: &Expr) -> bool {
     matches!(&pattern.origin, Origin::Constant(text, _) if !text.contains('\\'))
 }
 
-/// Disables pruning where the engine would get it wrong: always for `bytea` and floating-point columns, and for certain
-/// timestamps ([`literal::is_misjudged`]). Comparisons between columns are affected too, because the engine derives
+/// Disables pruning by floating-point columns. Comparisons between columns are affected too, because the engine derives
 /// filters from join keys.
 fn with_safe_pruning(left: Expr, right: Expr) -> (Expr, Expr) {
     let ty = if left.is_known() { right.ty } else { left.ty };
-    if table_scan::has_wrong_bounds(ty) {
-        return (left.masked(), right.masked());
-    }
-    if !table_scan::is_timestamp(ty) {
-        return (left, right);
-    }
-    let mask = |column: Expr, other: &Expr| match other.origin {
-        Origin::Constant(_, value) if !literal::is_misjudged(value) => column,
-        Origin::Value(n) => masked_when(When::Misjudged { moment: n, is_array: false }, column),
-        _ => column.masked(),
-    };
-    let masked = mask(left.clone(), &right);
-    (masked, mask(right, &left))
-}
-
-fn masked_when(when: When, column: Expr) -> Expr {
-    if !matches!(column.origin, Origin::Column) {
-        return column;
-    }
-    let mut sql = Template::when(when, "coalesce(");
-    sql.append(column.sql.clone());
-    // The second argument can be plain text, because a column reference has no run-time placeholders.
-    let second = format!(", {})", column.sql.display());
-    sql.append(Template::when(when, &second));
-    Expr { sql, ..column }
+    if table_scan::has_wrong_bounds(ty) { (left.masked(), right.masked()) } else { (left, right) }
 }
 
 /// Deparses a comparison of a date with a timestamp. A constant timestamp is converted to a date, so that the engine
@@ -141,8 +116,8 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
             return not_shippable(format!("the operator implemented by {}", function_name(pg_sys::Oid::from(other))));
         }
     };
-    let (date, moment) = if is_date_first { (left, right) } else { (right, left) };
-    if let Origin::Constant(_, value) = moment.origin {
+    let (date, timestamp) = if is_date_first { (left, right) } else { (right, left) };
+    if let Origin::Constant(_, value) = timestamp.origin {
         let micros = value.value() as i64;
         let (days, rest) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
         let symbol = match (symbol, rest) {
@@ -159,7 +134,7 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
             return Ok(Template::format(&format!("({{}} {symbol} {day})"), &[&date.sql]));
         }
     }
-    Ok(Template::format(&format!("(CAST({{}} AS TIMESTAMP) {symbol} {{}})"), &[&date.sql, &moment.masked().sql]))
+    Ok(Template::format(&format!("(CAST({{}} AS TIMESTAMP) {symbol} {{}})"), &[&date.sql, &timestamp.masked().sql]))
 }
 
 /// Returns the name of a function, for use in messages.
@@ -202,13 +177,9 @@ impl Statement {
             let Some(ty) = statement::value_type(element) else {
                 return not_shippable(format!("an array of {}", statement::type_name(element)));
             };
-            let moment = self.run_time_value(known)?;
-            let left = match ty {
-                _ if table_scan::has_wrong_bounds(ty) => left.masked(),
-                _ if table_scan::is_timestamp(ty) => masked_when(When::Misjudged { moment, is_array: true }, left),
-                _ => left,
-            };
-            let list = Template(vec![Piece::Values(moment, ty)]);
+            let value = self.run_time_value(known)?;
+            let left = if table_scan::has_wrong_bounds(ty) { left.masked() } else { left };
+            let list = Template(vec![Piece::Values(value, ty)]);
             Ok(Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&left.sql, &list])))
         }
     }

@@ -1,7 +1,7 @@
 //! Renders datums as engine SQL literals.
 
 use coldfront_core::{
-    epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
+    epoch::{EPOCH_DAYS, EPOCH_MICROS},
     numeric, quote,
     types::ColumnType,
 };
@@ -109,14 +109,6 @@ pub fn is_exact(ty: ColumnType, value: Datum) -> bool {
         }
         _ => true,
     }
-}
-
-/// Whether the engine prunes partitions incorrectly for a `timestamp` or `timestamptz` value. Before 1970, it rounds
-/// months and days towards the epoch, whereas Iceberg rounds down. Hour numbers that overflow 32 bits, including that
-/// of infinity, sort before all others (DuckDB's iceberg extension 45163a28).
-pub fn is_misjudged(moment: Datum) -> bool {
-    let unix = (moment.value() as i64).saturating_add(EPOCH_MICROS);
-    !(0..=LAST_HOUR_MICROS).contains(&unix)
 }
 
 fn integer(value: i64) -> String {

@@ -181,7 +181,7 @@ impl Statement {
                     }
                     // IN is shippable only if the equivalent comparison is. The SQL of that comparison is not needed.
                     compare::comparison(function, (*test).inputcollid, left.clone(), right.clone())?;
-                    if !table_scan::has_wrong_bounds(column.ty) && !table_scan::is_timestamp(column.ty) {
+                    if !table_scan::has_wrong_bounds(column.ty) {
                         return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql])));
                     }
                     let pattern = "({} IN (SELECT {} FROM ({}) AS x))";

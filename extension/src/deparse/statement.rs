@@ -281,9 +281,6 @@ fn iceberg_column(alias: &str, relation: pg_sys::Oid, attribute: i16) -> Shippab
             let sql = Template::text(&table_scan::unpadded(&name, true));
             Ok(Expr::computed(sql, ColumnType::Bpchar))
         }
-        Ok(ty) if table_scan::is_stored_as_string(ty) => {
-            Ok(Expr::column(Template::text_column(alias, &name), ty, Decimals::Fixed))
-        }
         Ok(ty) => Ok(Expr::column(Template::text(&name), ty, Decimals::Fixed)),
         Err(why) => not_shippable(why.to_string()),
     }

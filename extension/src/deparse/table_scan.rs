@@ -6,7 +6,7 @@ use pgrx::{PgList, is_a, pg_sys};
 use super::{
     literal,
     operators::{self, Condition},
-    template::{Piece, Template, UNPRUNED},
+    template::{Piece, Template},
 };
 use crate::pg::{
     catalog, collation,
@@ -54,10 +54,6 @@ struct Operand {
     ty: Option<ColumnType>,
     /// The text form, if the operand is a non-null constant.
     constant: Option<String>,
-    /// The operand is a timestamp constant for which the engine prunes incorrectly.
-    is_misjudged: bool,
-    /// The index of the run-time value, if it is a timestamp.
-    moment: Option<usize>,
 }
 
 impl Deparser {
@@ -99,11 +95,11 @@ impl Deparser {
                 if (*test).argisrow {
                     return None;
                 }
-                let (name, ty) = self.column((*test).arg.cast())?;
+                let (name, _) = self.column((*test).arg.cast())?;
                 let mut sql = Template::default();
                 let is_null = (*test).nulltesttype == pg_sys::NullTestType::IS_NULL;
                 sql.push(&format!("({name} IS {}NULL)", if is_null { "" } else { "NOT " }));
-                return Some(guarded(sql, ty, None, false));
+                return Some(guarded(sql));
             }
             if is_a(node, pg_sys::NodeTag::T_BooleanTest) {
                 let test = node.cast::<pg_sys::BooleanTest>();
@@ -183,15 +179,7 @@ impl Deparser {
                 return None;
             }
             if operator.condition != Condition::Float {
-                let column = [&left, &right].into_iter().find_map(|operand| operand.ty);
-                let is_misjudged = left.is_misjudged || right.is_misjudged;
-                let moment = left.moment.or(right.moment);
-                let comparison = join(left.sql, operator.symbol, right.sql);
-                return Some(match column {
-                    Some(_) if is_misjudged => unpruned(comparison),
-                    Some(ty) => guarded(comparison, ty, moment, false),
-                    None => comparison,
-                });
+                return Some(guarded(join(left.sql, operator.symbol, right.sql)));
             }
             // NaN is greater than every number, but file statistics omit it.
             let nan_matches = match operator.symbol {
@@ -245,10 +233,7 @@ impl Deparser {
             sql.push(word);
             sql.0.push(Piece::Values(n, ty));
             sql.push(")");
-            Some(match column.ty {
-                Some(column) => guarded(sql, column, is_timestamp(ty).then_some(n), true),
-                None => sql,
-            })
+            Some(guarded(sql))
         }
     }
 
@@ -272,15 +257,14 @@ impl Deparser {
                     return None;
                 }
                 let text = io::output((*constant).constvalue, (*constant).consttype);
-                let (mut sql, mut is_misjudged) = (Template::default(), false);
+                let mut sql = Template::default();
                 if type_oid.to_u32() == coldfront_core::types::oid::NUMERIC {
                     sql.push(&numeric_constant(&text)?);
                 } else {
                     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;
                     sql.push(&literal::render(ty, (*constant).constvalue)?);
-                    is_misjudged = is_timestamp(ty) && literal::is_misjudged((*constant).constvalue);
                 }
-                return Some(Operand { sql, constant: Some(text), is_misjudged, ..Operand::default() });
+                return Some(Operand { sql, constant: Some(text), ..Operand::default() });
             }
             if !runtime {
                 return None;
@@ -290,8 +274,7 @@ impl Deparser {
                 return None;
             }
             let n = self.value(node)?;
-            let moment = is_timestamp(ty).then_some(n);
-            Some(Operand { sql: Template(vec![Piece::Value(n, ty)]), moment, ..Operand::default() })
+            Some(Operand { sql: Template(vec![Piece::Value(n, ty)]), ..Operand::default() })
         }
     }
 
@@ -389,48 +372,16 @@ pub fn renderable(ty: ColumnType) -> bool {
     )
 }
 
-/// Whether the lake stores a type as a string or as binary. The engine prunes incorrectly by both.
-pub fn is_of_bytes(ty: ColumnType) -> bool {
-    matches!(ty.storage_type().as_str(), "VARCHAR" | "BLOB")
-}
-
-/// Whether the lake stores a type as a string.
-pub fn is_stored_as_string(ty: ColumnType) -> bool {
-    ty.storage_type() == "VARCHAR"
-}
-
-/// Whether the engine prunes files or row groups incorrectly by a type. It misreads the Bloom filters of binary
-/// columns, and the bounds of floating-point columns omit NaN.
+/// Whether DuckDB prunes row groups incorrectly by a type. The bounds of floating-point columns omit NaN.
 pub fn has_wrong_bounds(ty: ColumnType) -> bool {
-    matches!(ty, ColumnType::Bytea | ColumnType::Float4 | ColumnType::Float8)
+    matches!(ty, ColumnType::Float4 | ColumnType::Float8)
 }
 
-/// Whether a type is `timestamp` or `timestamptz`. See [`literal::is_misjudged`] for their effect on pruning.
-pub fn is_timestamp(ty: ColumnType) -> bool {
-    matches!(ty, ColumnType::Timestamp | ColumnType::Timestamptz)
-}
-
-/// Adds a suffix to a predicate that disables pruning in the cases that the engine gets wrong:
-///
-/// * It truncates string bounds in the middle of a character, after which pruning on that column fails. It also probes
-///   Bloom filters with the escaped form of binary values, so it never finds `\x00`.
-/// * It compares the partition values of the transaction's own files as strings, so that 10 is less than 9.
-fn guarded(clause: Template, ty: ColumnType, moment: Option<usize>, is_array: bool) -> Template {
-    match is_of_bytes(ty) {
-        true => unpruned(clause),
-        false => with_suffix(clause, Piece::Unpruned { moment, is_array }),
-    }
-}
-
-fn unpruned(clause: Template) -> Template {
-    with_suffix(clause, Piece::Text(UNPRUNED.to_owned()))
-}
-
-/// Puts a piece before the parenthesis that ends a clause.
-fn with_suffix(mut clause: Template, suffix: Piece) -> Template {
+/// Puts [`Piece::Unpruned`] before the parenthesis that ends a clause.
+fn guarded(mut clause: Template) -> Template {
     let last = clause.0.last_mut().and_then(|piece| if let Piece::Text(text) = piece { text.pop() } else { None });
     assert_eq!(last, Some(')'), "a clause ends with a parenthesis");
-    clause.append(Template(vec![suffix]));
+    clause.append(Template(vec![Piece::Unpruned]));
     clause.push(")");
     clause
 }

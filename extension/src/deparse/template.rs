@@ -25,12 +25,8 @@ pub enum Piece {
         value: usize,
         columns: Vec<(String, ColumnType)>,
     },
-    /// Expands to [`UNPRUNED`] if the engine would prune incorrectly: the transaction has already changed the table, or
-    /// the given run-time value is or contains a timestamp that is unsafe for pruning.
-    Unpruned {
-        moment: Option<usize>,
-        is_array: bool,
-    },
+    /// Expands to [`UNPRUNED`] if DuckDB's Iceberg reader runs the scan, because it prunes incorrectly.
+    Unpruned,
     /// A table of a pushed-down query, in the state that the statement reads, with its alias.
     Source {
         table: String,
@@ -56,10 +52,6 @@ pub enum When {
     Wide,
     /// No decimal overflow has occurred.
     Short,
-    /// The given run-time value is or contains a timestamp that is unsafe for pruning.
-    Misjudged { moment: usize, is_array: bool },
-    /// A table's manifests may have string bounds that are truncated within a character, which the engine cannot read.
-    Cut,
 }
 
 /// A predicate suffix that disables file pruning. It does not change the result, because `filename` is never NULL.
@@ -112,15 +104,6 @@ impl Template {
         self.0.iter().any(|piece| matches!(piece, Piece::When { when: When::Wide, .. }))
     }
 
-    /// Returns a reference to a string column that disables pruning if its bounds may be truncated within a character.
-    /// That requires an expression over two columns, so it tests `filename`, which is never NULL.
-    pub fn text_column(alias: &str, name: &str) -> Self {
-        let mut out = Self::when(When::Cut, &format!("CASE WHEN {alias}.filename IS NOT NULL THEN "));
-        out.push(name);
-        out.append(Self::when(When::Cut, " END"));
-        out
-    }
-
     /// Formats the template for display, with placeholders such as `$1`.
     pub fn display(&self) -> String {
         let piece = |piece: &Piece| match piece {
@@ -134,7 +117,7 @@ impl Template {
                 let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
                 format!("SELECT {} FROM ${}", names.join(", "), value + 1)
             }
-            Piece::Unpruned { .. } | Piece::When { .. } => String::new(),
+            Piece::Unpruned | Piece::When { .. } => String::new(),
             Piece::Source { table, alias } => format!("{table} AS {alias}"),
             Piece::Heap { name, alias, .. } => format!("{name} AS {alias}"),
         };

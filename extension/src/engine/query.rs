@@ -77,7 +77,7 @@ pub fn read_batches(
             scope,
             sql: sql.to_owned(),
             shortcut: None,
-            pick: None,
+            is_raw: true,
             tracked: Vec::new(),
             delivery: Default::default(),
             release,

@@ -36,8 +36,6 @@ pub struct Session {
     next_input: u64,
     /// The state in which each cold table was last read.
     pub served: Vec<Served>,
-    /// Tables on which a query failed because their string bounds are truncated in the middle of a character.
-    cut_bounds: Vec<TableRef>,
     pub txn: Transaction,
 }
 
@@ -136,7 +134,7 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
             scope: Scope::Read(snapshot),
             sql: "SELECT 1".into(),
             shortcut: Some(shortcut),
-            pick: None,
+            is_raw: false,
             tracked: Vec::new(),
             delivery: frame::Delivery::Streamed,
             release: s.take_released(),
@@ -244,15 +242,6 @@ impl Session {
     /// The next stream and the next input.
     pub fn next_numbers(&self) -> frame::Undo {
         frame::Undo { streams_from: self.next_stream.wrapping_add(1), inputs_from: self.next_input + 1 }
-    }
-
-    pub fn has_cut_bounds(&self, tables: &[TableRef]) -> bool {
-        tables.iter().any(|table| self.cut_bounds.contains(table))
-    }
-
-    /// Records that at least one of these tables has truncated string bounds.
-    pub fn note_cut_bounds(&mut self, tables: &[TableRef]) {
-        self.cut_bounds.extend_from_slice(tables);
     }
 
     pub fn new_snapshot(&mut self) -> u64 {

@@ -19,7 +19,6 @@ use crate::{
         open::{self, Request, Scan},
         plan::ScanPlan,
         rescan_cache::{CachedRows, RescanCache},
-        shared,
         snapshot::{self, Access},
     },
     txn::{self, joint, pending},
@@ -57,7 +56,12 @@ impl Scan for ForeignScan {
             Some(_) => Vec::new(),
             None => node.send_overlays(self.delta_rows.is_none())?,
         };
-        let bindings = Bindings { versions, overlays: &overlays, is_dirty: self.was_dirty(), ..Bindings::default() };
+        let bindings = Bindings {
+            versions,
+            overlays: &overlays,
+            is_dirty: self.access().uses_write_scope(),
+            ..Bindings::default()
+        };
         let fill = |template| fill(template, node, &bindings);
         let for_cache = plan.rescan.as_ref().filter(|_| matches!(self.cache, RescanCache::Filling));
         let sql = fill(for_cache.map_or(&plan.sql, |rescan| &rescan.sql))?;
@@ -69,15 +73,9 @@ impl Scan for ForeignScan {
             }
             _ => None,
         };
-        let pick = match is_plain_read && !plan.is_partial && shared::is_only_scan(node.executor()) {
-            // SAFETY: the node's values are initialized for its context.
-            true => unsafe { keys::pick(plan, versions[0], &sql, node.values(), node.econtext()) },
-            false => None,
-        };
         Ok(Request {
             sql,
             shortcut,
-            pick,
             delivery: if plan.is_partial { Delivery::Ahead } else { Delivery::Streamed },
             outputs: for_cache.iter().flat_map(|rescan| &rescan.columns).chain(&plan.outputs).cloned().collect(),
             with_row_ids: plan.with_row_ids,

@@ -25,6 +25,9 @@ static ENGINE_METRICS_LISTEN: GucSetting<Option<CString>> = GucSetting::<Option<
 static ENGINE_MEMORY_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_THREADS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_SPILL_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
+static ENGINE_CACHE_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static ENGINE_CACHE_SIZE_MB: GucSetting<i32> =
+    GucSetting::<i32>::new(coldfront_core::config::ENGINE_CACHE_SIZE_MB as i32);
 static HEAD_REFRESH_MS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_WAIT_MS: GucSetting<i32> = GucSetting::<i32>::new(5_000);
 static DRAIN_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
@@ -190,6 +193,15 @@ pub fn engine_spill_limit_mb() -> Option<i32> {
     positive(ENGINE_SPILL_LIMIT_MB.get())
 }
 
+/// Returns the directory of the disk cache. An empty string selects the engine's default.
+pub fn engine_cache_dir() -> String {
+    text(&ENGINE_CACHE_DIR)
+}
+
+pub fn engine_cache_size_mb() -> i32 {
+    ENGINE_CACHE_SIZE_MB.get()
+}
+
 /// How long reads may use cached table metadata, in milliseconds, or `None` to query the catalog every time.
 pub fn head_refresh_ms() -> Option<i32> {
     positive(HEAD_REFRESH_MS.get())
@@ -320,6 +332,22 @@ pub fn init() {
         i32::MAX,
         GucFlags::UNIT_MB,
         None,
+    );
+    string(
+        c"coldfront.engine_cache_dir",
+        c"Sets the directory of the engine's disk cache.",
+        &ENGINE_CACHE_DIR,
+        GucContext::Postmaster,
+    );
+    GucRegistry::define_int_guc(
+        c"coldfront.engine_cache_size_mb",
+        c"Sets the size of the engine's disk cache.",
+        c"0 disables the disk cache.",
+        &ENGINE_CACHE_SIZE_MB,
+        0,
+        i32::MAX,
+        GucContext::Sighup,
+        GucFlags::UNIT_MB,
     );
     GucRegistry::define_int_guc(
         c"coldfront.head_refresh_ms",

@@ -50,7 +50,6 @@ struct PushdownScan {
     /// See [`Bindings`] for these three fields.
     heaps: Vec<String>,
     is_wide: bool,
-    has_cut_bounds: bool,
     materialize: Materialize,
 }
 
@@ -66,7 +65,6 @@ impl Scan for PushdownScan {
             heaps: &self.heaps,
             is_dirty: false,
             is_wide: self.is_wide,
-            has_cut_bounds: self.has_cut_bounds,
         };
         let sql = fill(&self.plan.sql, &self.node, &bindings)?;
         let delivery = match (self.has_begun, self.plan.is_read_fully) {
@@ -150,7 +148,6 @@ impl PushdownScan {
             }
             // Without an aggregate, a failure may come after the first row, when it is too late to try again.
             self.is_wide |= !self.plan.is_blocking || !self.plan.sql.may_be_wide();
-            self.has_cut_bounds |= !self.plan.is_blocking || session::with(|s| s.has_cut_bounds(&self.plan.tables));
         }
         while let Err(error) = self.try_engine() {
             let Some(cause) = fallback::cause(&error) else { return Err(error) };
@@ -158,10 +155,6 @@ impl PushdownScan {
             shared::renew(self.node.executor());
             match error.sqlstate() {
                 sqlstate::NUMERIC_OUT_OF_RANGE if !self.is_wide => self.is_wide = true,
-                sqlstate::UNTRANSLATABLE_CHARACTER if !self.has_cut_bounds => {
-                    self.has_cut_bounds = true;
-                    session::with(|s| s.note_cut_bounds(&self.plan.tables));
-                }
                 _ => return self.fall_back(cause, &error.to_string()),
             }
         }

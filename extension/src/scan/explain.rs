@@ -4,7 +4,8 @@ use std::ffi::{CStr, CString};
 
 use pgrx::pg_sys;
 
-use super::stream::ScanStats;
+use super::stream::Stream;
+use crate::error::OrRaise;
 
 /// The output of an EXPLAIN in progress.
 pub struct Explain(*mut pg_sys::ExplainState);
@@ -29,14 +30,18 @@ impl Explain {
     }
 
     /// Adds the counters that EXPLAIN ANALYZE shows for a scan.
-    pub fn stats(&self, stats: &ScanStats, has_shortcut: bool) {
+    pub fn stats(&self, stream: &Stream, has_shortcut: bool) {
+        let stats = stream.current_stats().or_raise();
         self.number(c"Engine Rows", stats.rows);
         self.number(c"Engine Bytes", stats.bytes);
         if let Some(taken) = stats.shortcut.filter(|_| has_shortcut) {
             self.text(c"Engine Shortcut Taken", if taken { "yes" } else { "no" });
         }
-        if let Some(files) = stats.files {
-            self.number(c"Engine Files", files);
+        if let Some(scans) = stats.scans {
+            self.number(c"Engine Files", scans.files);
+            self.number(c"Engine Files Pruned", scans.files_pruned);
+            self.number(c"Engine Store Requests", scans.requests);
+            self.number(c"Engine Cache Hits", scans.cache_hits);
         }
     }
 }

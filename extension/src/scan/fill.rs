@@ -29,8 +29,6 @@ pub struct Bindings<'a> {
     pub is_dirty: bool,
     /// Arithmetic uses wide decimals, which are slower but overflow later.
     pub is_wide: bool,
-    /// The string bounds of a data file may be truncated in the middle of a character.
-    pub has_cut_bounds: bool,
 }
 
 impl Bindings<'_> {
@@ -49,11 +47,7 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
             Piece::Source { table, alias } => {
                 let at = node.tables.iter().position(|known| known.name.to_string() == *table);
                 let source = bindings.source(at.expect("a plan lists every table of its SQL"));
-                sql.push_str(&match (source.version, source.overlay) {
-                    // The engine's grammar puts the alias before the AT clause.
-                    (Version::At(id), None) => format!("{table} AS {alias} AT (VERSION => {id})"),
-                    _ => format!("{} AS {alias}", source.of(table)),
-                });
+                sql.push_str(&format!("{} AS {alias}", source.of(table)));
             }
             Piece::Heap { number, alias, .. } => sql.push_str(&format!("{} AS {alias}", bindings.heaps[*number])),
             Piece::Rows { value, columns } => {
@@ -80,30 +74,19 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                 let applies = match when {
                     When::Wide => bindings.is_wide,
                     When::Short => !bindings.is_wide,
-                    When::Cut => bindings.has_cut_bounds,
-                    When::Misjudged { moment, is_array } => is_misjudged(node, *moment, *is_array),
                 };
                 if applies {
                     sql.push_str(text);
                 }
             }
-            Piece::Unpruned { moment, is_array } => {
-                if bindings.is_dirty || moment.is_some_and(|n| is_misjudged(node, n, *is_array)) {
+            Piece::Unpruned => {
+                if bindings.is_dirty {
                     sql.push_str(UNPRUNED);
                 }
             }
         }
     }
     Ok(sql)
-}
-
-/// Whether the engine would prune the wrong files for a timestamp, or for an element of an array of timestamps.
-fn is_misjudged(node: &ScanNode, index: usize, is_array: bool) -> bool {
-    node.value(index).is_some_and(|value| match is_array {
-        // SAFETY: the planner recorded that the value is an array.
-        true => unsafe { io::array_elements(value) }.into_iter().flatten().any(literal::is_misjudged),
-        false => literal::is_misjudged(value),
-    })
 }
 
 /// Renders a list such as `(a, b, NULL)`. An empty list becomes a subquery, because the engine does not accept `()`.

@@ -3,7 +3,6 @@
 use coldfront_core::{
     allocator,
     frame::{Delivery, Kind, Query, Scope, Shortcut},
-    pick::Pick,
 };
 
 use super::{
@@ -39,7 +38,6 @@ pub trait Scan {
 pub struct Request {
     pub sql: String,
     pub shortcut: Option<Shortcut>,
-    pub pick: Option<Pick>,
     pub delivery: Delivery,
     pub outputs: Vec<Output>,
     /// The file name and the row number follow the outputs.
@@ -118,7 +116,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         note_heads(scan.node(), choices)?;
     }
     let versions = pinned(scan.node(), choices, access);
-    let Request { sql, shortcut, pick, delivery, outputs, with_row_ids, writes } = scan.request(&versions)?;
+    let Request { sql, shortcut, delivery, outputs, with_row_ids, writes } = scan.request(&versions)?;
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
 
     let node = scan.node();
@@ -134,7 +132,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     let (stream, schema) = session::with(|s| {
         s.send_context(scope, &sql)?;
         let (stream, release) = (s.new_stream(), s.take_released());
-        let query = Query { stream, scope, sql, shortcut, pick, delivery, tracked, release };
+        let query = Query { stream, scope, sql, shortcut, is_raw: false, delivery, tracked, release };
         let call = |c: &mut Connection| c.call(Kind::Query, Kind::Schema, &query, Interrupts::Serve);
         let response = if scope == Scope::Write { s.write_call(call) } else { call(s.connection()?) };
         response.map(|frame| (stream, frame.payload))

@@ -86,7 +86,7 @@ pub fn scope(estate: usize) -> u64 {
 }
 
 /// Whether the statement has one scan.
-pub fn is_only_scan(estate: usize) -> bool {
+fn is_only_scan(estate: usize) -> bool {
     SHARED.with_borrow(|map| map.get(&estate).is_some_and(|scans| Rc::strong_count(&scans[0]) == 1))
 }
 

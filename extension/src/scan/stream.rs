@@ -3,7 +3,7 @@
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_core::frame::{End, Kind};
+use coldfront_core::frame::{End, Kind, ScanCounts, StreamId};
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{
@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     delta::Tombstones,
-    engine::{client::decode, session},
+    engine::{
+        client::{Interrupts, decode},
+        session,
+    },
     error::{Error, Result},
 };
 
@@ -21,10 +24,18 @@ use crate::{
 pub struct ScanStats {
     pub rows: u64,
     pub bytes: u64,
-    /// The number of files read, if the engine reported it.
-    pub files: Option<u64>,
+    pub scans: Option<ScanCounts>,
     /// Whether the engine took the plan's shortcut at least once. This is unknown until a stream ends.
     pub shortcut: Option<bool>,
+}
+
+impl ScanStats {
+    fn add(&mut self, end: End) {
+        if let Some(scans) = end.scans {
+            *self.scans.get_or_insert_default() += scans;
+        }
+        *self.shortcut.get_or_insert(false) |= end.shortcut;
+    }
 }
 
 /// The result of a scan's current query.
@@ -72,6 +83,18 @@ impl Stream {
         self.with_row_ids = with_row_ids;
         self.decoder = StreamDecoder::new();
         self.decode(schema).map(drop)
+    }
+
+    /// Returns the totals, including those of a stream that a LIMIT has left open.
+    pub fn current_stats(&self) -> Result<ScanStats> {
+        let mut stats = self.stats;
+        if let Some(stream) = self.id {
+            let frame = session::with(|s| {
+                s.connection()?.call(Kind::Progress, Kind::End, &StreamId { stream }, Interrupts::Serve)
+            })?;
+            stats.add(decode(&frame)?);
+        }
+        Ok(stats)
     }
 
     pub fn is_open(&self) -> bool {
@@ -158,11 +181,7 @@ impl Stream {
         let frame = session::with(|s| s.fetch(id))?;
         if frame.kind == Kind::End {
             self.id = None;
-            let end: End = decode(&frame)?;
-            if let Some(files) = end.files {
-                *self.stats.files.get_or_insert(0) += files;
-            }
-            *self.stats.shortcut.get_or_insert(false) |= end.shortcut;
+            self.stats.add(decode(&frame)?);
             return Ok(None);
         }
         self.stats.bytes += frame.payload.len() as u64;

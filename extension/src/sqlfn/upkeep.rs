@@ -11,7 +11,7 @@ use coldfront_core::{frame::Kind, sqlstate, upkeep::Upkeep};
 use pgrx::{JsonB, pg_extern};
 
 use crate::{
-    catalog::{embedded, lake, relocation},
+    catalog::{embedded, lake, registry, relocation},
     engine::{
         client::{Interrupts, decode},
         session,
@@ -28,6 +28,18 @@ fn _upkeep(request: JsonB) -> JsonB {
     session::ensure_connected().or_raise();
     let response = session::with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Serve));
     JsonB(decode(&response.or_raise()).or_raise())
+}
+
+#[pg_extern]
+fn _prewarm(table_ref: &str) -> i64 {
+    let table = registry::parse_table_ref(table_ref);
+    lake::require_configured().or_raise();
+    session::ensure_connected().or_raise();
+    let response = session::with(|s| {
+        s.send_latest_context(std::slice::from_ref(&table))?;
+        s.connection()?.call(Kind::Prewarm, Kind::Done, &table, Interrupts::Serve)
+    });
+    decode(&response.or_raise()).or_raise()
 }
 
 #[pg_extern]

@@ -24,10 +24,6 @@ pub fn engine() -> io::Result<Command> {
     let mut command = base(path);
     // An allocator preloaded for the server would free memory that the engine's own allocator handed out.
     command.env_remove("LD_PRELOAD");
-    // DuckDB's Azure client has its own variable for the certificates that the engine's other clients trust.
-    if let (Some(bundle), None) = (std::env::var_os("SSL_CERT_FILE"), std::env::var_os("CURL_CA_INFO")) {
-        command.env("CURL_CA_INFO", bundle);
-    }
     // The working directory is the data directory, which keeps the socket's path short.
     command.arg("--socket").arg(&socket).arg("--state-dir").arg(home).arg("--extension-dir").arg(extension_dir());
     command.arg("--die-with-parent");
@@ -35,11 +31,16 @@ pub fn engine() -> io::Result<Command> {
         ("--memory-limit-mb", gucs::engine_memory_limit_mb()),
         ("--threads", gucs::engine_threads()),
         ("--spill-limit-mb", gucs::engine_spill_limit_mb()),
+        ("--cache-size-mb", Some(gucs::engine_cache_size_mb())),
         ("--head-refresh-ms", gucs::head_refresh_ms()),
     ] {
         if let Some(value) = value {
             command.arg(flag).arg(value.to_string());
         }
+    }
+    let cache_dir = gucs::engine_cache_dir();
+    if !cache_dir.is_empty() {
+        command.arg("--cache-dir").arg(cache_dir);
     }
     let metrics = gucs::engine_metrics_listen();
     if !metrics.is_empty() {

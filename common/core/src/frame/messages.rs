@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ident::TableRef;
-use crate::pick::Pick;
 
 /// First request of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,8 +177,9 @@ pub struct Query {
     pub sql: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortcut: Option<Shortcut>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pick: Option<Pick>,
+    /// DuckDB's Iceberg extension reads the tables. Otherwise they may appear only in FROM clauses, and the engine scans them.
+    #[serde(default)]
+    pub is_raw: bool,
     #[serde(default)]
     pub delivery: Delivery,
     /// Tables for which the engine records the snapshot that this query reads as the newest; [`Stats::served`] returns it.
@@ -343,11 +343,30 @@ pub struct End {
     pub rows: u64,
     /// Bytes of Arrow sent to the client.
     pub bytes: u64,
-    /// The number of data files that the scan opened, if known.
-    pub files: Option<u64>,
+    pub scans: Option<ScanCounts>,
     /// The query's shortcut was run.
     #[serde(default)]
     pub shortcut: bool,
+}
+
+/// What the scans of a query have done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanCounts {
+    /// The data files that were read, and those that were not needed.
+    pub files: u64,
+    pub files_pruned: u64,
+    /// Reads from the store, and blocks that came from the cache instead.
+    pub requests: u64,
+    pub cache_hits: u64,
+}
+
+impl std::ops::AddAssign for ScanCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.files += other.files;
+        self.files_pruned += other.files_pruned;
+        self.requests += other.requests;
+        self.cache_hits += other.cache_hits;
+    }
 }
 
 /// Rolls back only the write transaction. Its older streams still return the rows that they would have returned.

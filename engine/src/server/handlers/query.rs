@@ -1,6 +1,6 @@
 //! `Query` opens a result stream, and `Fetch` returns its next batch.
 
-use coldfront_core::frame::{Delivery, End, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
+use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
 use coldfront_core::ident::TableRef;
 use coldfront_core::{lake_names, sqlstate};
 
@@ -12,7 +12,7 @@ use crate::server::stream::{Stream, StreamError};
 use crate::server::worker::{Response, Worker};
 
 pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
-    let mut query: Query = parse(frame)?;
+    let query: Query = parse(frame)?;
     for number in &query.release {
         worker.streams.close_scope(Scope::Read(*number), &mut worker.scopes);
         worker.scopes.release(*number);
@@ -20,7 +20,8 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     if worker.streams.contains(query.stream) {
         return Err(error::protocol(format!("stream {} is already open", query.stream)));
     }
-    let instance = make_ready(worker, request, query.scope, &texts(&query))?;
+    let is_raw = query.is_raw || query.scope == Scope::Write;
+    let instance = make_ready(worker, request, query.scope, is_raw.then_some(&*query.sql).as_slice())?;
     if let Some(registration) = instance.registration().filter(|lake| lake.embedded().is_none()) {
         // The read will see at least the sequence number that is known before it starts.
         for table in lake_names::tables(&query.sql) {
@@ -30,46 +31,38 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     }
     let places = std::mem::take(&mut worker.places);
     let transaction = worker.scopes.get(query.scope, &instance, &worker.session.inputs)?;
-    let asked = query.pick.take().filter(|_| query.scope != Scope::Write).map(|pick| (pick, query.sql.clone()));
-    query.sql = transaction.locate(places, query.sql);
-    if let (Some(shortcut), Some(lease)) = (&mut query.shortcut, &transaction.lease) {
-        let Shortcut { table, unless, sql } = &*shortcut;
-        *shortcut = Shortcut { table: lease.table(table), unless: lease.sql(unless), sql: lease.sql(sql) };
-    }
-    if let Some((pick, sql)) = asked {
-        let (opened, same_state) = transaction.open_on_files(request, &pick, &sql);
-        if let Some(pinned) = transaction.pinned.get(&pick.table).filter(|_| opened.is_some() || same_state.is_some()) {
-            query.tracked.retain(|table| *table != pick.table);
-            worker.tracked.insert(pick.table, pinned.current_snapshot_id());
+    let sql = transaction.locate(places, if is_raw { query.sql.clone() } else { String::new() });
+    if !is_raw {
+        for table in &query.tracked {
+            worker.tracked.insert(table.clone(), transaction.table_metadata(request, table)?.current_snapshot_id());
         }
-        if let Some((live, files)) = opened {
-            return respond(worker, request, &query, live, |end| end.files = Some(files));
-        }
-        query.sql = same_state.unwrap_or(query.sql);
+        let inputs = &worker.session.inputs;
+        let shortcut = match &query.shortcut {
+            Some(Shortcut { table, unless, sql }) if !transaction.has_row(request, inputs, table, unless)? => Some(sql),
+            _ => None,
+        };
+        let (live, counters) = transaction.read(request, inputs, shortcut.unwrap_or(&query.sql), query.delivery)?;
+        return respond(worker, request, &query, live, |stream| {
+            stream.end.shortcut = shortcut.is_some();
+            stream.counters = counters;
+        });
     }
-    transaction.reads_tables = true;
-    let sql = transaction.prepare(&query.sql)?;
+    transaction.prepare_raw(request, &query.sql)?;
+    let sql = transaction.prepare(&sql)?;
     let located = |table| transaction.lease.as_ref().map_or_else(|| TableRef::clone(table), |lease| lease.table(table));
     let tracked: Vec<_> = query.tracked.iter().map(|table| (table.clone(), located(table))).collect();
     let opened = transaction.call(request, |connection| {
         for (table, located) in tracked {
             worker.tracked.insert(table, connection.current_snapshot(&located)?);
         }
-        let shortcut = match &query.shortcut {
-            Some(shortcut) if !connection.has_row(&shortcut.table, &shortcut.unless)? => Some(&*shortcut.sql),
-            _ => None,
-        };
-        let sql = shortcut.unwrap_or(&sql);
-        let live = match query.scope {
-            _ if query.delivery == Delivery::Ahead => connection.stream_ahead(sql),
-            Scope::Read(_) => connection.stream_query(sql),
-            Scope::Write => connection.stream(sql),
-        };
-        Ok((live?, shortcut.is_some()))
+        match query.scope {
+            _ if query.delivery == Delivery::Ahead => connection.stream_ahead(&sql),
+            Scope::Read(_) => connection.stream_query(&sql),
+            Scope::Write => connection.stream(&sql),
+        }
     });
     worker.scopes.undo_failed_write();
-    let (live, is_shortcut) = opened?;
-    respond(worker, request, &query, live, |end| end.shortcut = is_shortcut)
+    respond(worker, request, &query, opened?, |_| {})
 }
 
 /// Registers the stream and returns its schema. `note` fills in the statistics that are sent at its end.
@@ -78,13 +71,18 @@ fn respond(
     request: &Request,
     query: &Query,
     live: ResultStream,
-    note: impl FnOnce(&mut End),
+    note: impl FnOnce(&mut Stream),
 ) -> Result<Response, Failure> {
     let (mut stream, schema) = Stream::new(query.scope, live).map_err(|e| stream_failure(worker, request, &e))?;
-    note(&mut stream.end);
+    note(&mut stream);
     stream.is_buffering = query.delivery == Delivery::Buffered;
     worker.streams.add(query.stream, stream, &mut worker.scopes);
     Ok(Response::Frame(Kind::Schema, schema))
+}
+
+pub fn progress(worker: &Worker, frame: &Frame) -> Result<Response, Failure> {
+    let StreamId { stream } = parse(frame)?;
+    json(Kind::End, &worker.streams.progress(stream).unwrap_or_default())
 }
 
 pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
@@ -97,12 +95,6 @@ pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
         Some(Ok(Err(end))) => json(Kind::End, &end),
         Some(Err(error)) => Err(stream_failure(worker, request, &error)),
     }
-}
-
-/// Returns every SQL statement that the query may run.
-fn texts(query: &Query) -> Vec<&str> {
-    let shortcut = query.shortcut.iter().flat_map(|shortcut| [&*shortcut.unless, &*shortcut.sql]);
-    std::iter::once(&*query.sql).chain(shortcut).collect()
 }
 
 fn stream_failure(worker: &Worker, request: &Request, error: &StreamError) -> Failure {

@@ -125,7 +125,7 @@ pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es:
             out.text(c"Engine Does Not Answer Because Of", &reason);
         }
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream.stats, plan.shortcut.is_some());
+            out.stats(&scan.node.stream, plan.shortcut.is_some());
             if let RescanCache::Filled(rows) = &scan.cache {
                 out.number(c"Engine Rows Kept For All Scans", rows.len() as u64);
             }

@@ -91,7 +91,6 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             has_begun: false,
             heaps: Vec::new(),
             is_wide: false,
-            has_cut_bounds: false,
             materialize: if is_parameterized { Materialize::Disabled } else { Materialize::First },
         };
         shared::allow_renewal(state.node.executor());
@@ -175,7 +174,7 @@ unsafe extern "C-unwind" fn explain_node(
         let out = Explain::new(es);
         out.text(c"Engine SQL", &plan.sql.display());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream.stats, false);
+            out.stats(&scan.node.stream, false);
             if let Some(fallback) = &scan.fallback {
                 out.text(c"Engine Fallback", fallback.cause.label());
             }

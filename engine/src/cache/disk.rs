@@ -1,0 +1,171 @@
+//! The disk tier of the cache. Its entries have checksums and survive restarts.
+//!
+//! It is opened by the first access to a remote object, so a lake in a local directory uses no space for it.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use foyer::{BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, Load, RecoverMode};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use metrics::{counter, gauge};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::Key;
+use crate::metrics as names;
+
+/// The cache consists of segment files, which are its unit of eviction. Each one stays open.
+const SEGMENT_MIN_BYTES: u64 = 4 << 20;
+const SEGMENTS_MIN: u64 = 4;
+const SEGMENTS_MAX: u64 = 256;
+/// foyer begins the names of segment files with this.
+const SEGMENT_PREFIX: &str = "foyer-storage-direct-fs-";
+/// Blocks are not written to disk while this many bytes are already waiting.
+const QUEUE_BYTES: u32 = 64 << 20;
+/// foyer drops entries that do not fit in its write buffer, so they are handed over in batches of half its size.
+const BATCH_BYTES: usize = 4 << 20;
+/// Each entry is padded to a multiple of this.
+const PAGE_BYTES: usize = 4096;
+/// Nothing waits longer than this for a disk that does not respond.
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Store = HybridCache<u128, Bytes>;
+type Write = (Key, Bytes, OwnedSemaphorePermit);
+
+#[derive(Clone)]
+struct Opened {
+    store: Store,
+    capacity: u64,
+    writes: mpsc::UnboundedSender<Write>,
+}
+
+pub struct Disk {
+    opened: Shared<BoxFuture<'static, Option<Opened>>>,
+    queue_space: Arc<Semaphore>,
+}
+
+impl Disk {
+    pub fn new(directory: PathBuf, capacity: u64) -> Self {
+        let opened = async move {
+            // The task contains a panic that damaged files might cause.
+            let opened = tokio::spawn(open(directory.clone(), capacity)).await;
+            opened.unwrap_or_else(|panic| Err(panic.into())).unwrap_or_else(|error| {
+                tracing::warn!(directory = %directory.display(), "could not open the disk cache, so only memory is used: {error:#}");
+                counter!(names::CACHE_ERRORS).increment(1);
+                None
+            })
+        };
+        Self { opened: opened.boxed().shared(), queue_space: Arc::new(Semaphore::new(QUEUE_BYTES as usize)) }
+    }
+
+    pub async fn capacity(&self) -> u64 {
+        self.opened.clone().await.map_or(0, |opened| opened.capacity)
+    }
+
+    pub async fn get(&self, key: Key) -> Option<Bytes> {
+        let store = self.opened.clone().await?.store.storage().clone();
+        if !store.may_contains(&key.0) {
+            return None;
+        }
+        let loaded = timeout(IO_TIMEOUT, tokio::spawn(async move { store.load(&key.0).await })).await;
+        match loaded {
+            Ok(Ok(Ok(Load::Entry { value, .. }))) => Some(value),
+            Ok(Ok(Ok(Load::Piece { piece, .. }))) => Some(piece.value().clone()),
+            _ => {
+                counter!(names::CACHE_ERRORS).increment(1);
+                self.remove(key);
+                None
+            }
+        }
+    }
+
+    /// Queues a block for writing, unless the disk has fallen behind.
+    pub async fn add(&self, key: Key, bytes: Bytes) {
+        if let Some(opened) = self.opened.clone().await
+            && let Ok(space) = self.queue_space.clone().try_acquire_many_owned((bytes.len() + PAGE_BYTES) as u32)
+        {
+            let _ = opened.writes.send((key, bytes, space));
+        }
+    }
+
+    pub fn remove(&self, key: Key) {
+        if let Some(Some(opened)) = self.opened.peek() {
+            opened.store.remove(&key.0);
+        }
+    }
+
+    /// Waits until the queue of writes is empty. It polls, because a waiter would take the space that [`Self::add`] needs.
+    pub async fn flush(&self) {
+        let emptied = async {
+            while self.queue_space.available_permits() < QUEUE_BYTES as usize {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let _ = timeout(IO_TIMEOUT, emptied).await;
+    }
+}
+
+async fn open(directory: PathBuf, wanted: u64) -> anyhow::Result<Option<Opened>> {
+    if wanted == 0 && !directory.exists() {
+        return Ok(None);
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    let segment = (wanted / SEGMENTS_MAX).next_power_of_two().max(SEGMENT_MIN_BYTES);
+    let capacity = fit(&directory, wanted, segment)?;
+    if wanted == 0 {
+        return Ok(None);
+    }
+    anyhow::ensure!(capacity >= SEGMENTS_MIN * segment, "there is room for only {} MiB", capacity >> 20);
+    let device = FsDeviceBuilder::new(&directory).with_capacity(capacity as usize).build()?;
+    let engine =
+        BlockEngineConfig::new(device).with_block_size(segment as usize).with_buffer_pool_size(2 * BATCH_BYTES);
+    let builder = Store::builder().with_policy(HybridCachePolicy::WriteOnInsertion).with_flush_on_close(false);
+    let builder = builder.memory(1).with_shards(1).storage().with_recover_mode(RecoverMode::Quiet);
+    let store = builder.with_engine_config(engine).build().await?;
+    gauge!(names::CACHE_DISK_CAPACITY_BYTES).set(capacity as f64);
+    let (writes, queue) = mpsc::unbounded_channel();
+    tokio::spawn(write(store.clone(), queue));
+    Ok(Some(Opened { store, capacity, writes }))
+}
+
+/// Returns the capacity, and removes segments that do not belong to a cache of that size. The cache takes at most half of
+/// the free space, because it may share its disk with the database.
+fn fit(directory: &Path, wanted: u64, segment: u64) -> std::io::Result<u64> {
+    let mut segments = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let number = entry.file_name().to_str().and_then(|name| name.strip_prefix(SEGMENT_PREFIX)?.parse::<u64>().ok());
+        if let Some(number) = number {
+            segments.push((number, entry.path(), entry.metadata()?));
+        }
+    }
+    let disk = rustix::fs::statvfs(directory)?;
+    let used: u64 = segments.iter().map(|(.., file)| file.blocks() * 512).sum();
+    let count = wanted.min((disk.f_bavail * disk.f_frsize + used) / 2) / segment;
+    for (number, path, file) in segments {
+        if number >= count || file.len() != segment {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(count * segment)
+}
+
+async fn write(store: Store, mut queue: mpsc::UnboundedReceiver<Write>) {
+    while let Some((key, bytes, mut space)) = queue.recv().await {
+        store.insert(key.0, bytes);
+        while space.num_permits() < BATCH_BYTES
+            && let Ok((key, bytes, more)) = queue.try_recv()
+        {
+            store.insert(key.0, bytes);
+            space.merge(more);
+        }
+        if timeout(IO_TIMEOUT, store.storage().wait()).await.is_err() {
+            counter!(names::CACHE_ERRORS).increment(1);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and parsed metadata in memory.
+//!
+//! Only immutable files are cached, so entries never need validation. A cache that is full, damaged or unavailable costs
+//! time and never causes an error.
+
+mod disk;
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bytes::Bytes;
+use foyer::CacheBuilder;
+use metrics::gauge;
+use ring::digest;
+
+use crate::metrics as names;
+pub use disk::Disk;
+
+/// The approximate memory that an entry needs in addition to its value.
+const ENTRY_BYTES: usize = 256;
+
+/// Identifies a cache entry. It is a digest, so the disk tier reveals neither names nor credentials.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Key(u128);
+
+impl Key {
+    /// Derives the key of something that has this name within `self`.
+    pub fn child(self, name: impl AsRef<[u8]>) -> Self {
+        let mut context = digest::Context::new(&digest::SHA256);
+        context.update(&self.0.to_le_bytes());
+        context.update(name.as_ref());
+        Self(u128::from_le_bytes(context.finish().as_ref().first_chunk().copied().unwrap_or_default()))
+    }
+
+    /// Derives the key of a file's block.
+    pub fn block(self, index: u64) -> Self {
+        Self(self.0.wrapping_add(u128::from(index) + 1))
+    }
+}
+
+/// An aligned part of a file.
+pub struct Block {
+    pub bytes: Bytes,
+    /// The block has matched its checksum since it was loaded into memory.
+    pub is_verified: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+pub struct CacheSettings {
+    pub memory_mb: u64,
+    pub directory: PathBuf,
+    /// Zero disables the disk tier.
+    pub disk_mb: u64,
+}
+
+type Parsed = (Arc<dyn Any + Send + Sync>, usize);
+
+pub struct Cache {
+    blocks: foyer::Cache<Key, Arc<Block>>,
+    /// Metadata has its own share of the memory, so that a large scan does not evict it.
+    parsed: foyer::Cache<Key, Parsed>,
+    pub disk: Disk,
+    loading: Mutex<HashMap<Key, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+impl Cache {
+    pub fn new(settings: &CacheSettings) -> Self {
+        let quarter = (settings.memory_mb << 20) as usize / 4;
+        let blocks = CacheBuilder::new(3 * quarter).with_shards(4);
+        let parsed = CacheBuilder::new(quarter).with_shards(1);
+        Self {
+            blocks: blocks.with_weighter(|_, block: &Arc<Block>| ENTRY_BYTES + block.bytes.len()).build(),
+            parsed: parsed.with_weighter(|_, (_, bytes): &Parsed| ENTRY_BYTES + bytes).build(),
+            disk: Disk::new(settings.directory.clone(), settings.disk_mb << 20),
+            loading: Mutex::default(),
+        }
+    }
+
+    /// Returns how many bytes of blocks fit in memory.
+    pub fn block_capacity(&self) -> u64 {
+        self.blocks.capacity() as u64
+    }
+
+    /// Looks a block up in memory.
+    pub fn block(&self, key: Key) -> Option<Arc<Block>> {
+        self.blocks.get(&key).map(|entry| entry.value().clone())
+    }
+
+    /// Adds a block to memory.
+    pub fn add_block(&self, key: Key, bytes: Bytes) -> Arc<Block> {
+        let block = Arc::new(Block { bytes, is_verified: AtomicBool::new(false) });
+        self.blocks.insert(key, block.clone());
+        self.report_usage();
+        block
+    }
+
+    /// Removes an entry from all tiers.
+    pub fn remove(&self, key: Key) {
+        self.blocks.remove(&key);
+        self.parsed.remove(&key);
+        self.disk.remove(key);
+    }
+
+    pub fn parsed<T: Any + Send + Sync>(&self, key: Key) -> Option<Arc<T>> {
+        self.parsed.get(&key)?.value().0.clone().downcast().ok()
+    }
+
+    pub fn add_parsed<T: Any + Send + Sync>(&self, key: Key, value: T, bytes: usize) -> Arc<T> {
+        let value = Arc::new(value);
+        if bytes < self.parsed.capacity() {
+            self.parsed.insert(key, (value.clone(), bytes));
+            self.report_usage();
+        }
+        value
+    }
+
+    /// Returns a parsed value. If it is missing, one caller runs `load`, which returns the value and its size in memory.
+    pub async fn get_or_parse<T: Any + Send + Sync, E>(
+        &self,
+        key: Key,
+        load: impl Future<Output = Result<(T, usize), E>>,
+    ) -> Result<Arc<T>, E> {
+        if let Some(value) = self.parsed(key) {
+            return Ok(value);
+        }
+        let _loading = self.load_lock(key).lock_owned().await;
+        match self.parsed(key) {
+            Some(value) => Ok(value),
+            None => load.await.map(|(value, bytes)| self.add_parsed(key, value, bytes)),
+        }
+    }
+
+    /// Returns the lock that is held while an entry is being loaded, so that concurrent readers share one request.
+    pub fn load_lock(&self, key: Key) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(lock) = locks.get(&key).and_then(Weak::upgrade) {
+            return lock;
+        }
+        if locks.len() == locks.capacity() {
+            locks.retain(|_, lock| lock.strong_count() > 0);
+        }
+        let lock = Arc::default();
+        locks.insert(key, Arc::downgrade(&lock));
+        lock
+    }
+
+    fn report_usage(&self) {
+        gauge!(names::CACHE_MEMORY_BYTES).set((self.blocks.usage() + self.parsed.usage()) as f64);
+    }
+}

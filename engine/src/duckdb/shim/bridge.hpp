@@ -1,0 +1,150 @@
+// The types and functions that cross between C++ and Rust. The Rust side is in ../bridge.
+#pragma once
+
+#include "duckdb.hpp"
+#include "duckdb/main/client_context_state.hpp"
+
+namespace coldfront {
+using namespace duckdb;
+
+// Borrowed bytes.
+struct Text {
+	const char *data;
+	size_t size;
+
+	string ToString() const {
+		return string(data, size);
+	}
+};
+
+inline Text Borrow(const string &text) {
+	return {text.data(), text.size()};
+}
+
+// A value in the physical representation of its DuckDB type.
+struct Scalar {
+	enum : uint8_t { NONE, INTEGER, FLOAT, BYTES } kind;
+	uint64_t low;
+	int64_t high;
+	double real;
+	Text bytes;
+};
+
+// One node of a schema, which is listed in preorder.
+struct Column {
+	Text name;
+	int32_t field_id;
+	duckdb_type type;
+	uint8_t precision;
+	uint8_t scale;
+	size_t children;
+	Scalar default_value;
+};
+
+// One node of a filter, which is listed in preorder.
+struct FilterNode {
+	enum Kind : uint8_t { OTHER, EQ, NE, LT, LE, GT, GE, IS_NULL, IS_NOT_NULL, AND, OR, IN, TOP_N } kind;
+	column_t column;
+	size_t children;
+	Scalar value;
+};
+
+struct Aggregate {
+	Text function;
+	// This is INVALID_INDEX if the function has no argument.
+	column_t column;
+	Scalar result;
+};
+
+// Identifies the statement on whose behalf Rust is called, and receives Rust's error.
+struct Call {
+	const atomic<bool> *interrupted;
+	connection_t connection;
+	string *error;
+};
+
+enum class Route : uint8_t { DUCKDB, RUST, OBSERVED };
+
+struct RustFileSystem;
+struct RustReader;
+struct RustWriter;
+struct RustScan;
+struct RustCursor;
+struct RustFile;
+
+extern "C" {
+Route cf_fs_route(const RustFileSystem *, Text path);
+RustReader *cf_fs_open(Call *, const RustFileSystem *, Text path, bool immutable, idx_t size, bool optional);
+RustWriter *cf_fs_create(Call *, const RustFileSystem *, Text path);
+void cf_fs_observe(Call *, const RustFileSystem *, Text path);
+void cf_fs_remove(Call *, const RustFileSystem *, Text path);
+void cf_fs_list(Call *, const RustFileSystem *, Text pattern, string *nul_separated);
+void cf_fs_free(RustFileSystem *);
+idx_t cf_reader_size(const RustReader *);
+int64_t cf_reader_modified(const RustReader *);
+void cf_reader_read(Call *, const RustReader *, idx_t offset, void *buffer, size_t size);
+void cf_reader_free(RustReader *);
+void cf_writer_write(Call *, RustWriter *, Text bytes);
+void cf_writer_finish(Call *, RustWriter *);
+void cf_writer_free(RustWriter *);
+
+RustScan *cf_scan_find(Call *, Text name);
+bool cf_scan_column(const RustScan *, size_t position, Column *);
+idx_t cf_scan_rows(const RustScan *);
+int32_t cf_scan_field_id(const RustScan *, int32_t parent, Text name);
+bool cf_scan_aggregate(Call *, const RustScan *, const FilterNode *, size_t, Aggregate *, size_t);
+RustCursor *cf_scan_start(Call *, const RustScan *, const FilterNode *, size_t, const column_t *, size_t);
+void cf_scan_free(RustScan *);
+idx_t cf_cursor_threads(const RustCursor *);
+RustFile *cf_cursor_next(Call *, RustCursor *, const Scalar *boundaries, size_t);
+void cf_cursor_free(RustCursor *);
+Text cf_file_url(const RustFile *);
+RustReader *cf_file_reader(const RustFile *);
+bool cf_file_constant(const RustFile *, int32_t field_id, Scalar *);
+bool cf_file_has_deletes(const RustFile *);
+size_t cf_file_live_rows(const RustFile *, idx_t first, size_t count, sel_t *rows);
+void cf_file_explain(Call *, const RustFile *, Text error);
+void cf_file_free(RustFile *);
+}
+
+template <class T>
+using Owned = std::unique_ptr<T, void (*)(T *)>;
+
+// DuckDB can lose the error of a worker thread, so the first error that Rust raises in a statement is kept here.
+struct FirstError : ClientContextState {
+	mutex lock;
+	string text;
+
+	static shared_ptr<FirstError> Of(ClientContext &context) {
+		return context.registered_state->GetOrCreate<FirstError>("coldfront_error");
+	}
+	void QueryBegin(ClientContext &) override {
+		lock_guard<mutex> guard(lock);
+		text.clear();
+	}
+};
+
+// Calls a Rust function that can fail, and throws its error.
+template <class F>
+void Invoke(optional_ptr<ClientContext> context, F function) {
+	string error;
+	Call call {context ? &context->interrupted : nullptr,
+	           context ? context->GetConnectionId() : DConstants::INVALID_INDEX, &error};
+	function(&call);
+	if (error.empty()) {
+		return;
+	}
+	if (context) {
+		if (context->interrupted) {
+			throw InterruptException();
+		}
+		auto first = FirstError::Of(*context);
+		lock_guard<mutex> guard(first->lock);
+		if (first->text.empty()) {
+			first->text = error;
+		}
+	}
+	throw IOException(error);
+}
+
+} // namespace coldfront

@@ -1,0 +1,255 @@
+// The table function coldfront_scan: DuckDB's Parquet scan, with the schema, files and deleted rows that Rust supplies.
+#pragma once
+
+#include "convert.hpp"
+#include "duckdb/common/multi_file/multi_file_reader.hpp"
+#include "duckdb/common/multi_file/multi_file_states.hpp"
+#include "duckdb/planner/expression/bound_reference_expression.hpp"
+#include "duckdb/planner/filter/expression_filter.hpp"
+#include "file_system.hpp"
+
+namespace coldfront {
+
+constexpr const char *SCAN_FUNCTION = "coldfront_scan";
+
+// Files are chosen one at a time while the scan runs, so they cannot be counted or listed in advance.
+struct LazyList : MultiFileList {
+	vector<OpenFileInfo> GetAllFiles() const override {
+		throw NotImplementedException("coldfront_scan cannot list its files");
+	}
+	idx_t GetTotalFileCount() const override {
+		return GetAllFiles().size();
+	}
+	FileExpandResult GetExpandResult() const override {
+		return FileExpandResult::MULTIPLE_FILES;
+	}
+};
+
+// One execution of a scan. DuckDB asks for the files in order, and holds the scan's lock while it does.
+struct RunningList : LazyList {
+	optional_ptr<ClientContext> context;
+	Owned<RustCursor> cursor {nullptr, cf_cursor_free};
+	vector<shared_ptr<DynamicFilterData>> boundaries;
+
+	OpenFileInfo GetFile(idx_t index) const override {
+		vector<Value> values;
+		for (auto &boundary : boundaries) {
+			lock_guard<mutex> guard(boundary->lock);
+			values.push_back(boundary->initialized ? boundary->filter->constant : Value());
+		}
+		vector<Scalar> scalars;
+		std::transform(values.begin(), values.end(), std::back_inserter(scalars), ToScalar);
+		RustFile *next = nullptr;
+		Invoke(context, [&](Call *call) { next = cf_cursor_next(call, cursor.get(), scalars.data(), scalars.size()); });
+		if (!next) {
+			return OpenFileInfo();
+		}
+		auto info = make_shared_ptr<ScanFileInfo>();
+		info->file = info->unopened = std::shared_ptr<RustFile>(next, cf_file_free);
+		info->options[ScanFileInfo::MARK] = Value::BOOLEAN(true);
+		OpenFileInfo file(ScanFileInfo::DIRECTORY + to_string(index));
+		file.extended_info = std::move(info);
+		return file;
+	}
+};
+
+// A scan in a plan.
+struct BoundList : LazyList {
+	std::shared_ptr<RustScan> scan;
+
+	static const RustScan *ScanOf(const MultiFileBindData &bind_data) {
+		return bind_data.file_list->Cast<BoundList>().scan.get();
+	}
+	unique_ptr<MultiFileList> DynamicFilterPushdown(ClientContext &context, const MultiFileOptions &,
+	                                                const vector<string> &, const vector<LogicalType> &types,
+	                                                const vector<column_t> &columns,
+	                                                TableFilterSet &table_filters) const override {
+		Filters filters;
+		for (auto &[position, filter] : table_filters.filters) {
+			filters.Add(columns[position], types, *filter);
+		}
+		auto list = make_uniq<RunningList>();
+		list->context = context;
+		list->boundaries = filters.boundaries;
+		Invoke(context, [&](Call *call) {
+			list->cursor.reset(cf_scan_start(call, scan.get(), filters.nodes.data(), filters.nodes.size(),
+			                                 columns.data(), columns.size()));
+		});
+		return unique_ptr<MultiFileList>(list.release());
+	}
+	unique_ptr<NodeStatistics> GetCardinality(ClientContext &) const override {
+		return make_uniq<NodeStatistics>(cf_scan_rows(scan.get()));
+	}
+	unique_ptr<MultiFileList> Copy() const override {
+		return make_uniq<BoundList>(*this);
+	}
+	OpenFileInfo GetFile(idx_t index) const override {
+		return GetAllFiles()[index];
+	}
+};
+
+struct DeletedRows : DeleteFilter {
+	std::shared_ptr<RustFile> file;
+
+	idx_t Filter(row_t first, idx_t count, SelectionVector &selection) override {
+		selection.Initialize(STANDARD_VECTOR_SIZE);
+		return cf_file_live_rows(file.get(), first, count, selection.data());
+	}
+};
+
+// Lets Rust replace an error that occurred while a file was being decoded.
+inline void Explain(ClientContext &context, const OpenFileInfo &info, const std::exception &exception) {
+	if (auto file = ScanFileInfo::Of(info)->file.lock()) {
+		auto text = StringUtil::Replace(ErrorData(exception).Message(), info.path, cf_file_url(file.get()).ToString());
+		Invoke(context, [&](Call *call) { cf_file_explain(call, file.get(), Borrow(text)); });
+	}
+}
+
+struct TableReader : MultiFileReader {
+	shared_ptr<MultiFileList> CreateFileList(ClientContext &context, const vector<string> &names,
+	                                         const FileGlobInput &) override {
+		RustScan *scan = nullptr;
+		Invoke(context, [&](Call *call) { scan = cf_scan_find(call, Borrow(names[0])); });
+		auto list = make_shared_ptr<BoundList>();
+		list->scan.reset(scan, cf_scan_free);
+		return list;
+	}
+	bool Bind(MultiFileOptions &, MultiFileList &list, vector<LogicalType> &types, vector<string> &names,
+	          MultiFileReaderBindData &bind_data) override {
+		size_t position = 0;
+		bind_data.schema = ToColumns(list.Cast<BoundList>().scan.get(), position, SIZE_MAX);
+		bind_data.mapping = MultiFileColumnMappingMode::BY_FIELD_ID;
+		MultiFileColumnDefinition::ExtractNamesAndTypes(bind_data.schema, names, types);
+		return true;
+	}
+	unique_ptr<MultiFileReader> Copy() const override {
+		return make_uniq<TableReader>();
+	}
+
+	using MultiFileReader::CreateReader;
+	shared_ptr<BaseFileReader> CreateReader(ClientContext &context, GlobalTableFunctionState &state,
+	                                        const OpenFileInfo &info, idx_t index,
+	                                        const MultiFileBindData &bind_data) override {
+		auto file = std::move(ScanFileInfo::Of(info)->unopened);
+		try {
+			auto reader = MultiFileReader::CreateReader(context, state, info, index, bind_data);
+			for (auto &column : reader->columns) {
+				AssignFieldIds(BoundList::ScanOf(bind_data), NumericLimits<int32_t>::Minimum(), column.name, column);
+			}
+			if (cf_file_has_deletes(file.get())) {
+				auto deleted = make_uniq<DeletedRows>();
+				deleted->file = file;
+				reader->deletion_filter = std::move(deleted);
+			}
+			return reader;
+		} catch (std::exception &exception) {
+			Explain(context, info, exception);
+			throw;
+		}
+	}
+
+	// DuckDB probes Bloom filters with the escaped form of a BLOB, and so misses rows. An expression filter avoids the probe.
+	ReaderInitializeType InitializeReader(MultiFileReaderData &data, const MultiFileBindData &bind_data,
+	                                      const vector<MultiFileColumnDefinition> &columns,
+	                                      const vector<ColumnIndex> &wanted, optional_ptr<TableFilterSet> filters,
+	                                      ClientContext &context, MultiFileGlobalState &state) override {
+		TableFilterSet adjusted;
+		if (filters) {
+			for (auto &[position, filter] : filters->filters) {
+				auto column = wanted[position].GetPrimaryIndex();
+				if (IsVirtualColumn(column) || columns[column].type.id() != LogicalTypeId::BLOB) {
+					adjusted.filters[position] = filter->Copy();
+				} else if (filter->filter_type != TableFilterType::OPTIONAL_FILTER) {
+					BoundReferenceExpression value(columns[column].type, 0);
+					adjusted.filters[position] = make_uniq<ExpressionFilter>(filter->ToExpression(value));
+				}
+			}
+		}
+		return MultiFileReader::InitializeReader(data, bind_data, columns, wanted, &adjusted, context, state);
+	}
+
+	// Gives field IDs to the columns that have none in the file.
+	static void AssignFieldIds(const RustScan *scan, int32_t parent, const string &name,
+	                           MultiFileColumnDefinition &column) {
+		if (column.identifier.IsNull()) {
+			column.identifier = Value::INTEGER(cf_scan_field_id(scan, parent, Borrow(name)));
+		}
+		auto id = column.GetIdentifierFieldId();
+		for (auto &child : column.children) {
+			if (column.type.id() == LogicalTypeId::MAP) {
+				AssignFieldIds(scan, id, "key", child.children[0]);
+				AssignFieldIds(scan, id, "value", child.children[1]);
+			} else {
+				AssignFieldIds(scan, id, column.type.id() == LogicalTypeId::LIST ? "element" : child.name, child);
+			}
+		}
+	}
+
+	// Supplies the file's name, and the partition values of columns that the file omits.
+	void FinalizeBind(MultiFileReaderData &data, const MultiFileOptions &, const MultiFileReaderBindData &,
+	                  const vector<MultiFileColumnDefinition> &columns, const vector<ColumnIndex> &wanted,
+	                  ClientContext &, optional_ptr<MultiFileReaderGlobalState>) override {
+		std::shared_ptr<RustFile> file(ScanFileInfo::Of(data.reader->file)->file);
+		auto &stored = data.reader->columns;
+		for (idx_t position = 0; position < wanted.size(); position++) {
+			auto column = wanted[position].GetPrimaryIndex();
+			auto set = [&](Value value) { data.constant_map.Add(MultiFileGlobalIndex(position), std::move(value)); };
+			if (column == COLUMN_IDENTIFIER_FILENAME) {
+				set(Value(cf_file_url(file.get()).ToString()));
+			} else if (column == COLUMN_IDENTIFIER_FILE_INDEX) {
+				set(Value::UBIGINT(data.reader->file_list_idx.GetIndex()));
+			} else if (!IsVirtualColumn(column)) {
+				auto id = columns[column].GetIdentifierFieldId();
+				auto is_same = [&](auto &other) { return other.GetIdentifierFieldId() == id; };
+				Scalar constant;
+				if (cf_file_constant(file.get(), id, &constant) && std::none_of(stored.begin(), stored.end(), is_same)) {
+					set(ToValue(constant, columns[column].type));
+				}
+			}
+		}
+	}
+};
+
+// Derives coldfront_scan from parquet_scan, whose callbacks are the same in every database.
+inline TableFunction ScanFunction(TableFunction function) {
+	static const auto parquet_init = function.init_global;
+	static const auto parquet_scan = function.function;
+	function.name = SCAN_FUNCTION;
+	function.get_multi_file_reader = [](const TableFunction &) -> unique_ptr<MultiFileReader> {
+		return make_uniq<TableReader>();
+	};
+	function.init_global = [](ClientContext &context, TableFunctionInitInput &input) {
+		// DuckDB calls DynamicFilterPushdown only if there is a set of filters.
+		TableFilterSet no_filters;
+		auto filtered = input;
+		filtered.filters = input.filters ? input.filters : &no_filters;
+		auto result = parquet_init(context, filtered);
+		auto &state = result->Cast<MultiFileGlobalState>();
+		state.filters = input.filters;
+		auto useful = cf_cursor_threads(state.file_list.Cast<RunningList>().cursor.get());
+		state.max_threads = MinValue(state.max_threads, useful);
+		return result;
+	};
+	function.function = [](ClientContext &context, TableFunctionInput &input, DataChunk &output) {
+		try {
+			parquet_scan(context, input, output);
+		} catch (std::exception &exception) {
+			Explain(context, input.local_state->Cast<MultiFileLocalState>().reader->file, exception);
+			throw;
+		}
+	};
+	function.serialize = [](Serializer &, const optional_ptr<FunctionData>, const TableFunction &) {
+		throw NotImplementedException("coldfront_scan cannot be serialized");
+	};
+	// These need a list of files that is known in advance.
+	function.statistics = nullptr;
+	function.table_scan_progress = nullptr;
+	function.get_partition_stats = nullptr;
+	function.get_bind_info = nullptr;
+	function.dynamic_to_string = nullptr;
+	function.pushdown_complex_filter = nullptr;
+	function.late_materialization = false;
+	return function;
+}
+
+} // namespace coldfront

@@ -1,0 +1,164 @@
+//! The interface of the table function `coldfront_scan`, which reads the Parquet files that a [`TableScan`] chooses.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use roaring::RoaringTreemap;
+use uuid::Uuid;
+
+use super::Error;
+use super::file_system::{Caller, FileReader};
+
+/// DuckDB knows the files of a scan by names in this directory.
+pub const SCAN_DIRECTORY: &str = "coldfront://scan/";
+
+/// A value in DuckDB's physical representation, which sorts as the value does. Booleans, dates, times, unscaled decimals
+/// and UUIDs are integers.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Scalar {
+    Integer(i128),
+    Float(f64),
+    Bytes(Box<[u8]>),
+}
+
+impl Scalar {
+    /// DuckDB inverts the first bit of a UUID, so that it sorts as a signed integer.
+    pub fn from_uuid(uuid: u128) -> Self {
+        Self::Integer(uuid.cast_signed() ^ i128::MIN)
+    }
+
+    pub fn uuid_bytes(integer: i128) -> [u8; 16] {
+        (integer ^ i128::MIN).to_be_bytes()
+    }
+}
+
+impl PartialOrd for Scalar {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        match (self, other) {
+            (Self::Integer(left), Self::Integer(right)) => left.partial_cmp(right),
+            (Self::Float(left), Self::Float(right)) => left.partial_cmp(right),
+            (Self::Bytes(left), Self::Bytes(right)) => left.partial_cmp(right),
+            _ => None,
+        }
+    }
+}
+
+/// A column or a nested field. A schema lists them in preorder.
+pub struct Column {
+    pub name: String,
+    pub field_id: i32,
+    pub type_id: libduckdb_sys::DUCKDB_TYPE,
+    /// The precision and scale of a decimal.
+    pub digits: (u8, u8),
+    pub children: usize,
+    /// The value in files that do not have the field.
+    pub default: Option<Scalar>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Comparison {
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+/// A condition on one column. DuckDB applies it to the rows itself, so a scan uses it only for pruning.
+#[derive(Debug, Clone)]
+pub enum Filter {
+    Compare(Comparison, Scalar),
+    /// The column equals one of these values, which are sorted.
+    In(Vec<Scalar>),
+    IsNull,
+    IsNotNull,
+    And(Vec<Filter>),
+    Or(Vec<Filter>),
+    /// A comparison with the moving boundary of a top-N, by its position in the argument of [`FileCursor::next`].
+    TopN(Comparison, usize),
+    Unknown,
+}
+
+/// What a filter applies to.
+#[derive(Clone, Copy)]
+pub enum Target {
+    /// The position of a top-level column.
+    Column(usize),
+    FileName,
+    Other,
+}
+
+/// An aggregate function of DuckDB, and the position of the column that is its argument.
+pub type Aggregate<'a> = (&'a str, Option<usize>);
+
+/// One state of a table.
+pub trait TableScan: Send + Sync {
+    fn columns(&self) -> &[Column];
+    fn estimated_rows(&self) -> u64;
+    /// Returns the ID of a field that has none in its file.
+    fn field_id(&self, parent: Option<i32>, name: &str) -> Option<i32>;
+    /// Computes aggregates over the rows that pass the filters, if that is possible without a scan.
+    fn aggregate(
+        &self,
+        caller: Caller<'_>,
+        filters: Vec<(Target, Filter)>,
+        aggregates: &[Aggregate<'_>],
+    ) -> Result<Option<Vec<Option<Scalar>>>, String>;
+    /// Starts one execution. The filters include those that DuckDB derived from the other side of a join.
+    fn start(
+        self: Arc<Self>,
+        caller: Caller<'_>,
+        filters: Vec<(Target, Filter)>,
+        columns: &[usize],
+    ) -> Result<Box<dyn FileCursor>, String>;
+}
+
+pub trait FileCursor: Send {
+    /// Returns the largest number of threads that is useful.
+    fn threads(&self) -> u64;
+    fn next(&mut self, caller: Caller<'_>, boundaries: &[Option<Scalar>]) -> Result<Option<Arc<dyn ScanFile>>, String>;
+}
+
+pub trait ScanFile: FileReader {
+    fn url(&self) -> &str;
+    /// Returns the value that a column has in all rows, if the file may omit that column.
+    fn constant(&self, field_id: i32) -> Option<&Option<Scalar>>;
+    /// Returns the positions of the rows to skip.
+    fn skipped_rows(&self) -> Option<&RoaringTreemap>;
+    /// Returns a replacement for an error that DuckDB raised while it was reading this file.
+    fn explain(&self, error: &Error) -> Option<String>;
+}
+
+/// Makes a scan available to SQL. A statement that has started no longer needs the registration.
+pub struct RegisteredScan(Uuid);
+
+impl RegisteredScan {
+    /// The name is random, so that raw SQL cannot guess the scans of other sessions.
+    pub fn new(scan: Arc<dyn TableScan>) -> Self {
+        let name = Uuid::new_v4();
+        registry().insert(name, scan);
+        Self(name)
+    }
+
+    /// Returns the scan as an item of a FROM clause.
+    pub fn sql(&self) -> String {
+        format!("coldfront_scan('{}')", self.0)
+    }
+
+    pub(super) fn find(name: &str) -> Option<Arc<dyn TableScan>> {
+        registry().get(&name.parse().ok()?).cloned()
+    }
+}
+
+impl Drop for RegisteredScan {
+    fn drop(&mut self) {
+        // The binding frees the scan after the lock is released.
+        let _scan = registry().remove(&self.0);
+    }
+}
+
+fn registry() -> MutexGuard<'static, BTreeMap<Uuid, Arc<dyn TableScan>>> {
+    static SCANS: Mutex<BTreeMap<Uuid, Arc<dyn TableScan>>> = Mutex::new(BTreeMap::new());
+    SCANS.lock().unwrap_or_else(PoisonError::into_inner)
+}

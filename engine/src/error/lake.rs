@@ -1,0 +1,101 @@
+//! Maps the errors of object I/O, and carries them through DuckDB.
+
+use coldfront_core::frame::{Failure, Lake};
+use coldfront_core::sqlstate;
+use coldfront_lake::LakeError;
+use coldfront_lake::store::{self, ErrorKind, StoreError, Stores};
+
+use super::{failure, from_catalog};
+
+/// Precedes an encoded failure in the text of a DuckDB error.
+const MARKER: &str = "coldfront-failure:";
+const RESTORE_HINT: &str = "Restore the file from a backup, or from an earlier version of the object.";
+const NO_CREDENTIALS_HINT: &str = "Set them in this database with coldfront.set_storage_secret.";
+
+/// Encodes a failure as the text of a DuckDB error. It is hexadecimal because DuckDB may quote and escape the text.
+pub fn embed(failure: &Failure) -> String {
+    format!("{} ({MARKER}{})", failure.message, hex::encode(serde_json::to_vec(failure).unwrap_or_default()))
+}
+
+/// Finds a failure that [`embed`] has encoded.
+pub fn extract(text: &str) -> Option<Failure> {
+    let (encoded, _) = text.rsplit_once(MARKER)?.1.split_once(')')?;
+    serde_json::from_slice(&hex::decode(encoded).ok()?).ok()
+}
+
+pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
+    let with_hint = |state, message: String, hint: &str| Failure {
+        detail: std::error::Error::source(error).map(ToString::to_string),
+        hint: Some(hint.to_owned()),
+        ..failure(state, message)
+    };
+    match error {
+        LakeError::Store { what, .. } | LakeError::Upload { what, .. } if let Some(cause) = error.store_error() => {
+            from_store(cause, what, &stores.describe(what), lake)
+        }
+        LakeError::Damaged { .. } => with_hint(sqlstate::DATA_CORRUPTED, error.to_string(), RESTORE_HINT),
+        LakeError::Outside { .. } => with_hint(
+            sqlstate::INSUFFICIENT_PRIVILEGE,
+            error.to_string(),
+            "The embedded lake opens only files inside coldfront.warehouse.",
+        ),
+        LakeError::Access(StoreError::Foreign(url)) if lake.storage.is_none() => with_hint(
+            sqlstate::INVALID_AUTHORIZATION,
+            format!("the object store needs credentials for {url}, and this database has none"),
+            NO_CREDENTIALS_HINT,
+        ),
+        LakeError::Access(StoreError::Foreign(_)) => failure(sqlstate::INVALID_AUTHORIZATION, error.to_string()),
+        LakeError::Refused(message) => failure(sqlstate::FEATURE_NOT_SUPPORTED, message),
+        _ => Failure { detail: std::error::Error::source(error).map(ToString::to_string), ..from_catalog(error) },
+    }
+}
+
+fn from_store(cause: &object_store::Error, url: &str, store: &str, lake: &Lake) -> Failure {
+    let reason = store::reason(cause);
+    let is_local = url.starts_with('/') || url.starts_with("file:");
+    let (state, message, hint) = match store::classify(cause) {
+        ErrorKind::NotFound => (sqlstate::IO_ERROR, format!("file {url} does not exist"), RESTORE_HINT),
+        ErrorKind::Full => {
+            (sqlstate::DISK_FULL, format!("could not write {url}: {reason}"), "Free space in the warehouse.")
+        }
+        _ if is_local => (
+            sqlstate::IO_ERROR,
+            format!("could not access file {url}: {reason}"),
+            "Check the disk and the permissions of the warehouse.",
+        ),
+        // This is how rustls reports a response in plain HTTP.
+        ErrorKind::Unreachable if reason.contains("corrupt message") => (
+            sqlstate::UNABLE_TO_CONNECT,
+            format!("{store} does not speak TLS"),
+            "An endpoint without a scheme uses TLS. Pass one that begins with http:// to coldfront.set_storage_secret.",
+        ),
+        ErrorKind::Unreachable => (
+            sqlstate::UNABLE_TO_CONNECT,
+            format!("{store} does not answer"),
+            "Check the endpoint given to coldfront.set_storage_secret, and that the store is running.",
+        ),
+        ErrorKind::Credentials | ErrorKind::Forbidden if lake.storage.is_none() => (
+            sqlstate::INVALID_AUTHORIZATION,
+            format!("{store} needs credentials, and this database has none"),
+            NO_CREDENTIALS_HINT,
+        ),
+        ErrorKind::Credentials => (
+            sqlstate::INVALID_AUTHORIZATION,
+            format!("{store} rejected the credentials"),
+            "Check the credentials given to coldfront.set_storage_secret.",
+        ),
+        ErrorKind::Forbidden => (
+            sqlstate::INSUFFICIENT_PRIVILEGE,
+            format!("{store} does not allow this with the configured credentials"),
+            "Allow the storage credentials to read and write the warehouse.",
+        ),
+        ErrorKind::NoBucket => (
+            sqlstate::UNDEFINED_OBJECT,
+            format!("{store} has no such bucket"),
+            "Create the bucket, or check coldfront.warehouse.",
+        ),
+        ErrorKind::Other => (sqlstate::IO_ERROR, format!("{store} failed on {url}"), "The statement can be retried."),
+    };
+    let detail = Some(format!("The request for {url} failed: {reason}."));
+    Failure { detail, hint: Some(hint.to_owned()), ..failure(state, message) }
+}

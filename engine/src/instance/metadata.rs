@@ -1,0 +1,106 @@
+//! Loads the metadata of tables for scans. It is parsed again only when it has changed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
+use coldfront_lake::LakeError;
+use coldfront_lake::catalog::TableId;
+use coldfront_lake::io::ObjectIo;
+use iceberg::spec::TableMetadata;
+use serde::de::DeserializeOwned;
+
+use super::{Instance, no_catalog};
+use crate::error::{self, failure};
+use crate::gateway::client::{self, Head};
+use crate::gateway::{Registration, embedded};
+use crate::storage::{self, TableIo};
+
+/// Parsed metadata takes about this many times the memory of its JSON.
+const PARSED_FACTOR: usize = 3;
+
+impl Instance {
+    /// Returns the current metadata of a table. In the embedded lake, `location` names the file that the client sees.
+    pub fn table_metadata(
+        &self,
+        table: &TableRef,
+        location: Option<&str>,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Arc<TableMetadata>, Failure> {
+        let registration = self.registration.as_ref().map_err(no_catalog)?;
+        let metadata = match (registration.embedded(), location) {
+            (Some(catalog), Some(location)) => self.metadata_file::<TableMetadata>(catalog, location, is_canceled)?,
+            (Some(_), None) => return Err(missing(table)),
+            (None, _) => self.rest_metadata(registration, table, is_canceled)?,
+        };
+        // A table of format version 1 may have no UUID.
+        if !metadata.uuid().is_nil() {
+            registration.refuse_other(table, &metadata.uuid().to_string()).map_err(|e| error::from_catalog(&e))?;
+        }
+        Ok(metadata)
+    }
+
+    /// Reads a metadata file of the embedded lake, which never changes, as any type.
+    pub(super) fn metadata_file<T: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        catalog: &embedded::Catalog,
+        location: &str,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Arc<T>, Failure> {
+        let objects = &self.objects;
+        let key = objects.key.child(format!("{} {location}", std::any::type_name::<T>()));
+        if let Some(parsed) = objects.cache.parsed(key) {
+            return Ok(parsed);
+        }
+        let io = TableIo { objects: objects.clone(), key, counters: Arc::default() };
+        let stored = match !storage::is_local(location) && catalog.files.contains(location) {
+            true => objects.wait(is_canceled, io.get(location))?,
+            false => Bytes::new(),
+        };
+        // The catalog reads what is not plain JSON in an object store.
+        let text = match stored.starts_with(b"{") {
+            true => stored,
+            false => catalog.metadata(location).map_err(|e| error::from_embedded(&e))?.into(),
+        };
+        let parsed = serde_json::from_slice(&text).map_err(|cause| {
+            io.object(location).evict(text.len() as u64);
+            failure(sqlstate::IO_ERROR, format!("could not parse metadata file {location}: {cause}"))
+        })?;
+        Ok(objects.cache.add_parsed(key, parsed, PARSED_FACTOR * text.len()))
+    }
+
+    fn rest_metadata(
+        &self,
+        registration: &Registration,
+        table: &TableRef,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Arc<TableMetadata>, Failure> {
+        let (cache, id) = (&self.objects.cache, TableId::new(&table.namespace, &table.name));
+        let key = self.objects.key.child(table.to_string());
+        let known = cache.parsed::<(Head, Arc<TableMetadata>)>(key);
+        let load = async { Ok(client::head(registration, &id, known.as_deref().map(|(head, _)| head)).await) };
+        let head = match self.objects.wait(is_canceled, load)? {
+            Ok(head) => head,
+            // A missing warehouse shows only when something is looked up in it.
+            Err(LakeError::NotFound { .. }) => match client::check_warehouse(registration) {
+                Err(cause @ LakeError::NotFound { .. }) => return Err(error::no_warehouse(&cause)),
+                _ => return Err(missing(table)),
+            },
+            Err(cause) => return Err(error::from_catalog(&cause)),
+        };
+        if let Some((_, metadata)) = known.as_deref().filter(|(known, _)| known.response == head.response) {
+            return Ok(metadata.clone());
+        }
+        let metadata = registration.catalog().parse(&id, &head.response).map_err(|e| error::from_catalog(&e))?.metadata;
+        let bytes = (1 + PARSED_FACTOR) * head.response.len();
+        cache.add_parsed(key, (head, metadata.clone()), bytes);
+        Ok(metadata)
+    }
+}
+
+fn missing(table: &TableRef) -> Failure {
+    let message = format!("Iceberg table \"{}\".\"{}\" does not exist", table.namespace, table.name);
+    failure(sqlstate::UNDEFINED_TABLE, message)
+}

@@ -1,0 +1,157 @@
+//! One execution of a scan: orders the files, opens them ahead of DuckDB, and prunes each one again when its turn comes.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use coldfront_lake::parquet::checksum::BLOCK_BYTES;
+use coldfront_lake::{LakeError, Result};
+use tokio::task::JoinHandle;
+
+use super::file::OpenFile;
+use super::pruning::{Boundaries, Predicates};
+use super::read_ahead::ReadAhead;
+use super::snapshot::DataFile;
+use super::{REQUESTS_MAX, Scan};
+use crate::duckdb::file_system::Caller;
+use crate::duckdb::table_scan::{FileCursor, Scalar, ScanFile};
+use crate::storage;
+
+/// A top-N usually ends within this many files, so no more are opened until they have been read.
+const TOP_N_FILES: usize = 2;
+/// The number of files that are opened ahead grows by this much with each file that is read.
+const WINDOW_GROWTH: usize = 8;
+/// A file is worth one more thread for each so many rows.
+const THREAD_ROWS: u64 = 50_000;
+
+/// What the files of an execution share.
+pub struct Execution {
+    pub scan: Arc<Scan>,
+    pub predicates: Predicates,
+    /// The columns that DuckDB reads.
+    pub field_ids: Vec<i32>,
+    pub file_count: usize,
+    pub read_ahead: ReadAhead,
+}
+
+/// A file in the window. A local file has no task, because it is opened when it is needed.
+struct Opening {
+    position: usize,
+    file: Arc<DataFile>,
+    task: Option<JoinHandle<Result<Option<OpenFile>>>>,
+}
+
+impl Drop for Opening {
+    fn drop(&mut self) {
+        self.task.iter().for_each(JoinHandle::abort);
+    }
+}
+
+pub struct Cursor {
+    execution: Arc<Execution>,
+    waiting: std::iter::Enumerate<std::vec::IntoIter<Arc<DataFile>>>,
+    window: VecDeque<Opening>,
+    opened: usize,
+    is_top_n: bool,
+    threads: u64,
+    /// After an error, no other thread may continue with the next file.
+    error: Option<String>,
+}
+
+impl Cursor {
+    pub fn new(scan: Arc<Scan>, predicates: Predicates, field_ids: Vec<i32>, mut files: Vec<Arc<DataFile>>) -> Self {
+        scan.io.counters.files_pruned.fetch_add(scan.snapshot.files.saturating_sub(files.len() as u64), Relaxed);
+        let top_n = predicates.top_n();
+        let mut expected = files.len();
+        if let Some((field_id, is_descending)) = top_n {
+            let overlapping = sort_for_top_n(&mut files, field_id, is_descending);
+            // With filters on other columns, the first files may not have enough rows.
+            if predicates.columns.len() == 1 {
+                expected = overlapping.max(TOP_N_FILES);
+            }
+        }
+        let threads = files.iter().take(expected).map(|file| 1 + file.rows / THREAD_ROWS).sum();
+        let read_ahead = ReadAhead::new(&scan.io.objects);
+        let execution = Arc::new(Execution { scan, predicates, field_ids, file_count: files.len(), read_ahead });
+        let waiting = files.into_iter().enumerate();
+        Self { execution, waiting, window: VecDeque::new(), opened: 0, is_top_n: top_n.is_some(), threads, error: None }
+    }
+
+    async fn advance(&mut self, boundaries: Boundaries<'_>) -> Result<Option<Arc<dyn ScanFile>>> {
+        let execution = self.execution.clone();
+        let counters = &execution.scan.io.counters;
+        loop {
+            self.fill_window(boundaries);
+            let Some(mut next) = self.window.pop_front() else { return Ok(None) };
+            if execution.predicates.may_match_file(&next.file, boundaries) {
+                self.opened += 1;
+                let opened = match &mut next.task {
+                    Some(task) => task.await.map_err(LakeError::Task)?,
+                    None => OpenFile::open(execution.clone(), next.position, next.file.clone()).await,
+                };
+                if let Some(file) = opened? {
+                    counters.files.fetch_add(1, Relaxed);
+                    return Ok(Some(Arc::new(file)));
+                }
+            }
+            counters.files_pruned.fetch_add(1, Relaxed);
+            execution.read_ahead.finished(next.position);
+        }
+    }
+
+    fn fill_window(&mut self, boundaries: Boundaries<'_>) {
+        let execution = &self.execution;
+        let wanted = match self.is_top_n && self.opened <= TOP_N_FILES {
+            true => TOP_N_FILES - self.opened,
+            false => WINDOW_GROWTH * (self.opened + 1),
+        };
+        // A footer occupies up to two blocks.
+        let fitting = (execution.read_ahead.max_bytes / (2 * BLOCK_BYTES)) as usize;
+        while self.window.len() < wanted.min(fitting).clamp(1, REQUESTS_MAX)
+            && let Some((position, file)) = self.waiting.next()
+        {
+            if !execution.predicates.may_match_file(&file, boundaries) {
+                execution.scan.io.counters.files_pruned.fetch_add(1, Relaxed);
+                continue;
+            }
+            let task = (!storage::is_local(&file.url)).then(|| {
+                execution.read_ahead.expect(position);
+                tokio::spawn(OpenFile::open(execution.clone(), position, file.clone()))
+            });
+            self.window.push_back(Opening { position, file, task });
+        }
+    }
+}
+
+/// Puts the most promising files first. Returns how many of them may have better values than some row of the first.
+fn sort_for_top_n(files: &mut [Arc<DataFile>], field_id: i32, is_descending: bool) -> usize {
+    fn bound(file: &DataFile, field_id: i32, is_upper: bool) -> Option<&Scalar> {
+        let column = file.statistics.column(field_id)?;
+        if is_upper { column.upper.as_ref() } else { column.lower.as_ref() }
+    }
+    // Files without bounds come last. They cannot be pruned, but may be read with a good boundary.
+    let order = |left: Option<&Scalar>, right: Option<&Scalar>| match left.zip(right) {
+        Some((left, right)) if is_descending => right.partial_cmp(left).unwrap_or(Ordering::Equal),
+        Some((left, right)) => left.partial_cmp(right).unwrap_or(Ordering::Equal),
+        None => left.is_none().cmp(&right.is_none()),
+    };
+    files.sort_by(|left, right| order(bound(left, field_id, is_descending), bound(right, field_id, is_descending)));
+    let worst = files.first().and_then(|first| bound(first, field_id, !is_descending));
+    let best = files.iter().map(|file| bound(file, field_id, is_descending));
+    best.filter(|best| best.is_none() || order(*best, worst).is_le()).count()
+}
+
+impl FileCursor for Cursor {
+    fn threads(&self) -> u64 {
+        self.threads
+    }
+
+    fn next(&mut self, caller: Caller<'_>, boundaries: Boundaries<'_>) -> Result<Option<Arc<dyn ScanFile>>, String> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        let objects = self.execution.scan.io.objects.clone();
+        objects.wait_for(caller, self.advance(boundaries)).inspect_err(|error| self.error = Some(error.clone()))
+    }
+}

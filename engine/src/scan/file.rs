@@ -1,0 +1,183 @@
+//! A data file that a scan has opened: its footer, its deleted rows, and the row groups that are worth reading.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use coldfront_lake::{LakeError, Result};
+use futures::future::{try_join, try_join_all};
+use iceberg::spec::DataFileFormat;
+use parquet::basic::Type;
+use parquet::bloom_filter::Sbbf;
+use roaring::RoaringTreemap;
+
+use super::cursor::Execution;
+use super::pruning::{self, Predicate};
+use super::snapshot::DataFile;
+use super::statistics::ColumnStatistics;
+use crate::duckdb::file_system::{Caller, FileReader};
+use crate::duckdb::table_scan::{Scalar, ScanFile};
+use crate::duckdb::{Error, Kind};
+use crate::error;
+use crate::storage::{Chunk, Footer, Object, REQUEST_BLOCKS, RowGroup, blocks_of};
+
+/// With more values than this, a Bloom filter rarely excludes a row group.
+const BLOOM_VALUES_MAX: usize = 100;
+
+pub struct OpenFile {
+    execution: Arc<Execution>,
+    /// The file's position in the execution.
+    position: usize,
+    file: Arc<DataFile>,
+    object: Arc<Object>,
+    footer: Arc<Footer>,
+    skipped: Option<Arc<RoaringTreemap>>,
+    /// The number of row groups that DuckDB has reached.
+    progress: AtomicUsize,
+}
+
+impl OpenFile {
+    /// Returns None if no row of the file is needed.
+    pub async fn open(execution: Arc<Execution>, position: usize, file: Arc<DataFile>) -> Result<Option<Self>> {
+        if file.format != DataFileFormat::Parquet {
+            let message = format!("cannot read {}: data files in {} format are not supported", file.url, file.format);
+            return Err(LakeError::Refused(message));
+        }
+        let object = Arc::new(execution.scan.io.object(file.url.clone()));
+        let (footer, skipped) = try_join(object.footer(file.size), execution.scan.deleted_rows(&file)).await?;
+        let mut opened = Self { execution, position, file, object, footer, skipped, progress: AtomicUsize::new(0) };
+        opened.plan_row_groups().await?;
+        let is_empty = opened.skipped.as_ref().is_some_and(|skipped| opened.file.live_rows(skipped) == 0);
+        Ok((!is_empty).then_some(opened))
+    }
+
+    /// Skips the row groups that Bloom filters exclude, and reads ahead in those that DuckDB is not going to prune.
+    async fn plan_row_groups(&mut self) -> Result<()> {
+        let (execution, footer) = (self.execution.clone(), self.footer.clone());
+        let ids = execution.scan.leaf_ids(&footer);
+        let predicates: Vec<(&Predicate, usize)> = (execution.predicates.columns.iter())
+            .filter_map(|predicate| Some((predicate, ids.iter().position(|id| *id == Some(predicate.field_id))?)))
+            .collect();
+        let mut groups: Vec<(usize, &RowGroup)> = footer.row_groups.iter().enumerate().collect();
+        groups
+            .retain(|(_, group)| predicates.iter().all(|(predicate, leaf)| may_match(predicate, &group.chunks[*leaf])));
+
+        // Only our own Bloom filters are trusted. The only candidate of a lookup almost certainly has the row.
+        let uses_bloom_filters = footer.checksums.is_some() && (groups.len() > 1 || execution.file_count > 1);
+        for (predicate, leaf) in predicates.iter().filter(|_| uses_bloom_filters).copied().collect::<Vec<_>>() {
+            let Some(values) = predicate.values.as_ref().filter(|values| values.len() <= BLOOM_VALUES_MAX) else {
+                continue;
+            };
+            let checks: Vec<_> =
+                groups.iter().map(|(_, group)| self.may_contain(&group.chunks[leaf], values)).collect();
+            let mut answers = try_join_all(checks).await?.into_iter();
+            for (_, group) in groups.extract_if(.., |_| answers.next() == Some(false)) {
+                Arc::make_mut(self.skipped.get_or_insert_default()).insert_range(group.rows.clone());
+            }
+        }
+
+        let needed = |group: &RowGroup| {
+            let chunks = group.chunks.iter().zip(&ids);
+            let chunks = chunks.filter(|(_, id)| id.is_some_and(|id| execution.field_ids.contains(&id)));
+            chunks.map(|(chunk, _)| chunk.bytes.clone()).collect()
+        };
+        execution.read_ahead.add(
+            self.position,
+            &self.object,
+            groups.into_iter().map(|(at, group)| (at, needed(group))),
+        );
+        Ok(())
+    }
+
+    async fn may_contain(&self, chunk: &Chunk, values: &[Scalar]) -> Result<bool> {
+        let Some(range) = chunk.bloom_filter.clone() else { return Ok(true) };
+        let bytes = self.object.read_bytes(range, self.footer.checksums.as_ref()).await?;
+        let Ok(filter) = Sbbf::from_bytes(&bytes) else { return Ok(true) };
+        Ok(values.iter().any(|value| match (chunk.physical_type, value) {
+            (Type::INT32, Scalar::Integer(number)) => filter.check(&(*number as i32)),
+            (Type::INT64, Scalar::Integer(number)) => filter.check(&(*number as i64)),
+            (Type::FIXED_LEN_BYTE_ARRAY, Scalar::Integer(uuid)) => filter.check(&Scalar::uuid_bytes(*uuid)[..]),
+            (Type::BYTE_ARRAY, Scalar::Bytes(bytes)) => filter.check(&bytes[..]),
+            _ => true,
+        }))
+    }
+
+    /// Advances the read-ahead window. If a read misses the cache nevertheless, this fetches more of its column chunk.
+    async fn prepare_remote_read(&self, offset: u64, length: u64) -> Result<()> {
+        let Some(position) = self.footer.row_group_at(offset) else { return Ok(()) };
+        if self.progress.fetch_max(position + 1, Relaxed) <= position {
+            self.execution.read_ahead.reached(self.position, position);
+        }
+        let wanted = blocks_of(&(offset..offset + length));
+        if !self.object.is_in_memory(wanted.clone())
+            && let Some(chunk) =
+                self.footer.row_groups[position].chunks.iter().find(|chunk| chunk.bytes.contains(&offset))
+        {
+            self.object.prefetch(wanted.start..blocks_of(&chunk.bytes).end.min(wanted.start + REQUEST_BLOCKS)).await?;
+        }
+        Ok(())
+    }
+
+    fn damaged(&self, cause: &str) -> String {
+        self.object.evict(self.file.size);
+        let damaged = LakeError::Damaged { url: self.file.url.to_string(), cause: cause.to_owned() };
+        error::embed(&self.execution.scan.io.objects.failure(&damaged))
+    }
+}
+
+fn may_match(predicate: &Predicate, chunk: &Chunk) -> bool {
+    let (lower, upper) = chunk.bounds.clone().unzip();
+    let column = ColumnStatistics { lower, upper, nulls: chunk.nulls, ..ColumnStatistics::default() };
+    pruning::may_match(&predicate.filter, &column, &[])
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        self.execution.read_ahead.finished(self.position);
+    }
+}
+
+impl FileReader for OpenFile {
+    fn size(&self) -> u64 {
+        self.file.size
+    }
+
+    fn read(&self, caller: Caller<'_>, offset: u64, length: u64, output: &mut dyn FnMut(&[u8])) -> Result<(), String> {
+        if offset.saturating_add(length) > self.file.size {
+            return Err(self.damaged("it refers to bytes beyond its end"));
+        }
+        self.execution.scan.io.objects.wait_for(caller, async {
+            if !self.object.is_local() {
+                self.prepare_remote_read(offset, length).await?;
+            }
+            self.object.read(offset..offset + length, self.footer.checksums.as_ref(), output).await
+        })
+    }
+}
+
+impl ScanFile for OpenFile {
+    fn url(&self) -> &str {
+        &self.file.url
+    }
+
+    fn constant(&self, field_id: i32) -> Option<&Option<Scalar>> {
+        self.file.constants.iter().find(|(id, _)| *id == field_id).map(|(_, value)| value)
+    }
+
+    fn skipped_rows(&self) -> Option<&RoaringTreemap> {
+        self.skipped.as_deref()
+    }
+
+    /// In a file without checksums, damage shows only as an error of the decoder, which often does not name the file.
+    fn explain(&self, cause: &Error) -> Option<String> {
+        let is_of_decoder = match cause.kind {
+            Kind::Other | Kind::Io | Kind::Internal => error::extract(&cause.message).is_none(),
+            // Filters run inside the scan, and raise errors of this kind too.
+            Kind::InvalidInput => {
+                cause.message.contains(self.url()) || cause.message.to_lowercase().contains("parquet")
+            }
+            _ => false,
+        };
+        let first_line = cause.message.lines().next().unwrap_or_default();
+        (is_of_decoder && self.footer.checksums.is_none()).then(|| self.damaged(first_line))
+    }
+}

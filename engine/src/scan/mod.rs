@@ -1,0 +1,150 @@
+//! Reads Iceberg tables. This module chooses the files and applies deletes, and DuckDB decodes the Parquet.
+//!
+//! [`rewrite`] replaces each table in a query with `coldfront_scan`. When DuckDB starts that scan, it passes the filters that
+//! it has derived, including those from joins and from a top-N. Manifests and files are pruned by these filters, and the
+//! remaining files are fetched ahead of DuckDB. Unknown statistics never prune a file.
+
+mod aggregate;
+mod cursor;
+mod deletes;
+mod file;
+mod prewarm;
+mod pruning;
+mod read_ahead;
+mod schema;
+mod snapshot;
+mod statistics;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use coldfront_core::frame::Failure;
+use coldfront_core::lake_names::{self, TableUse};
+use coldfront_core::sqlstate;
+use iceberg::spec::TableMetadata;
+use roaring::RoaringTreemap;
+use tokio::sync::OnceCell;
+
+use crate::cache::Key;
+use crate::duckdb::file_system::Caller;
+use crate::duckdb::table_scan::{Aggregate, Column, FileCursor, Filter, RegisteredScan, Scalar, TableScan, Target};
+use crate::error::failure;
+use crate::storage::{Counters, Footer, Objects, TableIo};
+use cursor::Cursor;
+use deletes::{DeleteIndex, SharedGroup};
+use pruning::Predicates;
+use schema::FieldIds;
+use snapshot::Snapshot;
+
+/// One step of a scan has at most this many requests in flight.
+const REQUESTS_MAX: usize = 64;
+
+/// Rows that are deleted in PostgreSQL but not yet in the lake, by data file.
+pub type Tombstones = HashMap<String, Arc<RoaringTreemap>>;
+
+/// One snapshot of a table, read with the table's current schema.
+pub struct Scan {
+    io: TableIo,
+    metadata: Arc<TableMetadata>,
+    snapshot: Arc<Snapshot>,
+    pub tombstones: Tombstones,
+    columns: Vec<Column>,
+    field_ids: OnceLock<FieldIds>,
+    delete_index: OnceCell<Arc<DeleteIndex>>,
+    delete_groups: Mutex<HashMap<Key, SharedGroup>>,
+}
+
+/// A query whose tables have been replaced by scans. It must exist until DuckDB has started the query.
+pub struct Rewritten {
+    pub sql: String,
+    /// This is None if the query reads no table.
+    pub counters: Option<Arc<Counters>>,
+    _scans: Vec<RegisteredScan>,
+}
+
+/// Replaces each lake table in a query with the scan that `open` returns for it.
+pub fn rewrite(sql: &str, mut open: impl FnMut(&TableUse) -> Result<Scan, Failure>) -> Result<Rewritten, Failure> {
+    let (mut counters, mut scans) = (None::<Arc<Counters>>, Vec::new());
+    let sql = lake_names::replace(sql, |table| {
+        let mut scan = open(table)?;
+        let shared = counters.get_or_insert_default();
+        shared.add(&scan.io.counters);
+        scan.io.counters = shared.clone();
+        let registered = RegisteredScan::new(Arc::new(scan));
+        let source = registered.sql();
+        scans.push(registered);
+        Ok(source)
+    })?;
+    Ok(Rewritten { sql, counters, _scans: scans })
+}
+
+impl Scan {
+    /// Reads the manifest list of a snapshot, or of the current one.
+    pub fn open(
+        objects: &Arc<Objects>,
+        metadata: Arc<TableMetadata>,
+        snapshot_id: Option<i64>,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Self, Failure> {
+        let io = objects.table(&metadata);
+        let snapshot = match snapshot_id.or(metadata.current_snapshot_id()) {
+            Some(id) => {
+                let expired = || failure(sqlstate::SNAPSHOT_TOO_OLD, format!("Iceberg snapshot {id} no longer exists"));
+                let list = metadata.snapshot_by_id(id).ok_or_else(expired)?.manifest_list();
+                objects.wait(is_canceled, Snapshot::load(&io, &metadata, list))?
+            }
+            None => Arc::default(),
+        };
+        Ok(Self {
+            io,
+            columns: schema::columns(&metadata),
+            metadata,
+            snapshot,
+            tombstones: Tombstones::new(),
+            field_ids: OnceLock::new(),
+            delete_index: OnceCell::new(),
+            delete_groups: Mutex::default(),
+        })
+    }
+
+    /// Returns, for each leaf column of a file, the ID of the top-level column that contains it.
+    fn leaf_ids(&self, footer: &Footer) -> Vec<Option<i32>> {
+        footer.columns.iter().map(|(id, name)| id.or_else(|| self.field_id(None, name))).collect()
+    }
+}
+
+impl TableScan for Scan {
+    fn columns(&self) -> &[Column] {
+        &self.columns
+    }
+
+    fn estimated_rows(&self) -> u64 {
+        self.snapshot.rows
+    }
+
+    fn field_id(&self, parent: Option<i32>, name: &str) -> Option<i32> {
+        self.field_ids.get_or_init(|| FieldIds::of(&self.metadata)).get(parent, name)
+    }
+
+    fn aggregate(
+        &self,
+        caller: Caller<'_>,
+        filters: Vec<(Target, Filter)>,
+        aggregates: &[Aggregate<'_>],
+    ) -> Result<Option<Vec<Option<Scalar>>>, String> {
+        self.io.objects.wait_for(caller, self.aggregate_metadata(&Predicates::new(&self.metadata, filters), aggregates))
+    }
+
+    fn start(
+        self: Arc<Self>,
+        caller: Caller<'_>,
+        filters: Vec<(Target, Filter)>,
+        columns: &[usize],
+    ) -> Result<Box<dyn FileCursor>, String> {
+        let predicates = Predicates::new(&self.metadata, filters);
+        let files = self.io.objects.wait_for(caller, self.snapshot.data_files(&self.io, &predicates))?;
+        let fields = self.metadata.current_schema().as_struct().fields();
+        let field_ids = columns.iter().map(|position| fields[*position].id).collect();
+        Ok(Box::new(Cursor::new(self, predicates, field_ids, files)))
+    }
+}

@@ -1,0 +1,58 @@
+//! Reads files of tables that are in a local directory, on the calling thread.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use coldfront_core::frame::Lake;
+use coldfront_lake::{LakeError, Result};
+
+/// Returns the path of a location, unless it is in an object store.
+pub fn path(url: &str) -> Option<&Path> {
+    let path = url.strip_prefix("file://").or_else(|| url.strip_prefix("file:")).unwrap_or(url);
+    path.starts_with('/').then(|| Path::new(path))
+}
+
+pub fn is_local(url: &str) -> bool {
+    path(url).is_some()
+}
+
+/// Reads a range, or the part of it that the file has.
+pub fn read(url: &str, path: &Path, range: Range<u64>) -> Result<Bytes> {
+    let read = || {
+        let mut file = File::open(path)?;
+        let length = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+        let mut bytes = vec![0; length as usize];
+        file.seek(SeekFrom::Start(range.start))?;
+        file.read_exact(&mut bytes)?;
+        Ok(bytes.into())
+    };
+    read().map_err(|cause| unreadable(url, cause))
+}
+
+/// Keeps an embedded lake inside its warehouse. Any role that may write its catalog chooses the paths that are opened.
+pub fn confine(lake: &Lake, url: &str) -> Result<()> {
+    if !lake.is_embedded() {
+        return Ok(());
+    }
+    let is_inside = match path(url) {
+        // A symbolic link may lead out of the warehouse.
+        Some(path) => match path.canonicalize() {
+            Ok(real) => Path::new(&lake.warehouse).canonicalize().is_ok_and(|root| real.starts_with(root)),
+            Err(cause) if path.starts_with(&lake.warehouse) => return Err(unreadable(url, cause)),
+            Err(_) => false,
+        },
+        None => url.strip_prefix(&lake.warehouse).is_some_and(|rest| rest.starts_with('/')),
+    };
+    if is_inside { Ok(()) } else { Err(LakeError::Outside { url: url.to_owned(), warehouse: lake.warehouse.clone() }) }
+}
+
+fn unreadable(url: &str, cause: io::Error) -> LakeError {
+    let error = match cause.kind() {
+        io::ErrorKind::NotFound => object_store::Error::NotFound { path: url.to_owned(), source: cause.into() },
+        _ => object_store::Error::Generic { store: "file system", source: cause.into() },
+    };
+    LakeError::Store { action: "read", what: url.to_owned(), error }
+}

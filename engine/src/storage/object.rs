@@ -1,0 +1,200 @@
+//! Reads one immutable file through the cache, in aligned blocks.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use coldfront_lake::parquet::checksum::{BLOCK_BYTES, Checksums};
+use coldfront_lake::{LakeError, Result};
+use futures::future::{join_all, try_join_all};
+use metrics::counter;
+use roaring::RoaringTreemap;
+
+use super::{TableIo, local};
+use crate::cache::{Block, Cache, Key};
+use crate::metrics as names;
+
+/// One request reads at most this many blocks. Several requests together are faster than a large one.
+pub const REQUEST_BLOCKS: u64 = 16;
+
+/// Returns the indexes of the blocks that contain a range of bytes.
+pub fn blocks_of(range: &Range<u64>) -> Range<u64> {
+    range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)
+}
+
+/// A file of a table, as one statement uses it.
+pub struct Object {
+    pub url: Arc<str>,
+    pub key: Key,
+    pub(super) io: TableIo,
+    /// The blocks that have been counted as a hit or a miss.
+    counted: Mutex<RoaringTreemap>,
+}
+
+impl Object {
+    pub(super) fn new(io: TableIo, url: Arc<str>) -> Self {
+        Self { key: io.key.child(&*url), url, io, counted: Mutex::default() }
+    }
+
+    pub fn is_local(&self) -> bool {
+        local::is_local(&self.url)
+    }
+
+    pub(super) fn cache(&self) -> &Cache {
+        &self.io.objects.cache
+    }
+
+    /// Passes a range of bytes to `output`, after verifying them if the file has checksums.
+    pub async fn read(
+        &self,
+        range: Range<u64>,
+        checksums: Option<&Checksums>,
+        mut output: impl FnMut(&[u8]),
+    ) -> Result<()> {
+        for (index, block) in blocks_of(&range).zip(self.blocks(blocks_of(&range)).await?) {
+            let start = index * BLOCK_BYTES;
+            let part = range.start.saturating_sub(start) as usize..(range.end - start).min(BLOCK_BYTES) as usize;
+            let verified = match checksums.filter(|_| !block.is_verified.load(Relaxed)) {
+                Some(sums) => {
+                    sums.verify(&self.url, index, &block.bytes).map(|()| block.is_verified.store(true, Relaxed))
+                }
+                None => Ok(()),
+            };
+            let bytes = verified.and_then(|()| block.bytes.get(part).ok_or_else(|| self.truncated()));
+            output(bytes.inspect_err(|_| self.cache().remove(self.key.block(index)))?);
+        }
+        Ok(())
+    }
+
+    pub async fn read_bytes(&self, range: Range<u64>, checksums: Option<&Checksums>) -> Result<Bytes> {
+        let mut bytes = Vec::new();
+        self.read(range, checksums, |piece| bytes.extend_from_slice(piece)).await?;
+        Ok(bytes.into())
+    }
+
+    /// Reads a file whose size is not known. The cache marks its end with a short block, which may be empty.
+    pub async fn read_all(&self) -> Result<Bytes> {
+        let _loading = self.cache().load_lock(self.key.block(0)).lock_owned().await;
+        let mut bytes = Vec::new();
+        for index in 0.. {
+            let Some(block) = self.cached(index).await else { break };
+            bytes.extend_from_slice(&block.bytes);
+            if (block.bytes.len() as u64) < BLOCK_BYTES {
+                return Ok(bytes.into());
+            }
+        }
+        let bytes = self.request(None).await?;
+        self.add_blocks(0..bytes.len() as u64 / BLOCK_BYTES + 1, &bytes).await;
+        Ok(bytes)
+    }
+
+    /// Loads blocks into memory, except those that another reader is loading already.
+    pub async fn prefetch(&self, indexes: Range<u64>) -> Result<()> {
+        let lock = |index| Some((index, self.cache().load_lock(self.key.block(index)).try_lock_owned().ok()?));
+        let (missing, _locks): (Vec<_>, Vec<_>) =
+            indexes.filter(|index| self.in_memory(*index).is_none()).filter_map(lock).unzip();
+        self.load(&missing).await.map(drop)
+    }
+
+    pub fn is_in_memory(&self, mut indexes: Range<u64>) -> bool {
+        indexes.all(|index| self.in_memory(index).is_some())
+    }
+
+    /// Removes a damaged file from the cache, so that it is read again after it has been restored.
+    pub fn evict(&self, size: u64) {
+        self.cache().remove(self.key);
+        (0..=size / BLOCK_BYTES).for_each(|index| self.cache().remove(self.key.block(index)));
+    }
+
+    pub(super) fn truncated(&self) -> LakeError {
+        LakeError::Damaged { url: self.url.to_string(), cause: "it is shorter than the table's metadata says".into() }
+    }
+
+    async fn blocks(&self, indexes: Range<u64>) -> Result<Vec<Arc<Block>>> {
+        if let Some(blocks) = indexes.clone().map(|index| self.in_memory(index)).collect() {
+            return Ok(blocks);
+        }
+        // Every reader that waits takes its locks in ascending order, which prevents deadlocks.
+        let mut locks = Vec::new();
+        for index in indexes.clone().filter(|_| !self.is_local()) {
+            locks.push(self.cache().load_lock(self.key.block(index)).lock_owned().await);
+        }
+        self.load(&indexes.collect::<Vec<_>>()).await
+    }
+
+    /// Takes each block from the nearest place that has it. Adjacent blocks share a request.
+    async fn load(&self, indexes: &[u64]) -> Result<Vec<Arc<Block>>> {
+        let cached = join_all(indexes.iter().map(|index| self.cached(*index))).await;
+        let mut runs: Vec<Range<u64>> = Vec::new();
+        // A local block is read directly into its own buffer.
+        let longest = if self.is_local() { 1 } else { REQUEST_BLOCKS };
+        for (index, block) in indexes.iter().zip(&cached) {
+            match runs.last_mut() {
+                _ if block.is_some() => {}
+                Some(run) if run.end == *index && run.end - run.start < longest => run.end += 1,
+                _ => runs.push(*index..index + 1),
+            }
+        }
+        let fetch = |run: Range<u64>| async move {
+            let bytes = self.request(Some(run.start * BLOCK_BYTES..run.end * BLOCK_BYTES)).await?;
+            Ok::<_, LakeError>(self.add_blocks(run, &bytes).await)
+        };
+        let mut fetched = try_join_all(runs.into_iter().map(fetch)).await?.into_iter().flatten();
+        Ok(cached.into_iter().filter_map(|block| block.or_else(|| fetched.next())).collect())
+    }
+
+    fn in_memory(&self, index: u64) -> Option<Arc<Block>> {
+        self.cache().block(self.key.block(index)).inspect(|_| self.count_hit(index, "memory"))
+    }
+
+    async fn cached(&self, index: u64) -> Option<Arc<Block>> {
+        let found = self.in_memory(index);
+        if found.is_some() || self.is_local() {
+            return found;
+        }
+        let bytes = self.cache().disk.get(self.key.block(index)).await?;
+        self.count_hit(index, "disk");
+        Some(self.cache().add_block(self.key.block(index), bytes))
+    }
+
+    fn count_hit(&self, index: u64, tier: &'static str) {
+        if self.counted.lock().unwrap_or_else(PoisonError::into_inner).insert(index) {
+            self.io.counters.cache_hits.fetch_add(1, Relaxed);
+            counter!(names::CACHE_HITS, "tier" => tier).increment(1);
+        }
+    }
+
+    async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
+        let objects = &self.io.objects;
+        local::confine(&objects.lake, &self.url)?;
+        self.io.counters.requests.fetch_add(1, Relaxed);
+        counter!(names::STORE_READS).increment(1);
+        let bytes = match (local::path(&self.url), range) {
+            (Some(path), range) => local::read(&self.url, path, range.unwrap_or(0..u64::MAX)),
+            (None, Some(range)) => objects.stores.get_range(&self.url, range).await,
+            (None, None) => objects.stores.get(&self.url).await,
+        }?;
+        counter!(names::STORE_READ_BYTES).increment(bytes.len() as u64);
+        counter!(names::CACHE_MISSES).increment((bytes.len() as u64).div_ceil(BLOCK_BYTES));
+        Ok(bytes)
+    }
+
+    /// Adds consecutive blocks to the cache. The disk tier takes only those of remote files.
+    pub(super) async fn add_blocks(&self, indexes: Range<u64>, bytes: &Bytes) -> Vec<Arc<Block>> {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner).insert_range(indexes.clone());
+        let mut pieces = bytes.chunks(BLOCK_BYTES as usize);
+        let mut blocks = Vec::new();
+        for index in indexes {
+            let piece = pieces.next().unwrap_or_default();
+            // A slice would keep the whole buffer of the response alive.
+            let is_own_buffer = self.is_local() && piece.len() == bytes.len();
+            let piece = if is_own_buffer { bytes.clone() } else { Bytes::copy_from_slice(piece) };
+            if !self.is_local() {
+                self.cache().disk.add(self.key.block(index), piece.clone()).await;
+            }
+            blocks.push(self.cache().add_block(self.key.block(index), piece));
+        }
+        blocks
+    }
+}
