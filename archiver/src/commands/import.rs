@@ -98,7 +98,7 @@ mod tests {
         let lifecycle = read("Monthly").unwrap();
         assert_eq!((&*lifecycle.period, &*lifecycle.expiration), ("monthly", "detach"));
         let error = read("yearly").unwrap_err().to_string();
-        assert!(error.contains("none of monthly, weekly, daily, hourly"), "{error}");
+        assert!(error.contains("not one of monthly, weekly, daily, hourly"), "{error}");
     }
 
     #[test]

@@ -120,7 +120,7 @@ fn a_redirection_is_an_error_and_not_followed() {
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
     let answer = Client::of(&lake).get("/v1/config");
     assert_eq!((answer.status(), answer.header("location")), (502, None));
-    assert!(answer.error().contains("sends us on to https://new.place/v1/config: "), "{}", answer.error());
+    assert!(answer.error().contains("redirects to https://new.place/v1/config: "), "{}", answer.error());
 }
 
 #[test]
