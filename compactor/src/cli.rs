@@ -63,7 +63,7 @@ pub enum Command {
 pub enum Task {
     /// Merge small files and apply deletes
     Compact,
-    /// Merge small manifests and sort their entries by partition
+    /// Merge small manifests, sort their entries by partition, and repair invalid ones
     RewriteManifests,
     /// Remove old snapshots and the files that only they need
     Expire,

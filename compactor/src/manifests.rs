@@ -1,4 +1,5 @@
-//! `rewrite-manifests`: merges small manifests, their entries sorted by partition so that readers can pass over most.
+//! The task `rewrite-manifests` repairs invalid manifests and merges small ones. The new manifests are sorted by
+//! partition, so that readers can prune most of them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::writable;
 use coldfront_lake::commit::{self, Change};
+use coldfront_lake::manifest::needs_repair;
 use futures::TryStreamExt;
 use iceberg::spec::{ManifestFile, Operation, TableMetadata};
 
@@ -21,18 +23,15 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     }
     writable::check(&work.relation.to_string(), &head.metadata)?;
     let mut manifests = work.reader.current_manifests(&head.metadata).await?;
-    let mut small = choose(&head.metadata, &manifests, policy);
-    if small.is_empty() {
+    // This also fills the cache, which shortens the time for which the write lock is held.
+    let invalid = find_invalid(work, &manifests).await?;
+    let mut chosen = choose(&head.metadata, &manifests, &invalid, policy);
+    if chosen.is_empty() {
         return Ok(Outcome::nothing("nothing to do"));
     }
     if work.dry_run {
-        return Ok(Outcome::nothing(format!("would rewrite {} of {} manifests", small.len(), manifests.len())));
+        return Ok(Outcome::nothing(format!("would rewrite {} of {} manifests", chosen.len(), manifests.len())));
     }
-    // Read before the claim; the reader keeps them for the commit.
-    work.reader
-        .each_manifest(manifests.iter().filter(|m| small.contains(&m.manifest_path)).cloned().collect())
-        .try_for_each(|_| async { Ok(()) })
-        .await?;
     failpoint::reach(failpoint::PLANNED).await;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -44,15 +43,15 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         if !std::mem::take(&mut is_first) || !work.is_fresh(&head) {
             head = work.load().await?;
             manifests = work.reader.current_manifests(&head.metadata).await?;
-            small = choose(&head.metadata, &manifests, policy);
+            chosen = choose(&head.metadata, &manifests, &invalid, policy);
         }
-        if small.is_empty() {
+        if chosen.is_empty() {
             claim.release().await?;
             return Ok(Outcome::nothing("nothing to do"));
         }
         let change = Change {
             operation: Some(Operation::Replace),
-            rewritten: small.clone(),
+            rewritten: chosen.clone(),
             notes: HashMap::from([("coldfront.task".to_owned(), "rewrite-manifests".to_owned())]),
             ..Change::default()
         };
@@ -62,18 +61,38 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             failpoint::reach(failpoint::COMMITTED).await;
             claim.release().await?;
             let now = work.reader.current_manifests(&after.metadata).await?;
-            return Ok(Outcome::nothing(format!("{} manifests became {}", manifests.len(), now.len())));
+            let repaired = match chosen.intersection(&invalid).count() {
+                0 => String::new(),
+                count => format!(", {count} repaired"),
+            };
+            return Ok(Outcome::nothing(format!("{} manifests became {}{repaired}", manifests.len(), now.len())));
         }
     }
 }
 
-/// Manifests below half the target size, when there are more of them than the policy bears.
-fn choose(metadata: &TableMetadata, manifests: &[ManifestFile], policy: &Policy) -> HashSet<String> {
+async fn find_invalid(work: &Work<'_>, manifests: &[ManifestFile]) -> Result<HashSet<String>> {
+    let (mut contents, mut invalid) = (work.reader.each_manifest(manifests.to_vec()), HashSet::new());
+    while let Some((file, content)) = contents.try_next().await? {
+        if needs_repair(&file, content) {
+            invalid.insert(file.manifest_path);
+        }
+    }
+    Ok(invalid)
+}
+
+/// Chooses the invalid manifests, and those below half the target size if there are more of them than the policy allows.
+fn choose(
+    metadata: &TableMetadata,
+    manifests: &[ManifestFile],
+    invalid: &HashSet<String>,
+    policy: &Policy,
+) -> HashSet<String> {
     let small_bytes = commit::manifest_target_bytes(metadata) / 2;
     let mut by_kind: HashMap<_, Vec<&ManifestFile>> = HashMap::new();
     for manifest in manifests.iter().filter(|m| m.manifest_length.unsigned_abs() < small_bytes) {
         by_kind.entry((manifest.partition_spec_id, manifest.content)).or_default().push(manifest);
     }
     let enough = by_kind.into_values().filter(|small| small.len() > policy.manifests_max);
-    enough.flatten().map(|manifest| manifest.manifest_path.clone()).collect()
+    let invalid = manifests.iter().filter(|manifest| invalid.contains(&manifest.manifest_path));
+    enough.flatten().chain(invalid).map(|manifest| manifest.manifest_path.clone()).collect()
 }

@@ -1,10 +1,11 @@
 """Writes the archives of this directory with the programs of a release.
 
-    COLDFRONT_PG_HOME=/checkout/of/the/release/.local/pg18 .local/venv/bin/python tests/data/generate.py VERSION [embedded] [stack] [mesh]
+    COLDFRONT_PG_HOME=/checkout/of/the/release/.local/pg18 .local/venv/bin/python tests/data/generate.py VERSION [embedded] [stack] [mesh] [manifests]
 """
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 import tarfile
@@ -12,8 +13,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+import lake
 import psycopg
 import stored
+import type_matrix
 from archive import Archiver, make
 from bare import Bare
 from mesh import Mesh
@@ -135,8 +138,29 @@ def mesh(version: str) -> None:
         pack(made.stack.dir, "mesh", version)
 
 
+def manifests(version: str) -> None:
+    with Stack(LOCAL / f"tests/generate-{os.getpid()}", SETTINGS) as made, made.connect() as db:
+        db.execute("CREATE SCHEMA released")
+        env, files = made.environment(), {}
+        for transform in ("none", "identity", "truncate"):
+            table = f"released.by_{transform}"
+            type_matrix.create(db, table, transform)
+            db.execute("SELECT coldfront.set_write_path('released', %s, 'lake')", [f"by_{transform}"])
+            for keys in ((1, 2, 6, 7), (4, 12)):
+                type_matrix.insert(db, table, [type_matrix.row(key) for key in keys])
+            db.execute(f"DELETE FROM {table} WHERE id = 7")
+            loaded = lake.catalog(env).load_table(table)
+            files[f"{table}.json"] = loaded.metadata.model_dump_json().encode()
+            files |= {key: lake.s3(env).get_object(Bucket=env["WAREHOUSE"], Key=key)["Body"].read() for key in lake.referenced(loaded)}
+    with tarfile.open(stored.archive("manifests", version), "w:xz") as archive:
+        for name, content in sorted(files.items()):
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+
+
 if __name__ == "__main__":
     os.umask(0o022)
-    KINDS = {"embedded": embedded, "stack": stack, "mesh": mesh}
+    KINDS = {"embedded": embedded, "stack": stack, "mesh": mesh, "manifests": manifests}
     for name in sys.argv[2:] or KINDS:
         KINDS[name](sys.argv[1])

@@ -9,7 +9,9 @@ pub mod bounds;
 mod decode;
 mod encode;
 pub(crate) mod field;
+mod repair;
 mod schema;
 
 pub use decode::{ManifestContent, decode, decode_list};
-pub use encode::{Layout, encode, encode_list, partition_summaries};
+pub use encode::{Layout, encode, encode_list};
+pub use repair::needs_repair;
