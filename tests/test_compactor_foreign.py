@@ -361,14 +361,14 @@ def test_partitions_by_columns_that_were_promoted_and_dropped(env, make, compact
 
 
 def test_partitions_by_two_columns_of_one_numeric_type_are_compacted(env, make, compactor):
-    numbers = [NestedField(id, name, DecimalType(9, 2), required=False) for id, name in ((1, "a"), (2, "b"))]
+    numbers = [NestedField(id, name, DecimalType(7, 2), required=False) for id, name in ((1, "a"), (2, "b"))]
     name, table = make(Schema(*numbers), PartitionSpec(*(PartitionField(id, 999 + id, IdentityTransform(), f.name) for id, f in enumerate(numbers, 1))))
-    one = pa.array([decimal.Decimal("1.25")], pa.decimal128(9, 2))
+    one = pa.array([decimal.Decimal("99999.99")], pa.decimal128(7, 2))
     for _ in range(5):
         table.append(pa.table({"a": one, "b": one}))
     compactor.compact(f"foreign.{name}")
     after = Shape(env, "foreign", name)
-    assert after.summary()["total-data-files"] == "1" and after.rows() == [(decimal.Decimal("1.25"),) * 2] * 5
+    assert after.summary()["total-data-files"] == "1" and after.rows() == [(decimal.Decimal("99999.99"),) * 2] * 5
 
 
 def test_what_a_branch_retains_is_kept(env, make, compactor):

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use iceberg::spec::TableMetadata;
+use coldfront_lake::write;
+use iceberg::spec::{SortField, TableMetadata};
 
 use crate::cli::{PolicyArgs, Task};
 use crate::error::{Error, Result};
@@ -57,6 +58,8 @@ pub struct Policy {
     pub delete_ratio: f64,
     pub delete_files: usize,
     pub sort_by: Vec<String>,
+    /// The sort order of the Iceberg table, which applies if `sort_by` is empty.
+    pub table_order: Vec<SortField>,
     pub manifests_max: usize,
     pub snapshot_age: Duration,
     pub snapshots_min: usize,
@@ -66,6 +69,22 @@ pub struct Policy {
 }
 
 impl Policy {
+    pub fn sorts(&self) -> bool {
+        !self.sort_by.is_empty() || !self.table_order.is_empty()
+    }
+
+    /// Returns the order of the rows in rewritten files.
+    pub fn sort_order(&self, metadata: &TableMetadata) -> Result<Vec<SortField>> {
+        if self.sort_by.is_empty() {
+            return Ok(self.table_order.clone());
+        }
+        let fields = self.sort_by.iter().map(|name| {
+            let field = metadata.current_schema().field_id_by_name(name).map(write::ascending);
+            field.ok_or_else(|| Error::Refused(format!("there is no column \"{name}\" to sort by")))
+        });
+        fields.collect()
+    }
+
     pub fn new(args: &PolicyArgs, configured: &Configured, metadata: &TableMetadata) -> Result<Self> {
         let property = |name: &str| metadata.properties().get(name).and_then(|value| value.parse::<u64>().ok());
         let target = (args.target_file_bytes.or(configured.target_file_bytes))
@@ -87,6 +106,7 @@ impl Policy {
             min_input_files,
             delete_ratio: args.delete_ratio.or(configured.delete_ratio).unwrap_or(DELETE_RATIO),
             delete_files: args.delete_files.or(configured.delete_files).unwrap_or(DELETE_FILES).max(1),
+            table_order: write::table_order(metadata).to_vec(),
             sort_by: match args.sort_by.is_empty() {
                 true => configured.sort_columns(metadata).0,
                 false => args.sort_by.clone(),

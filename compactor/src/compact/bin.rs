@@ -1,20 +1,17 @@
-//! Rewrites the files of one bin. Nothing of it is part of the table before its commit.
+//! Rewrites the files of one bin. The new files become part of the table only when they are committed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{Schema as ArrowSchema, SchemaRef, SortOptions};
-use arrow_select::concat::concat_batches;
-use arrow_select::take::take_record_batch;
+use arrow_schema::{Schema as ArrowSchema, SchemaRef};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::deletes::positions::{self, Positions};
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
 use coldfront_lake::read::Reader;
 use coldfront_lake::{
-    InArrow, InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode,
+    InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode, write,
 };
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
@@ -29,17 +26,17 @@ use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::policy::Policy;
 
-/// Files opened ahead of the one that is read.
+/// The number of files that are fetched ahead of the one being read.
 const OPENED_AHEAD: usize = 8;
-/// A row group is copied as it is when it has this many rows or bytes; smaller ones are merged into proper ones.
+/// A row group with this many rows or bytes is copied without decoding. Smaller ones are merged.
 const COPY_MIN_ROWS: i64 = 8192;
 const COPY_MIN_BYTES: i64 = 1024 * 1024;
-/// Decoded rows that are sorted at once, in bytes.
+/// The memory limit for rows that are sorted together.
 const SORTED_MEMORY_MAX: usize = 256 * 1024 * 1024;
-/// An output ends when it exceeds the target by this factor, so that a bin makes one file.
+/// A file is closed only when it exceeds the target size by this factor, so that a bin normally becomes one file.
 const OVERSHOOT: u64 = 2;
 
-/// What became of a bin.
+/// The result of rewriting a bin.
 pub struct Rewritten {
     pub files: Vec<DataFile>,
     pub rows: u64,
@@ -48,7 +45,7 @@ pub struct Rewritten {
 
 enum Failure {
     /// The files have different schemas.
-    Differs,
+    SchemaMismatch,
     Error(Error),
 }
 
@@ -73,14 +70,14 @@ pub struct Rewriter<'a> {
 impl Rewriter<'_> {
     pub async fn rewrite(&self, bin: &Bin) -> Result<Rewritten> {
         let deletes = Deletes::read(self.reader, self.metadata, bin).await?;
-        // Files with one schema keep it, also if it is an older one of the table. Others are brought to the current one.
+        // Files that share a schema keep it, even if it is outdated. Otherwise they are converted to the current one.
         match self.attempt(bin, &deletes, None).await {
-            Err(Failure::Differs) => {
+            Err(Failure::SchemaMismatch) => {
                 let current = adapt::arrow_schema(self.metadata.current_schema())?;
                 match self.attempt(bin, &deletes, Some(current)).await {
                     Ok(rewritten) => Ok(rewritten),
                     Err(Failure::Error(error)) => Err(error),
-                    Err(Failure::Differs) => {
+                    Err(Failure::SchemaMismatch) => {
                         Err(Error::Refused("the files of a partition have no common schema".into()))
                     }
                 }
@@ -113,7 +110,7 @@ impl Rewriter<'_> {
         let mut opened = futures::stream::iter(files)
             .map(move |file| {
                 let io = Arc::clone(io);
-                // A task of its own, so that files arrive while others are written.
+                // A separate task lets the next files download while this one is written.
                 let opens = tokio::spawn(async move { file.open(&io).await });
                 async move { opens.await.map_err(LakeError::Task)? }
             })
@@ -131,11 +128,11 @@ impl Rewriter<'_> {
                 Some(format) => format,
                 None => format.insert(self.format(&opened, current.as_ref())?),
             };
-            if current.is_none() && !is_same(format, &opened) {
-                return Err(Failure::Differs);
+            if current.is_none() && !has_schema(format, &opened) {
+                return Err(Failure::SchemaMismatch);
             }
             failpoint::reach(failpoint::REWRITING).await;
-            let copies = current.is_none() && input.deletes.is_empty() && self.policy.sort_by.is_empty();
+            let copies = current.is_none() && input.deletes.is_empty() && !self.policy.sorts();
             if copies {
                 sink.copy_or_merge(format, &opened, deletes, input).await?;
                 continue;
@@ -148,15 +145,14 @@ impl Rewriter<'_> {
                     Some(schema) => adapt::batch(&batch, schema, &what)?,
                     None => batch,
                 };
-                match self.policy.sort_by.is_empty() {
-                    true => sink.write(format, &batch).await?,
-                    false => {
+                match self.policy.sorts() {
+                    false => sink.write(format, &batch).await?,
+                    true => {
                         to_sort_bytes += batch.get_array_memory_size();
                         to_sort.push(batch);
-                        // A file that is larger than what is sorted at once becomes several runs.
+                        // Input that exceeds the memory limit becomes several sorted runs.
                         if to_sort_bytes > SORTED_MEMORY_MAX {
-                            let sorted = self.sorted(format, std::mem::take(&mut to_sort))?;
-                            sink.write(format, &sorted).await?;
+                            sink.write_sorted(format, std::mem::take(&mut to_sort)).await?;
                             to_sort_bytes = 0;
                         }
                     }
@@ -164,13 +160,12 @@ impl Rewriter<'_> {
             }
         }
         if let (Some(format), false) = (&format, to_sort.is_empty()) {
-            let sorted = self.sorted(format, to_sort)?;
-            sink.write(format, &sorted).await?;
+            sink.write_sorted(format, to_sort).await?;
         }
         Ok(())
     }
 
-    /// What would be misread without its field ids or its partition is refused by name.
+    /// Rejects a file without field IDs, whose columns could be mistaken for others.
     fn check(&self, opened: &Source) -> Result<()> {
         let schema = opened.metadata().file_metadata().schema_descr();
         let fields = schema.root_schema().get_fields();
@@ -185,7 +180,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Spec, "Column Projection": a column that is missing may have its value in the partition; writing NULLs would lose it.
+    /// Spec, "Column Projection": the value of a missing column may be in the partition tuple. Writing NULL would lose it.
     fn check_partition(&self, opened: &Source, bin: &Bin) -> Result<()> {
         let Some(spec) = self.metadata.partition_spec_by_id(bin.partition.spec_id) else { return Ok(()) };
         let present = opened.footer.schema();
@@ -213,12 +208,12 @@ impl Rewriter<'_> {
         }
         let arrow: ArrowSchema = first.footer.schema().as_ref().clone();
         let arrow = Arc::new(arrow.with_metadata(Default::default()));
-        let ours = ArrowSchemaConverter::new().convert(&arrow).in_parquet("a schema has no Parquet form")?;
+        let ours = ArrowSchemaConverter::new().convert(&arrow).in_parquet("could not convert the schema to Parquet")?;
         let mut columns = file.schema_descr().columns().iter().zip(ours.columns());
         if !columns.all(|(column, ours)| is_writable(column, ours)) {
-            return Err(Failure::Differs);
+            return Err(Failure::SchemaMismatch);
         }
-        // Their writer found that a dictionary is of no use there, if it had values to judge by.
+        // If the previous writer saw values and used no dictionary, one would not help now either.
         let has_values = |chunk: &ColumnChunkMetaData| {
             let nulls = chunk.statistics().and_then(|statistics| statistics.null_count_opt());
             nulls.is_some_and(|nulls| nulls < chunk.num_values().unsigned_abs())
@@ -229,29 +224,6 @@ impl Rewriter<'_> {
         format.parquet = Some(file.schema_descr().clone());
         format.without_dictionary = (0..chunks.len()).filter(is_without).collect();
         Ok(format)
-    }
-
-    fn sorted(&self, format: &Format, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
-        let what = "cannot sort rows";
-        let all = concat_batches(&format.arrow, &batches).in_arrow(what)?;
-        drop(batches);
-        let mut columns = Vec::new();
-        for name in &self.policy.sort_by {
-            let id = self.metadata.current_schema().field_id_by_name(name);
-            // Files from before the column was added have none of its values, which is no order to bring them into.
-            columns.extend(id.and_then(|id| adapt::column(&all, id)).map(|(column, _)| column));
-        }
-        if columns.is_empty() {
-            return Ok(all);
-        }
-        let order = SortOptions { descending: false, nulls_first: true };
-        let fields = columns.iter().map(|c| SortField::new_with_options(c.data_type().clone(), order)).collect();
-        let converter = RowConverter::new(fields).in_arrow(what)?;
-        let keys = columns.into_iter().cloned().collect::<Vec<_>>();
-        let keys = converter.convert_columns(&keys).in_arrow(what)?;
-        let mut by_key: Vec<u32> = (0..all.num_rows() as u32).collect();
-        by_key.sort_by(|a, b| keys.row(*a as usize).cmp(&keys.row(*b as usize)));
-        Ok(take_record_batch(&all, &arrow_array::UInt32Array::from(by_key)).in_arrow(what)?)
     }
 }
 
@@ -270,14 +242,14 @@ fn codec(file: &Source) -> Compression {
     }
 }
 
-fn is_same(format: &Format, opened: &Source) -> bool {
+fn has_schema(format: &Format, opened: &Source) -> bool {
     let fields = |descriptor: &SchemaDescriptor| descriptor.root_schema().get_fields().to_vec();
     (format.parquet.as_ref())
         .is_some_and(|parquet| fields(parquet) == fields(opened.metadata().file_metadata().schema_descr()))
 }
 
-/// Types that are read and written as they are. Values of a fixed length get the length that the Parquet writer gives
-/// them, whatever the file's schema says: DuckDB's decimals take 16 bytes, the writer's as few as their digits need.
+/// Whether a column can be rewritten with its physical type. The Parquet writer chooses the length of a decimal by its
+/// precision and ignores the file's schema, whereas DuckDB always uses 16 bytes.
 fn is_writable(column: &ColumnDescriptor, ours: &ColumnDescriptor) -> bool {
     let is_decimal = matches!(column.logical_type_ref(), Some(LogicalType::Decimal { .. }))
         || column.converted_type() == ConvertedType::DECIMAL;
@@ -289,7 +261,7 @@ fn is_writable(column: &ColumnDescriptor, ours: &ColumnDescriptor) -> bool {
     }
 }
 
-/// The deletes of a bin, read.
+/// The decoded deletes of a bin.
 struct Deletes {
     positions: Positions,
     equality: Arc<Equality>,
@@ -330,7 +302,7 @@ impl Deletes {
     }
 }
 
-/// The files that a bin becomes.
+/// The output files of a bin.
 struct Sink<'a> {
     rewriter: &'a Rewriter<'a>,
     bin: &'a Bin,
@@ -355,7 +327,14 @@ impl Sink<'_> {
         self.roll().await
     }
 
-    /// Copies the row groups that are worth it and merges the others.
+    async fn write_sorted(&mut self, format: &Format, batches: Vec<RecordBatch>) -> Result<()> {
+        for batch in write::sort(batches, &self.rewriter.policy.sort_order(self.rewriter.metadata)?)?.batches {
+            self.write(format, &batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the large row groups and merges the small ones.
     async fn copy_or_merge(&mut self, format: &Format, from: &Source, deletes: &Deletes, input: &Input) -> Result<()> {
         let mut small = Vec::new();
         for (at, group) in from.metadata().row_groups().iter().enumerate() {
@@ -380,15 +359,15 @@ impl Sink<'_> {
     }
 
     async fn roll(&mut self) -> Result<()> {
-        let limit = self.rewriter.policy.target_file_bytes.saturating_mul(OVERSHOOT).max(self.bin_share());
+        let limit = self.rewriter.policy.target_file_bytes.saturating_mul(OVERSHOOT).max(self.limit_floor());
         if self.output.as_ref().is_some_and(|output| output.bytes() >= limit) {
             self.close().await?;
         }
         Ok(())
     }
 
-    /// Never more files out than came in, whatever their encoding was.
-    fn bin_share(&self) -> u64 {
+    /// Lifts the size limit unless the input itself is oversized, so that a larger encoding cannot increase the file count.
+    fn limit_floor(&self) -> u64 {
         match self.bin.bytes() > self.rewriter.policy.target_file_bytes.saturating_mul(OVERSHOOT) {
             true => 0,
             false => u64::MAX,

@@ -40,12 +40,7 @@ pub struct State {
 
 impl State {
     pub async fn load(work: &Work<'_>, policy: &Policy, head: Loaded) -> Result<Self> {
-        let schema = head.metadata.current_schema();
-        let by = |name: &String| {
-            let id = schema.field_id_by_name(name);
-            id.ok_or_else(|| Error::Refused(format!("there is no column \"{name}\" to sort by")))
-        };
-        let sorted_by = policy.sort_by.iter().map(by).collect::<Result<Vec<i32>>>()?;
+        let sorted_by = policy.sort_order(&head.metadata)?.iter().map(|field| field.source_id).collect();
         for column in work.relation.configured.sort_columns(&head.metadata).1 {
             tracing::warn!(table = %work.relation, column, "sort_by names a column that the table has lost; it is left out");
         }

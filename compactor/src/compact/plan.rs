@@ -66,9 +66,9 @@ fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> 
         let bounds = input.file.lower_bounds.iter().map(|bound| bound.as_ref().map(|b| OrderKey::of(b.literal())));
         (bounds.collect::<Vec<_>>(), input.file.sequence)
     });
-    let size = match policy.sort_by.is_empty() {
-        true => policy.target_file_bytes,
-        false => policy.target_file_bytes.min(SORTED_BYTES_MAX),
+    let size = match policy.sorts() {
+        false => policy.target_file_bytes,
+        true => policy.target_file_bytes.min(SORTED_BYTES_MAX),
     };
     let mut bins: Vec<Vec<Input>> = Vec::new();
     let mut room = 0;
@@ -111,6 +111,7 @@ mod tests {
             delete_ratio: 0.5,
             delete_files: 2,
             sort_by: Vec::new(),
+            table_order: Vec::new(),
             manifests_max: 1,
             snapshot_age: Default::default(),
             snapshots_min: 1,

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use iceberg::spec::{
     DataFile, FieldSummary, Literal, ManifestContentType, ManifestEntry, ManifestFile, ManifestStatus, PartitionSpec,
-    PrimitiveLiteral, PrimitiveType, SchemaRef, Snapshot, StructType, Type,
+    PrimitiveLiteral, PrimitiveType, SchemaRef, Snapshot, StructType,
 };
 
 use super::avro::{Encoder, Token, put_bytes, put_long};
@@ -131,7 +131,7 @@ fn put_partition_value(out: &mut Vec<u8>, value: &PrimitiveLiteral, kind: &Primi
         _ if !kind.compatible(value) => return None,
         (L::Long(value), _) => put_long(out, *value),
         (L::Int128(number), P::Decimal { precision, .. }) => {
-            let size = Type::decimal_required_bytes(*precision).ok()? as usize;
+            let size = schema::decimal_bytes(*precision)?;
             (bounds::encode(value)?.len() <= size).then_some(())?;
             out.extend_from_slice(&number.to_be_bytes()[16 - size..]);
         }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use iceberg::spec::{PrimitiveType, StructType, Type};
+use iceberg::spec::{PrimitiveType, StructType};
 use serde_json::{Value, json};
 
 use super::field::*;
@@ -114,10 +114,16 @@ fn primitive(id: i32, kind: &PrimitiveType) -> Option<Value> {
         PrimitiveType::Uuid => json!({"type": "fixed", "name": name, "size": 16, "logicalType": "uuid"}),
         PrimitiveType::Fixed(size) => json!({"type": "fixed", "name": name, "size": size}),
         PrimitiveType::Decimal { precision, scale } => json!({
-            "type": "fixed", "name": name, "size": Type::decimal_required_bytes(*precision).ok()?,
+            "type": "fixed", "name": name, "size": decimal_bytes(*precision)?,
             "logicalType": "decimal", "precision": precision, "scale": scale,
         }),
     })
+}
+
+/// Returns the size of the shortest two's complement integer that holds this many digits.
+pub fn decimal_bytes(precision: u32) -> Option<usize> {
+    let bits = 10i128.checked_pow(precision)?.ilog2() + 1;
+    Some((bits + 1).div_ceil(8) as usize)
 }
 
 /// Builds an object by moving its members. The `json!` macro would copy them at every level of nesting.

@@ -8,6 +8,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
+use parquet::basic::{ConvertedType, LogicalType, Type};
+use parquet::schema::types::ColumnDescriptor;
 
 /// With this probability, the filter of a full row group fits into 256 KiB.
 pub const FALSE_POSITIVE_PROBABILITY: f64 = 0.02;
@@ -18,6 +20,14 @@ const DISTINCT_MIN: usize = 64;
 /// Longer strings, and those with more spaces, are taken to be documents or prose.
 const KEY_MAX_BYTES: usize = 128;
 const KEY_MAX_SPACES: usize = 1;
+
+/// Whether all readers probe a filter on this column correctly. DuckDB hashes the escaped text of a binary value instead of
+/// its bytes, and does not look for -0 when it is asked for 0, so it would skip matching rows.
+pub fn is_safe(column: &ColumnDescriptor) -> bool {
+    matches!(column.physical_type(), Type::INT32 | Type::INT64)
+        || matches!(column.converted_type(), ConvertedType::UTF8 | ConvertedType::DECIMAL)
+        || matches!(column.logical_type_ref(), Some(LogicalType::Uuid))
+}
 
 /// Decides for a top-level column, in row groups of `group_rows` rows.
 pub fn is_useful(sample: &[RecordBatch], column: usize, group_rows: usize) -> bool {
@@ -30,8 +40,6 @@ pub fn is_useful(sample: &[RecordBatch], column: usize, group_rows: usize) -> bo
             are_scattered(arrays.flat_map(|a| a.as_primitive::<Int64Type>()).flatten(), group_rows)
         }
         Some(DataType::Utf8) => are_keys(arrays.flat_map(|a| a.as_string::<i32>()).flatten().map(str::as_bytes)),
-        Some(DataType::Binary) => are_keys(arrays.flat_map(|a| a.as_binary::<i32>()).flatten()),
-        Some(DataType::LargeBinary) => are_keys(arrays.flat_map(|a| a.as_binary::<i64>()).flatten()),
         Some(DataType::FixedSizeBinary(_)) => are_keys(arrays.flat_map(|a| a.as_fixed_size_binary()).flatten()),
         _ => false,
     }

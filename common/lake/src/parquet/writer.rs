@@ -160,10 +160,8 @@ impl Format {
             if self.delta_encoding && matches!(column.physical_type(), Type::INT32 | Type::INT64) {
                 properties = properties.set_column_encoding(path.clone(), Encoding::DELTA_BINARY_PACKED);
             }
-            // A filter on floats would make readers miss -0 when they look for 0.
-            let is_float = matches!(column.physical_type(), Type::FLOAT | Type::DOUBLE);
             let configured = adapt::column_id(column).and_then(|id| self.bloom_filters.get(&id).copied());
-            if !is_float
+            if bloom::is_safe(column)
                 && configured.unwrap_or_else(|| bloom::is_useful(sample, schema.get_column_root_idx(leaf), rows))
             {
                 properties = properties

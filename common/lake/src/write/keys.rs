@@ -11,7 +11,9 @@ use arrow_select::concat::concat_batches;
 use arrow_select::nullif::nullif;
 use arrow_select::take::take_record_batch;
 use iceberg::arrow::arrow_primitive_to_literal;
-use iceberg::spec::{NullOrder, PartitionSpec, Schema, SortDirection, SortField, Struct, Transform, Type};
+use iceberg::spec::{
+    NullOrder, PartitionSpec, Schema, SortDirection, SortField, Struct, TableMetadata, Transform, Type,
+};
 
 use super::transform;
 use crate::error::{InArrow, InIceberg, LakeError, Result};
@@ -116,6 +118,25 @@ fn concat(batches: Vec<RecordBatch>) -> Result<Option<RecordBatch>, ArrowError> 
     batches.first().map(|first| concat_batches(first.schema_ref(), &batches)).transpose()
 }
 
+/// Returns the sort order of a table. Spec, "Sorting": writers need not follow it, so one that cannot be computed is
+/// treated as empty.
+pub fn table_order(metadata: &TableMetadata) -> &[SortField] {
+    let (fields, schema) = (&metadata.default_sort_order().fields, metadata.current_schema());
+    let is_known = |field: &SortField| {
+        field.transform != Transform::Unknown && schema.accessor_by_field_id(field.source_id).is_some()
+    };
+    if fields.iter().all(is_known) { fields } else { &[] }
+}
+
+pub fn ascending(source_id: i32) -> SortField {
+    SortField {
+        source_id,
+        transform: Transform::Identity,
+        direction: SortDirection::Ascending,
+        null_order: NullOrder::First,
+    }
+}
+
 /// Sorted rows, with the encoded keys of the first and the last.
 #[derive(Default)]
 pub struct Run {
@@ -126,6 +147,10 @@ pub struct Run {
 
 /// Sorts non-empty batches. Rows that are already in order are not copied.
 pub fn sort(batches: Vec<RecordBatch>, order: &[SortField]) -> Result<Run> {
+    // Rows of a file from before a column was added have no values to sort by.
+    let has_column = |batch: &RecordBatch, id| source(batch.schema_ref().fields(), batch.columns(), id).is_some();
+    let order: Vec<_> =
+        order.iter().filter(|field| batches.first().is_some_and(|batch| has_column(batch, field.source_id))).collect();
     if order.is_empty() {
         return Ok(Run { batches, ..Run::default() });
     }

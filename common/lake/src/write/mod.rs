@@ -3,6 +3,8 @@
 mod keys;
 mod spill;
 mod table;
+#[cfg(test)]
+mod tests;
 mod transform;
 
 use std::collections::HashMap;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use iceberg::spec::{DataContentType, DataFile, TableMetadata};
+pub use keys::{Run, ascending, sort, table_order};
 use parquet::file::metadata::ParquetMetaDataReader;
 use roaring::RoaringTreemap;
 pub use table::{Options, TableWriter};

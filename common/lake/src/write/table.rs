@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
-use iceberg::spec::{NullOrder, SortDirection, SortField, Struct, TableMetadata, Transform};
+use iceberg::spec::{SortField, Struct, TableMetadata};
 use parquet::basic::Compression;
 use tokio::task::JoinSet;
 
@@ -106,7 +106,10 @@ struct OpenFile {
 impl TableWriter {
     pub fn new(io: Arc<dyn ObjectIo>, metadata: Arc<TableMetadata>, options: Options) -> Result<Self> {
         let codec = if options.archival { writer::zstd() } else { Compression::SNAPPY };
-        let (order, sort_order_id) = order(&metadata, options.cluster_by);
+        let (order, sort_order_id) = match keys::table_order(&metadata) {
+            [] => (options.cluster_by.map(keys::ascending).into_iter().collect(), None),
+            order => (order.to_vec(), metadata.default_sort_order_id().try_into().ok()),
+        };
         Ok(Self {
             format: Format::new(&metadata, adapt::arrow_schema(metadata.current_schema())?, codec, options.archival),
             partitioner: Partitioner::new(metadata.default_partition_spec(), metadata.current_schema())?,
@@ -321,20 +324,6 @@ impl TableWriter {
         }
         Ok(())
     }
-}
-
-/// Returns the order of the rows in a run, with its ID if it is the table's sort order. Spec, "Sorting": writers need not
-/// follow that order, so one that cannot be computed is ignored.
-fn order(metadata: &TableMetadata, cluster_by: Option<i32>) -> (Vec<SortField>, Option<i32>) {
-    let (order, schema) = (metadata.default_sort_order(), metadata.current_schema());
-    let is_known = |field: &SortField| {
-        field.transform != Transform::Unknown && schema.accessor_by_field_id(field.source_id).is_some()
-    };
-    if !order.fields.is_empty() && order.fields.iter().all(is_known) {
-        return (order.fields.clone(), order.order_id.try_into().ok());
-    }
-    let (transform, direction, null_order) = (Transform::Identity, SortDirection::Ascending, NullOrder::First);
-    (cluster_by.map(|source_id| SortField { source_id, transform, direction, null_order }).into_iter().collect(), None)
 }
 
 fn memory_bytes(batch: &RecordBatch) -> usize {
