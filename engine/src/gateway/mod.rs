@@ -26,7 +26,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Bound, Lake};
+use coldfront_core::frame::{Lake, TableIdentity};
 use coldfront_core::ident::TableRef;
 use coldfront_lake::Profile;
 use coldfront_lake::catalog::Catalog;
@@ -180,7 +180,7 @@ impl Registration {
     }
 
     /// Records the expected UUID of each table for subsequent requests.
-    pub fn bind(&self, tables: Vec<Bound>) {
+    pub fn bind(&self, tables: Vec<TableIdentity>) {
         self.entry.bound.tell(tables);
     }
 

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use coldfront_core::frame::Bound;
+use coldfront_core::frame::TableIdentity;
 
 use super::table::{TableKey, key};
 
@@ -14,9 +14,9 @@ pub struct ExpectedUuids(Mutex<HashMap<TableKey, String>>);
 
 impl ExpectedUuids {
     /// Records the UUIDs that a backend sends before a request.
-    pub fn tell(&self, tables: Vec<Bound>) {
+    pub fn tell(&self, tables: Vec<TableIdentity>) {
         let mut known = self.lock();
-        for Bound { table, uuid } in tables {
+        for TableIdentity { table, uuid } in tables {
             let key = (table.namespace, table.name);
             match uuid {
                 Some(uuid) => known.insert(key, uuid),
@@ -47,7 +47,7 @@ mod tests {
     fn only_another_uuid_is_another_table() {
         let bound = ExpectedUuids::default();
         let tell = |uuid: Option<&str>| {
-            bound.tell(vec![Bound { table: TableRef::new("a.b", "t"), uuid: uuid.map(str::to_owned) }]);
+            bound.tell(vec![TableIdentity { table: TableRef::new("a.b", "t"), uuid: uuid.map(str::to_owned) }]);
         };
         let is_other = |shown| bound.is_other(&["a".into(), "b".into()], "t", shown);
         assert!(!is_other(Some("u1")), "nothing is expected");

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use coldfront_core::frame::{Bound, Failure, Lake, Stats, TableStats};
+use coldfront_core::frame::{Failure, Lake, Stats, TableIdentity, TableStats};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::Profile;
@@ -186,7 +186,7 @@ impl Instance {
     pub fn table_stats(&self, request: &Stats) -> Result<TableStats, Failure> {
         let registration = self.registration.as_ref().map_err(no_catalog)?;
         let name = TableRef::new(&*request.namespace, &*request.table);
-        registration.bind(vec![Bound { table: name.clone(), uuid: request.uuid.clone() }]);
+        registration.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
         if let (Some(catalog), Some(metadata)) = (registration.embedded(), &request.metadata) {
             let table = match request.fresh {
                 true => Arc::new(catalog.table(metadata).map_err(|e| error::from_embedded(&e))?),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Bound, CatalogAuth};
+use coldfront_core::frame::{CatalogAuth, TableIdentity};
 use coldfront_core::ident::TableRef;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::gateway::problem::ProblemKind;
@@ -19,7 +19,7 @@ fn another_table_of_the_name_is_refused() {
     let gateway = Gateway::start_with(Duration::from_secs(600)).unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
     let load = |uuid: Option<&str>| {
-        lake.bind(vec![Bound { table: TableRef::new("n", "t"), uuid: uuid.map(str::to_owned) }]);
+        lake.bind(vec![TableIdentity { table: TableRef::new("n", "t"), uuid: uuid.map(str::to_owned) }]);
         Client::of(&lake).get(TABLE)
     };
     assert_eq!([load(None).status(), load(Some("u")).status()], [200, 200]);

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use coldfront_core::{
-    frame::{Bound, Kind, MetadataLocation, Scope, TableContext, TableStats},
+    frame::{Kind, MetadataLocation, Scope, TableContext, TableIdentity, TableStats},
     ident::TableRef,
     lake_names,
 };
@@ -45,7 +45,7 @@ impl Session {
                     .places
                     .extend(location(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
             }
-            context.bound.push(Bound { table: table.clone(), uuid: table_uuid::uuid(table) });
+            context.bound.push(TableIdentity { table: table.clone(), uuid: table_uuid::uuid(table) });
         }
         self.connection()?.tell(Kind::TableContext, &context)
     }

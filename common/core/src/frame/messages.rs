@@ -260,7 +260,7 @@ pub struct TableContext {
     /// The metadata locations of embedded tables, as seen by the client's snapshot.
     pub places: Vec<MetadataLocation>,
     #[serde(default)]
-    pub bound: Vec<Bound>,
+    pub bound: Vec<TableIdentity>,
     /// From now on, no request may be served from table metadata that was cached before (`coldfront.head_refresh_ms`).
     #[serde(default)]
     pub refresh_heads: bool,
@@ -268,7 +268,7 @@ pub struct TableContext {
 
 /// The expected identity of a relation's Iceberg table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bound {
+pub struct TableIdentity {
     pub table: TableRef,
     /// Iceberg's `table-uuid`. A table with a different UUID is rejected, and `None` accepts any.
     pub uuid: Option<String>,
@@ -296,7 +296,7 @@ pub struct Stats {
     /// Metadata file of a table of the embedded lake.
     #[serde(default)]
     pub metadata: Option<String>,
-    /// Iceberg's `table-uuid`, as in [`Bound`].
+    /// Iceberg's `table-uuid`, as in [`TableIdentity`].
     #[serde(default)]
     pub uuid: Option<String>,
     /// Return only `sequence` and `snapshot` of the state that this session last read, without contacting the catalog.
