@@ -208,13 +208,19 @@ def test_lists_structs_and_maps_read_as_jsonb(db, made):
     fails(db, f"""SELECT coldfront.adopt_iceberg_table(current_schema()::text, '{name}', 'elsewhere', p_types => '{{"tags": "text"}}')""", "42846")
 
 
-def test_what_cannot_be(db, made):
-    for options in {"properties": {"format-version": "1"}}, {"sort_order": SortOrder(SortField(1, IdentityTransform()))}:
-        name, table = made(PLAIN, rows(0), **options)
-        error = fails(db, f"SELECT coldfront.adopt_iceberg_table(current_schema()::text, '{name}', 'elsewhere', true)", "0A000")
-        assert name in error.diag.message_primary
-        adopt(db, name)
-        assert db.execute(f"SELECT * FROM {name} ORDER BY id").fetchall() == by_pyiceberg(table)
+def test_format_version_1_is_only_read(db, made):
+    name, table = made(PLAIN, rows(0), properties={"format-version": "1"})
+    error = fails(db, f"SELECT coldfront.adopt_iceberg_table(current_schema()::text, '{name}', 'elsewhere', true)", "0A000")
+    assert name in error.diag.message_primary
+    adopt(db, name)
+    assert db.execute(f"SELECT * FROM {name} ORDER BY id").fetchall() == by_pyiceberg(table)
+
+
+def test_a_sorted_table_is_writable(db, made):
+    name, table = made(PLAIN, rows(0), sort_order=SortOrder(SortField(1, IdentityTransform())))
+    db.execute("SELECT coldfront.adopt_iceberg_table(current_schema()::text, %s, 'elsewhere', true)", [name])
+    db.execute(f"INSERT INTO {name} VALUES (99, 9, 'b'), (98, 9, 'a')")
+    assert table.refresh().scan("id > 90").to_arrow()["id"].to_pylist() == [98, 99]
 
 
 def test_buckets_of_a_uuid(db, made):
@@ -229,16 +235,17 @@ def test_buckets_of_a_uuid(db, made):
         assert db.execute(f"SELECT count(*), max(id) FROM {name} WHERE u = %s OR id = -1", [key]).fetchone() == (1, n)
 
 
-@pytest.mark.parametrize(("column", "transform"), [
-    (DecimalType(12, 3), IdentityTransform()), (UUIDType(), BucketTransform(16)), (FixedType(4), None), (LongType(), VoidTransform()),
+@pytest.mark.parametrize(("column", "transform", "value"), [
+    (DecimalType(12, 3), IdentityTransform(), "1.500"), (UUIDType(), BucketTransform(16), str(uuid.NAMESPACE_OID)),
+    (FixedType(4), None, "abcd"), (LongType(), VoidTransform(), "7"),
 ])  # fmt: skip
-def test_what_the_engine_would_write_otherwise_is_only_read(db, made, column, transform):
+def test_unusual_columns_and_partitions_are_writable(db, made, column, transform, value):
     options = {"partition_spec": PartitionSpec(PartitionField(2, 1000, transform, "part"))} if transform else {}
-    name, _ = made(Schema(NestedField(1, "id", LongType()), NestedField(2, "odd", column)), **options)
-    error = fails(db, f"SELECT coldfront.adopt_iceberg_table(current_schema()::text, '{name}', 'elsewhere', true)", "0A000")
-    assert name in error.diag.message_primary and '"odd"' in error.diag.message_primary
-    adopt(db, name)
-    assert db.execute(f"SELECT * FROM {name}").fetchall() == []
+    name, table = made(Schema(NestedField(1, "id", LongType()), NestedField(2, "odd", column)), **options)
+    db.execute("SELECT coldfront.adopt_iceberg_table(current_schema()::text, %s, 'elsewhere', true)", [name])
+    db.execute(f"INSERT INTO {name} VALUES (1, '{value}'), (2, '{value}'); UPDATE {name} SET id = 3 WHERE id = 2")
+    assert db.execute(f"SELECT id FROM {name} WHERE odd = '{value}' ORDER BY id").fetchall() == [(1,), (3,)]
+    assert sorted(table.refresh().scan(selected_fields=("id",)).to_arrow()["id"].to_pylist()) == [1, 3]
 
 
 def test_a_nested_namespace(db, made):

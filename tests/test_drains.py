@@ -213,8 +213,8 @@ def test_a_commit_whose_drain_fails(own_stack, db, t, drains_fail):
         assert notices == [] and in_lake(own_stack, t) == 3
 
 
-def test_rows_that_the_store_refuses(own_stack, db, t):
-    """The account of it says what to do about them, and the others go with them."""
+def test_the_empty_string_as_a_partition_value(own_stack, db, t):
+    """SeaweedFS rejects a directory named "k=", but data files have no partition directories."""
     db.execute(f"CREATE TABLE {t}_by_text (id int, k text) USING iceberg WITH (partition_by = 'k')")
     try:
         db.execute(f"INSERT INTO {t}_by_text VALUES (1, 'a'), (2, '')")
@@ -223,11 +223,8 @@ def test_rows_that_the_store_refuses(own_stack, db, t):
             writer.add_notice_handler(lambda notice: notices.append(notice.message_primary))
             writer.execute("SET coldfront.commit_wait = 'lake'")
             Running(writer, f"INSERT INTO {t}_by_text VALUES (3, 'b')").works()
-            assert "the empty string" in notices.pop()
-            assert "NULL" in db.execute("SELECT trouble FROM coldfront.stat_relations WHERE trouble <> ''").fetchone()[0]
-            Running(writer, f"UPDATE {t}_by_text SET k = NULL WHERE k = ''").works()
             assert notices == []
-        assert db.execute(f"SELECT id, k FROM {t}_by_text ORDER BY id").fetchall() == [(1, "a"), (2, None), (3, "b")]
+        assert db.execute(f"SELECT id, k FROM {t}_by_text ORDER BY id").fetchall() == [(1, "a"), (2, ""), (3, "b")]
     finally:
         db.execute(f"DROP TABLE {t}_by_text")
 

@@ -1,10 +1,10 @@
-"""Rolling back to a savepoint undoes later changes and keeps earlier ones, as it does on a heap table."""
+"""Rolling back to a savepoint undoes later writes and keeps earlier ones, as it does for a heap table."""
 
 from __future__ import annotations
 
 import psycopg
 import pytest
-from probe import create, fails
+from probe import create
 
 pytestmark = pytest.mark.coldfront
 
@@ -37,7 +37,7 @@ def test_a_handled_error_leaves_the_outer_transaction(db, t):
 
 
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
-def test_changes_of_own_rows_are_repeated(db, t, isolation):
+def test_changes_of_own_rows_are_kept(db, t, isolation):
     with db.transaction():
         db.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
         db.execute("INSERT INTO t VALUES (4, 'new'), (5, 'new'), (6, 'new')")
@@ -71,7 +71,6 @@ def test_a_loop_over_cold_rows_goes_on_after_each_error(db, t):
 
 
 def test_errors_after_many_statements(db, t):
-    """What comes before the last one is repeated as one statement."""
     db.execute("""DO $$ BEGIN FOR i IN 1 .. 30 LOOP BEGIN
         INSERT INTO t VALUES (100 + i, 'many'); IF i % 8 = 0 THEN RAISE EXCEPTION 'eighth'; END IF;
         EXCEPTION WHEN raise_exception THEN NULL; END; END LOOP; END $$""")
@@ -79,7 +78,6 @@ def test_errors_after_many_statements(db, t):
 
 
 def test_an_error_of_the_engine_is_caught(db, t):
-    """It takes the engine's transaction with it, and with it what was written before."""
     with db.transaction():
         db.execute("INSERT INTO t VALUES (4, 'before')")
         with pytest.raises(psycopg.Error), db.transaction():
@@ -88,14 +86,10 @@ def test_an_error_of_the_engine_is_caught(db, t):
     assert [row[0] for row in rows(db)] == [1, 2, 3, 4, 5]
 
 
-def test_what_cannot_be_repeated_is_told_at_commit(db, t):
-    """Rows that an UPDATE found in several files may come in another order when it is repeated."""
-    db.execute("BEGIN; INSERT INTO audit VALUES ('lost'); UPDATE t SET v = 'x'; UPDATE t SET v = 'y' WHERE id = 2")
-    db.execute("SAVEPOINT s; INSERT INTO t VALUES (4, 'undone'); ROLLBACK TO s")
-    error = fails(db, "COMMIT", "0A000")
-    assert "savepoint" in error.diag.message_primary and error.diag.message_hint
-    assert db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
-    assert rows(db) == [(1, "a"), (2, "b"), (3, "c")] and db.execute("SELECT * FROM audit").fetchall() == []
+def test_updates_across_files_survive_a_later_rollback(db, t):
+    db.execute("BEGIN; INSERT INTO audit VALUES ('kept'); UPDATE t SET v = 'x'; UPDATE t SET v = 'y' WHERE id = 2")
+    db.execute("SAVEPOINT s; INSERT INTO t VALUES (4, 'undone'); ROLLBACK TO s; COMMIT")
+    assert rows(db) == [(1, "x"), (2, "y"), (3, "x")] and db.execute("SELECT * FROM audit").fetchall() == [("kept",)]
 
 
 def test_tables_that_a_savepoint_takes_back(db, t):

@@ -2,7 +2,6 @@
 
 pub mod cache;
 pub mod cli;
-pub mod commit_time;
 pub mod duckdb;
 pub mod engine;
 pub mod error;
@@ -16,3 +15,4 @@ pub mod spill;
 pub mod staging;
 pub mod state;
 pub mod storage;
+pub mod txn;

@@ -85,6 +85,10 @@ CREATE OR REPLACE FUNCTION coldfront._exec_iceberg_with_claim(p_ref text, p_sql 
 COMMENT ON FUNCTION coldfront._exec_iceberg_with_claim IS
     'Runs an engine statement under a table''s write lock and returns the number of rows changed';
 
+-- Takes the claim and applies an array of the actions in common/core/src/write.rs. Returns the number of deleted rows.
+CREATE OR REPLACE FUNCTION coldfront._write_lake_table(p_ref text, p_actions jsonb) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_write_lake_table_wrapper';
+
 CREATE OR REPLACE FUNCTION coldfront._drop_lake_table(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drop_lake_table_wrapper';
 

@@ -75,19 +75,9 @@ CREATE OR REPLACE FUNCTION coldfront._follow_catalog_change() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_parts text[] := regexp_match(NEW.metadata_location, '^(/.*)/([0-9a-z]{8})/[^/]+$');
-    v_table text := v_parts[1] || '/' || v_parts[2];
-    v_delta regclass;
 BEGIN
     IF v_parts[1] = coldfront._default_warehouse() THEN
         PERFORM coldfront._save_for_backup(v_parts[2], coldfront._base_backup_start());
-    END IF;
-    -- The transaction may have changed rows of its own data files, which the commit has moved (common/lake/src/embedded/flatten.rs).
-    IF v_parts[1] = coldfront._embedded_warehouse() AND (pg_stat_file(v_table || '/pgsql_tmp', true)).isdir THEN
-        v_delta := coldfront._delta_of_entry(NEW);
-        IF pg_stat_get_xact_tuples_inserted(v_delta) > 0 OR (v_delta IS NOT NULL AND NOT current_setting('track_counts')::boolean) THEN
-            EXECUTE format('UPDATE %s SET filename = $1 || split_part(filename, ''/'', -1) WHERE starts_with(filename COLLATE "C", $2)', v_delta)
-                USING v_table || '/data/', v_table || '/pgsql_tmp/';
-        END IF;
     END IF;
     RETURN NULL;
 END

@@ -114,16 +114,12 @@ BEGIN
 END
 $$;
 
--- Adds a column to an Iceberg table. The engine cannot add a list, so it adds a placeholder that the gateway recognizes by its
--- first name and replaces at COMMIT (engine/src/gateway/handlers/list_columns.rs).
+-- Adds a column to an Iceberg table. DuckDB's ALTER TABLE cannot add a list.
 CREATE OR REPLACE FUNCTION coldfront._add_lake_column(p_ref text, p_name text, p_storage text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_placeholder text := 'coldfront_placeholder_for_a_list_of_floats_' || gen_random_uuid();
 BEGIN
     IF p_storage = 'FLOAT[]' THEN
-        PERFORM coldfront._add_lake_column(p_ref, v_placeholder, 'BOOLEAN');
-        PERFORM coldfront._rename_lake_column(p_ref, v_placeholder, p_name);
+        PERFORM coldfront._write_lake_table(p_ref, jsonb_build_array(jsonb_build_object('add_float_list', p_name)));
     ELSE
         PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s ADD COLUMN %s %s', p_ref, coldfront._engine_ident(p_name), p_storage));
     END IF;

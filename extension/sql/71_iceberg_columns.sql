@@ -209,7 +209,7 @@ BEGIN
         EXECUTE format('TRUNCATE %s', coldfront._delta(v_entry.foreign_table));
     END IF;
     PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
-    PERFORM coldfront._exec_iceberg_with_claim(v_entry.iceberg_table, format('DELETE FROM %s', v_entry.iceberg_table));
+    PERFORM coldfront._write_lake_table(v_entry.iceberg_table, '["truncate"]');
     PERFORM coldfront.set_write_path(p_schema, p_table, v_path);
     IF p_restart THEN
         FOR v_sequence IN SELECT sequence FROM coldfront._sequences_of(format('%I.%I', p_schema, p_table)::regclass) LOOP

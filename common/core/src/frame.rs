@@ -58,7 +58,7 @@ pub enum Kind {
     TableContext = 13,
     /// JSON [`Settle`]: the outcome of the PostgreSQL transaction that sent the last `Commit`.
     Settle = 14,
-    /// JSON [`Undo`]; rolls back the write transaction alone. Response: `Done`.
+    /// JSON [`Undo`]. Response: `Done`.
     Undo = 15,
     /// JSON [`Deltas`], for the metrics. Response: `Done`.
     Deltas = 16,
@@ -66,6 +66,10 @@ pub enum Kind {
     Fallback = 32,
     /// JSON [`crate::upkeep::Upkeep`]. Response: `Done`, with the JSON result of the request.
     Upkeep = 20,
+    /// JSON [`crate::write::Write`]. Response: `Done`, with JSON [`crate::write::Written`].
+    Write = 21,
+    /// JSON [`crate::write::Stage`]. Response: `Done`.
+    Stage = 22,
     /// JSON [`StreamId`]. Response: `End`, with the statistics so far. The stream stays open.
     Progress = 23,
     /// JSON [`crate::ident::TableRef`]. Response: `Done`, with the JSON number of bytes that were cached.
@@ -111,6 +115,8 @@ impl TryFrom<u8> for Kind {
             Deltas,
             Fallback,
             Upkeep,
+            Kind::Write,
+            Stage,
             Progress,
             Prewarm,
             Ready,

@@ -1,39 +1,84 @@
-//! Finds the lake tables in a statement, and rewrites their namespaces.
+//! Finds the lake tables in a statement, and rewrites their names.
 //!
 //! This is a scanner and not a parser: it skips literals and comments, and looks for `ice.namespace.table`.
 
 use crate::ident::{CATALOG_ALIAS, PURGE_ALIAS, TableRef};
 use crate::quote;
 
-/// The tables of the lake that `sql` names, each once.
+/// Returns the lake tables that `sql` names, each once.
 pub fn tables(sql: &str) -> Vec<TableRef> {
+    tables_in(sql, |_| true)
+}
+
+/// Returns the tables that `sql` names in the catalog `ice_drop_purge`.
+pub fn purged_tables(sql: &str) -> Vec<TableRef> {
+    tables_in(sql, |catalog| catalog.eq_ignore_ascii_case(PURGE_ALIAS))
+}
+
+fn tables_in(sql: &str, is_wanted: fn(&str) -> bool) -> Vec<TableRef> {
     let mut found = Vec::new();
-    rename(sql, &mut |namespace, table| {
-        if let Some(table) = table.map(|table| TableRef::new(namespace, table))
-            && !found.contains(&table)
-        {
-            found.push(table);
-        }
-        namespace.to_owned()
+    rename(sql, &mut |catalog, table| {
+        let new = table.filter(|table| is_wanted(catalog) && !found.contains(table));
+        found.extend(new);
+        String::new()
     });
     found
 }
 
-/// Replaces each lake namespace in `sql` with the result of `name`, which receives the namespace and the table, if any.
-pub fn rename(sql: &str, name: &mut dyn FnMut(&str, Option<&str>) -> String) -> String {
+/// Makes `sql` use another attachment of the lake. Statements that DuckDB stores for later use keep the usual name.
+pub fn with_catalog(sql: &str, catalog: &str) -> String {
+    let rewrite = |statement: &str| {
+        let is_modifier = |word: &&str| is_any(word, &["create", "or", "replace", "temp", "temporary", "recursive"]);
+        match words(statement).find(|word| !is_modifier(word)) {
+            Some(word) if is_any(word, &["view", "macro", "function", "prepare"]) => statement.to_owned(),
+            _ => rename(statement, &mut |_, _| catalog.to_owned()),
+        }
+    };
+    statements(sql).into_iter().map(rewrite).collect()
+}
+
+/// Returns whether `sql` has more than one statement.
+pub fn is_script(sql: &str) -> bool {
+    statements(sql).into_iter().filter(|statement| words(statement).next().is_some()).count() > 1
+}
+
+/// Returns whether one of the keywords occurs outside of quotes and comments.
+pub fn has_keyword(sql: &str, keywords: &[&str]) -> bool {
+    words(sql).any(|word| is_any(word, keywords))
+}
+
+fn is_any(word: &str, keywords: &[&str]) -> bool {
+    keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))
+}
+
+fn words(sql: &str) -> impl Iterator<Item = &str> {
+    scan(sql).into_iter().filter(|(token, ..)| *token == Token::Word).map(|(_, from, to)| &sql[from..to])
+}
+
+/// Splits `sql` after each semicolon.
+fn statements(sql: &str) -> Vec<&str> {
+    let ends = scan(sql).into_iter().filter(|(_, from, to)| &sql[*from..*to] == ";").map(|(.., to)| to);
+    let mut start = 0;
+    ends.chain([sql.len()]).map(|end| &sql[std::mem::replace(&mut start, end)..end]).collect()
+}
+
+/// Replaces each name of the lake's catalog with the result of `name`, which receives that name and the table, if any.
+fn rename(sql: &str, name: &mut dyn FnMut(&str, Option<TableRef>) -> String) -> String {
     let tokens = scan(sql);
     let text = |at: usize| tokens.get(at).map(|(token, from, to)| (*token, &sql[*from..*to]));
     let mut out = String::with_capacity(sql.len() + 16);
     let mut copied = 0;
     for (at, &(token, from, to)) in tokens.iter().enumerate() {
         let replacement = match token {
-            // The namespace in `ice . namespace . table`, or in a statement about a schema.
-            Token::Word | Token::Quoted if at >= 2 && is_lake(text(at - 2)) && is(text(at - 1), Token::Dot) => {
-                let is_first = at < 3 || !is(text(at - 3), Token::Dot);
-                let table = text(at + 2).filter(|_| is(text(at + 1), Token::Dot)).and_then(identifier);
-                let is_named = table.is_some() || (0..at).any(|i| is_word(text(i), "schema"));
-                let namespace = identifier((token, &sql[from..to])).filter(|_| is_first && is_named);
-                namespace.map(|namespace| quote::ident(&name(&namespace, table.as_deref())))
+            // The catalog in `ice . namespace . table`, or in a statement about a schema.
+            Token::Word | Token::Quoted if is(text(at + 1), Token::Dot) && is_lake(text(at)) => {
+                let is_first = at == 0 || !is(text(at - 1), Token::Dot);
+                let part = |at: usize| text(at).filter(|_| is(text(at - 1), Token::Dot)).and_then(identifier);
+                let table = part(at + 2).zip(part(at + 4)).map(|(namespace, name)| TableRef::new(namespace, name));
+                let names_schema = |i| is_word(text(i), "schema") || is_word(text(i), "use") || is_function(text(i));
+                let is_named = table.is_some() || (0..at).any(names_schema);
+                let catalog = identifier((token, &sql[from..to])).filter(|_| is_first && is_named);
+                catalog.map(|catalog| quote::ident(&name(&catalog, table)))
             }
             // Functions such as iceberg_snapshots take the table's name as a string.
             Token::Literal if at >= 2 && is(text(at - 1), Token::Open) && is_function(text(at - 2)) => {
@@ -112,7 +157,7 @@ fn is_lake(token: Option<(Token, &str)>) -> bool {
 }
 
 fn is_function(token: Option<(Token, &str)>) -> bool {
-    token.is_some_and(|(token, text)| token == Token::Word && text.to_ascii_lowercase().starts_with("iceberg_"))
+    token.is_some_and(|(token, text)| token == Token::Word && text.to_ascii_lowercase().contains("iceberg_"))
 }
 
 /// Returns the name of a plain or quoted identifier.
@@ -205,19 +250,20 @@ mod tests {
     }
 
     fn numbered(sql: &str) -> String {
-        rename(sql, &mut |namespace, _| format!("{namespace}~7"))
+        with_catalog(sql, "ice~7")
     }
 
     #[test]
-    fn namespaces_are_renamed_and_nothing_else_changes() {
+    fn the_catalog_is_renamed_and_nothing_else_changes() {
         for (sql, expected) in [
-            (r#"SELECT * FROM "ice"."a"."b" WHERE x = 1"#, r#"SELECT * FROM "ice"."a~7"."b" WHERE x = 1"#),
-            ("insert into ICE . a . b select 1", r#"insert into ICE . "a~7" . b select 1"#),
-            (r#"DROP TABLE "ice_drop_purge"."q""q"."b""#, r#"DROP TABLE "ice_drop_purge"."q""q~7"."b""#),
-            ("CREATE SCHEMA IF NOT EXISTS ice.n", r#"CREATE SCHEMA IF NOT EXISTS ice."n~7""#),
+            (r#"SELECT * FROM "ice"."a"."b" WHERE x = 1"#, r#"SELECT * FROM "ice~7"."a"."b" WHERE x = 1"#),
+            ("insert into ICE . a . b select 1", r#"insert into "ice~7" . a . b select 1"#),
+            (r#"DROP TABLE "ice_drop_purge"."q""q"."b""#, r#"DROP TABLE "ice~7"."q""q"."b""#),
+            ("CREATE SCHEMA IF NOT EXISTS ice.n", r#"CREATE SCHEMA IF NOT EXISTS "ice~7".n"#),
+            ("CREATE VIEW v AS FROM ice.a.b; USE ice.a", r#"CREATE VIEW v AS FROM ice.a.b; USE "ice~7".a"#),
             (
                 r#"SELECT value FROM iceberg_table_properties('"ice"."a"."b''c"')"#,
-                r#"SELECT value FROM iceberg_table_properties('"ice"."a~7"."b''c"')"#,
+                r#"SELECT value FROM iceberg_table_properties('"ice~7"."a"."b''c"')"#,
             ),
         ] {
             assert_eq!(numbered(sql), expected);

@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each request can be repeated safely. All but [`Upkeep::Drop`] need the embedded lake.
+/// Each request can be repeated safely. All but the first two need the embedded lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "task", rename_all = "snake_case")]
 pub enum Upkeep {
+    /// Creates a namespace in a REST catalog unless it exists.
+    CreateNamespace {
+        name: String,
+    },
     /// Drops a table from a REST catalog, unless the name now belongs to a table with another UUID. `id` identifies the drop.
     Drop {
         id: String,

@@ -19,6 +19,7 @@ pub mod table_scan;
 mod udf;
 
 pub use bridge::REQUIRED_VERSION;
+pub use bridge::transaction::TransactionStatus;
 pub use connection::{Connection, Interrupter};
 pub use database::{Database, library_version};
 pub use error::{Error, Kind};

@@ -56,12 +56,6 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
             "more than one row returned by a subquery used as an expression",
         );
     }
-    // The placeholder of a new list column (`gateway/handlers/list_columns.rs`).
-    if text.contains("Unimplemented type for cast (FLOAT[] -> BOOLEAN)") {
-        let message = "cannot write a real[] or vector column to the lake in the transaction that adds it";
-        let hint = "Add the column without a default and commit. Then set the default and update the rows.";
-        return Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) };
-    }
     if is_disk_full(error, at) {
         return disk_full(text, at);
     }

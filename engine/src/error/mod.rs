@@ -16,7 +16,6 @@ pub use lake::{embed, extract, from_lake};
 use crate::gateway::client::ClientError;
 use crate::gateway::embedded::Refusal;
 use crate::spill::SpillError;
-use crate::staging::CommitError;
 
 /// A failure without detail and hint.
 pub fn failure(sqlstate: &str, message: impl Into<String>) -> Failure {
@@ -28,12 +27,17 @@ pub fn protocol(message: impl Into<String>) -> Failure {
     failure(sqlstate::PROTOCOL_VIOLATION, message)
 }
 
-/// The error for UPDATE or DELETE on a table with several partition specs.
-pub fn multiple_partition_specs(table: &TableRef) -> Failure {
-    let message =
-        format!("another program changed the partitioning of {table}, so its rows cannot be updated or deleted");
-    let hint = "Modify the rows with that program, or copy them to a new table. SELECT and INSERT still work.";
-    Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) }
+pub fn no_table(table: &TableRef) -> Failure {
+    let message = format!("Iceberg table \"{}\".\"{}\" does not exist", table.namespace, table.name);
+    failure(sqlstate::UNDEFINED_TABLE, message)
+}
+
+/// The error for a change that is based on an outdated state of its table.
+pub fn conflict(detail: &str) -> Failure {
+    Failure {
+        detail: Some(detail.to_owned()),
+        ..failure(sqlstate::SERIALIZATION_FAILURE, "another writer changed a table first")
+    }
 }
 
 /// The error for writing a second table in a transaction if the catalog has no multi-table commits.
@@ -99,22 +103,15 @@ pub fn from_embedded(error: &Refusal) -> Failure {
 }
 
 /// Translates a commit that failed or whose outcome is unknown.
-pub fn from_commit(error: &CommitError, error_context: &ErrorContext<'_>) -> Failure {
-    if let CommitError::Refused { status: 409, error } = error {
-        // Conflicts are routine and call for a retry, so the catalog's message goes into the detail.
-        let detail = Some(error_context.plain(&error.message));
-        return Failure { detail, ..failure(sqlstate::SERIALIZATION_FAILURE, "another writer changed a table first") };
-    }
-    let state = match error {
-        CommitError::DuckDb(error) => return from_duckdb(error, error_context),
-        CommitError::Refused { status: 401, .. } => sqlstate::INVALID_AUTHORIZATION,
-        CommitError::Refused { status: 403, .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
-        CommitError::Refused { .. } => sqlstate::IO_ERROR,
-        CommitError::Partial { .. } | CommitError::Lost { .. } | CommitError::Unknown { .. } => {
-            sqlstate::RESOLUTION_UNKNOWN
+pub fn from_commit(error: &ClientError) -> Failure {
+    match error {
+        ClientError::Conflict { .. } | ClientError::Status { status: 409, .. } => conflict(&error.message()),
+        ClientError::InDoubt { .. } | ClientError::PartlyCommitted { .. } => {
+            let hint = "The lake may have the changes. Check for them before you retry the transaction.";
+            Failure { hint: Some(hint.into()), ..from_catalog(error) }
         }
-    };
-    failure(state, error_context.plain(&error.to_string()))
+        _ => from_catalog(error),
+    }
 }
 
 pub fn canceled() -> Failure {

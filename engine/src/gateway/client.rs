@@ -5,11 +5,14 @@
 
 use std::time::Instant;
 
+use axum::http::Method;
 use bytes::Bytes;
 pub use coldfront_lake::LakeError as ClientError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::rest::acknowledged::TableVersion;
+use coldfront_lake::rest::percent;
 use serde::Deserialize;
+use serde_json::json;
 
 use super::Registration;
 use super::problem::ProblemKind;
@@ -95,9 +98,23 @@ pub fn check_warehouse(lake: &Registration) -> Result<(), ClientError> {
     result.map(drop)
 }
 
-/// Returns true if the catalog can commit several tables atomically.
-pub fn commits_together(lake: &Registration) -> Result<bool, ClientError> {
-    lake.block_on(lake.catalog().commits_together())
+/// Creates a namespace unless it exists. It is looked up first, because the credentials may not allow creating one.
+pub fn create_namespace(lake: &Registration, name: &str) -> Result<(), ClientError> {
+    let (client, levels) = (lake.catalog().client(), name.split('.').collect::<Vec<_>>());
+    let (what, body) = (format!("namespace \"{name}\""), json!({"namespace": levels, "properties": {}}));
+    run(lake, async {
+        let path = format!("{}/namespaces", client.base_path().await?);
+        let outcome = match client.get(format!("{path}/{}", percent::encode_namespace(&levels)), &what).await {
+            Err(ClientError::NotFound { .. } | ClientError::Status { .. }) => {
+                client.call(Method::POST, path, body.to_string().into(), &what).await
+            }
+            found => found,
+        };
+        match outcome {
+            Ok(_) | Err(ClientError::Status { status: 409, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    })
 }
 
 /// Names a table for messages.

@@ -4,6 +4,8 @@
 //! forwarded to the lake's catalog with the lake's credentials. The gateway runs on its own threads. Its public
 //! functions block, and must not be called from an async runtime.
 //!
+//! The gateway never sends a commit: a [`lease`] captures it for the transaction.
+//!
 //! `api` implements HTTP and routing, `handlers` the operations, and `store` the connection to the catalog. None of
 //! them depends on DuckDB or PostgreSQL, and credentials are written only into upstream requests.
 
@@ -12,10 +14,9 @@ pub mod client;
 pub mod embedded;
 mod handlers;
 mod heads;
+pub mod lease;
 mod missing;
-pub mod observe;
 pub mod problem;
-mod purge;
 mod registry;
 mod store;
 mod table;
@@ -36,11 +37,8 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 
 use client::ClientError;
-pub use handlers::STATE;
 use missing::MissingNamespaces;
-use observe::{CommitEvent, CommitWatch, CommittedTable};
 use problem::Problem;
-use purge::Purging;
 use registry::{Entry, Registry};
 use store::upstream::Upstream;
 
@@ -141,32 +139,6 @@ pub struct Registration {
 impl Registration {
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.entry.upstream.catalog
-    }
-
-    /// Records the commits of this registration from now until the watch is dropped.
-    ///
-    /// DuckDB deletes the files of every commit that it sees fail, even if the catalog applied it. While a watch
-    /// exists, a commit that adds data and has an unknown outcome is therefore reported to DuckDB as successful. The
-    /// caller of COMMIT must hold a watch and take the real outcome from it.
-    pub fn watch_commits(&self) -> CommitWatch {
-        self.watch_sends(|_| {})
-    }
-
-    /// As [`Self::watch_commits`]; `on_send` is called before each time that a commit is sent. It runs on a gateway thread
-    /// and must neither block for long nor panic.
-    pub fn watch_sends(&self, on_send: impl Fn(Option<&[CommittedTable]>) + Send + Sync + 'static) -> CommitWatch {
-        self.entry.commits.watch(Box::new(on_send))
-    }
-
-    /// Makes a drop of these tables (namespace and name) also purge their files, until the returned guard is dropped.
-    pub fn purge(&self, tables: Vec<(String, String)>) -> Purging {
-        self.entry.purges.begin(tables)
-    }
-
-    /// Calls `observer` for every commit, before the client gets the response. It runs on a gateway thread and must
-    /// neither block nor panic.
-    pub fn on_commit(&self, observer: impl Fn(&CommitEvent) + Send + Sync + 'static) {
-        self.entry.commits.on_commit(Box::new(observer));
     }
 
     /// Returns the namespaces that DuckDB may have cached as missing.

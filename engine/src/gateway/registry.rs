@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::rest::acknowledged::TableVersion;
 use subtle::ConstantTimeEq;
+use tokio::sync::OnceCell;
 
 use super::client::ClientError;
-use super::embedded;
 use super::heads::Heads;
+use super::lease::Leases;
 use super::missing::MissingNamespaces;
-use super::observe::Commits;
 use super::problem::Problems;
-use super::purge::Purges;
 use super::store::upstream::Upstream;
 use super::table_uuid::ExpectedUuids;
 use crate::metrics;
@@ -28,9 +28,10 @@ pub struct Entry {
     pub id: String,
     pub token: String,
     pub upstream: Upstream,
-    pub commits: Commits,
+    pub(super) leases: Leases,
     pub problems: Problems,
-    pub purges: Purges,
+    /// The catalog's response to the request for its configuration.
+    pub config: OnceCell<Bytes>,
     pub heads: Heads,
     pub bound: ExpectedUuids,
     pub missing: MissingNamespaces,
@@ -51,14 +52,6 @@ impl Entry {
     /// Builds the error for a UUID mismatch.
     pub fn other_table(&self, namespace: &[String], table: &str) -> ClientError {
         self.upstream.catalog.other_table(&TableId::new(&namespace.join("."), table))
-    }
-
-    /// Removes the transaction number that requests to the embedded catalog append to a namespace.
-    pub fn plain(&self, namespace: &[String]) -> Vec<String> {
-        match self.upstream.embedded() {
-            Some(_) => vec![embedded::plain_namespace(&namespace.join(".")).to_owned()],
-            None => namespace.to_vec(),
-        }
     }
 }
 
@@ -83,8 +76,8 @@ impl Registry {
             token: random_token()?,
             problems: Problems::new(upstream.address().to_owned()),
             upstream,
-            commits: Commits::default(),
-            purges: Purges::default(),
+            leases: Leases::default(),
+            config: OnceCell::new(),
             heads: Heads::new(head_age),
             bound: ExpectedUuids::default(),
             missing: MissingNamespaces::default(),

@@ -11,12 +11,7 @@ use crate::server::{Input, SessionInputs};
 /// The connections of one instance.
 pub struct ConnectionInputs {
     database: Weak<Database>,
-    connections: Mutex<HashMap<u64, Entry>>,
-}
-
-struct Entry {
-    session: Weak<SessionInputs>,
-    used: Vec<u64>,
+    connections: Mutex<HashMap<u64, Weak<SessionInputs>>>,
 }
 
 impl ConnectionInputs {
@@ -25,30 +20,21 @@ impl ConnectionInputs {
     }
 
     pub fn add(&self, connection_id: u64, session: &Arc<SessionInputs>) {
-        self.lock().insert(connection_id, Entry { session: Arc::downgrade(session), used: Vec::new() });
+        self.lock().insert(connection_id, Arc::downgrade(session));
     }
 
     pub fn remove(&self, connection_id: u64) {
         self.lock().remove(&connection_id);
     }
 
-    pub fn take_used(&self, connection_id: u64) -> Vec<u64> {
-        self.lock().get_mut(&connection_id).map(|entry| std::mem::take(&mut entry.used)).unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Entry>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Weak<SessionInputs>>> {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl InputSource for ConnectionInputs {
     fn open(&self, connection_id: u64, number: u64) -> Result<Arc<dyn InputReader>, String> {
-        let session = {
-            let mut connections = self.lock();
-            let entry = connections.get_mut(&connection_id).ok_or("this connection has no inputs")?;
-            entry.used.push(number);
-            entry.session.upgrade().ok_or("the session has ended")?
-        };
+        let session = self.lock().get(&connection_id).and_then(Weak::upgrade).ok_or("this connection has no inputs")?;
         let input = session.get(number).ok_or_else(|| format!("there is no input {number} in this session"))?;
         Ok(Arc::new(SessionInput { input, database: self.database.clone() }))
     }
@@ -61,7 +47,7 @@ struct SessionInput {
 
 impl InputReader for SessionInput {
     fn schema(&self) -> Result<SchemaRef, String> {
-        self.input.schema().map_err(|e| e.0)
+        self.input.schema().map_err(|e| e.to_string())
     }
 
     fn rows(&self) -> Option<u64> {
@@ -74,7 +60,7 @@ impl InputReader for SessionInput {
     }
 
     fn scan(self: Arc<Self>) -> Result<BatchSource, String> {
-        let mut reader = self.input.clone().reader().map_err(|e| e.0)?;
-        Ok(Box::new(move || reader.next_batch().map_err(|e| e.0)))
+        let mut reader = self.input.clone().reader().map_err(|e| e.to_string())?;
+        Ok(Box::new(move || reader.next_batch().map_err(|e| e.to_string())))
     }
 }

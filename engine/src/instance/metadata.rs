@@ -32,7 +32,7 @@ impl Instance {
         let registration = self.registration.as_ref().map_err(no_catalog)?;
         let metadata = match (registration.embedded(), location) {
             (Some(catalog), Some(location)) => self.metadata_file::<TableMetadata>(catalog, location, is_canceled)?,
-            (Some(_), None) => return Err(missing(table)),
+            (Some(_), None) => return Err(error::no_table(table)),
             (None, _) => self.rest_metadata(registration, table, is_canceled)?,
         };
         // A table of format version 1 may have no UUID.
@@ -86,7 +86,7 @@ impl Instance {
             // A missing warehouse shows only when something is looked up in it.
             Err(LakeError::NotFound { .. }) => match client::check_warehouse(registration) {
                 Err(cause @ LakeError::NotFound { .. }) => return Err(error::no_warehouse(&cause)),
-                _ => return Err(missing(table)),
+                _ => return Err(error::no_table(table)),
             },
             Err(cause) => return Err(error::from_catalog(&cause)),
         };
@@ -98,9 +98,4 @@ impl Instance {
         cache.add_parsed(key, (head, metadata.clone()), bytes);
         Ok(metadata)
     }
-}
-
-fn missing(table: &TableRef) -> Failure {
-    let message = format!("Iceberg table \"{}\".\"{}\" does not exist", table.namespace, table.name);
-    failure(sqlstate::UNDEFINED_TABLE, message)
 }

@@ -10,7 +10,7 @@ mod inputs;
 mod metadata;
 mod optimizers;
 mod pool;
-mod raw_snapshot;
+mod private_catalog;
 pub mod settings;
 mod stats;
 mod unsupported;
@@ -20,21 +20,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use coldfront_core::frame::{Failure, Lake, Stats, TableIdentity, TableStats};
-use coldfront_core::ident::TableRef;
+use coldfront_core::ident::{CATALOG_ALIAS, TableRef};
 use coldfront_core::sqlstate;
 use coldfront_lake::Profile;
 use coldfront_lake::store::Stores;
 use metrics::gauge;
 
 use crate::cache::Cache;
-use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream};
+use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream, TransactionStatus};
 use crate::error::{self, ErrorContext, failure};
-use crate::gateway::{Gateway, RegisterError, Registration};
+use crate::gateway::{Gateway, RegisterError, Registration, lease};
 use crate::metrics as names;
 use crate::server::{Request, SessionInputs};
-use crate::staging::{Attribution, JournalDir};
+use crate::staging::{JournalDir, RawWrites};
 use crate::storage::{LakeFileSystem, Objects};
 pub use pool::Instances;
+pub use private_catalog::PrivateCatalog;
 
 use attach::Endpoint;
 use blank::Blank;
@@ -57,11 +58,11 @@ pub struct Instance {
     attaching: Mutex<()>,
     /// The catalog is attached as `ice`.
     ice: AtomicBool,
-    stats: Arc<StatsCache>,
+    stats: StatsCache,
     pub objects: Arc<Objects>,
-    pub attribution: Arc<Attribution>,
+    pub raw_writes: Arc<RawWrites>,
     pub journals: Arc<JournalDir>,
-    limits: Limits,
+    pub limits: Limits,
     /// DuckDB refuses all work after a fatal error; the next session gets another instance.
     broken: AtomicBool,
 }
@@ -71,6 +72,8 @@ pub struct SessionConnection {
     connection: Connection,
     inputs: Arc<ConnectionInputs>,
     pub instance: Arc<Instance>,
+    /// Whether raw SQL may have chosen a namespace of the lake with USE.
+    pub may_default_to_lake: bool,
 }
 
 impl Instance {
@@ -83,23 +86,17 @@ impl Instance {
         cache: Arc<Cache>,
     ) -> Result<Arc<Self>, Error> {
         let Blank { number, database, inputs, limits } = blank;
-        let attribution = Arc::new(Attribution::default());
+        let raw_writes = Arc::new(RawWrites::default());
         let registration = gateway.register(&lake);
         let stores = match &registration {
             Ok(registration) => registration.catalog().stores().clone(),
             Err(_) => Arc::new(Stores::new(&lake, Profile::Interactive)),
         };
         let objects = Objects::new(&lake, stores.clone(), cache, gateway.runtime());
-        let (observer, spill_dir) = (attribution.clone(), limits.spill_dir.clone());
+        let (observer, spill_dir) = (raw_writes.clone(), limits.spill_dir.clone());
         database.install(Arc::new(LakeFileSystem { objects: objects.clone(), observer, spill_dir }))?;
         if lake.is_embedded() {
             database.connect()?.execute(&attach::confine(&lake))?;
-        }
-        let stats = Arc::new(StatsCache::default());
-        if let Ok(registration) = &registration {
-            StatsCache::follow(&stats, registration);
-            let attribution = attribution.clone();
-            registration.on_commit(move |event| attribution.committed(event));
         }
         gauge!(names::INSTANCES).increment(1);
         Ok(Arc::new(Self {
@@ -113,8 +110,8 @@ impl Instance {
             registration,
             attaching: Mutex::default(),
             ice: AtomicBool::default(),
-            stats,
-            attribution,
+            stats: StatsCache::default(),
+            raw_writes,
             journals,
             limits,
             broken: AtomicBool::default(),
@@ -126,7 +123,12 @@ impl Instance {
         let mut connection = self.database.connect()?;
         connection.execute(&settings::connection_sql())?;
         self.inputs.add(connection.id(), session);
-        Ok(SessionConnection { connection, inputs: self.inputs.clone(), instance: self.clone() })
+        Ok(SessionConnection {
+            connection,
+            inputs: self.inputs.clone(),
+            instance: self.clone(),
+            may_default_to_lake: false,
+        })
     }
 
     /// Returns the lake's registration with the gateway, if a catalog is configured.
@@ -170,12 +172,22 @@ impl Instance {
             self.broken.store(true, Ordering::Release);
             tracing::error!(instance = self.number, %error, "a DuckDB instance is broken");
         }
-        error::from_duckdb(error, &self.error_context(since))
+        let names = self.registration().map(|lake| lake.endpoint.as_str()).into_iter().chain([CATALOG_ALIAS]);
+        let message = names.fold(error.message.clone(), |text, name| lease::without_numbers(&text, name));
+        error::from_duckdb(&Error::new(error.kind, message), &self.error_context(since))
     }
 
     /// Returns the context for translating the errors of a request that began at `since`.
     pub fn error_context(&self, since: Instant) -> ErrorContext<'_> {
         ErrorContext { lake: &self.lake, registration: self.registration(), limits: &self.limits, since }
+    }
+
+    /// Discards what is cached about tables that a commit may have changed.
+    pub fn forget_tables<'a>(&self, tables: impl Iterator<Item = &'a TableRef>) {
+        tables.for_each(|table| self.stats.forget(table));
+        if let Some(lake) = self.registration() {
+            lake.forget_heads();
+        }
     }
 
     pub fn is_broken(&self) -> bool {
@@ -239,9 +251,12 @@ impl SessionConnection {
         self.connection.interrupter()
     }
 
-    /// The inputs that statements on this connection opened since the last call.
-    pub fn take_used_inputs(&self) -> Vec<u64> {
-        self.inputs.take_used(self.connection.id())
+    pub fn id(&self) -> u64 {
+        self.connection.id()
+    }
+
+    pub fn transaction_status(&mut self) -> TransactionStatus {
+        self.connection.transaction_status()
     }
 }
 

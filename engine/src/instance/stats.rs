@@ -1,7 +1,7 @@
 //! Table statistics for the planner, which are read from the catalog and cached briefly.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{Stats, TableStats};
@@ -10,7 +10,6 @@ use coldfront_core::ident::TableRef;
 use super::unsupported;
 use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError, Snapshot, TableMetadata};
-use crate::gateway::observe::CommitEvent;
 
 /// How long an entry stays valid unless a commit through this engine invalidates it.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -22,16 +21,6 @@ const ANCESTORS_MAX: usize = 100;
 pub struct StatsCache(Mutex<HashMap<(String, String), (Instant, TableStats)>>);
 
 impl StatsCache {
-    /// Invalidates a table's entry whenever a commit to it passes through the gateway.
-    pub fn follow(cache: &Arc<Self>, registration: &Registration) {
-        let cache = Arc::downgrade(cache);
-        registration.on_commit(move |event| {
-            if let Some(cache) = cache.upgrade() {
-                cache.forget(event);
-            }
-        });
-    }
-
     /// Returns the statistics of a table. A request with `fresh` bypasses the cache.
     pub fn get(&self, registration: &Registration, request: &Stats) -> Result<TableStats, ClientError> {
         let key = (request.namespace.clone(), request.table.clone());
@@ -55,16 +44,8 @@ impl StatsCache {
         })
     }
 
-    fn forget(&self, event: &CommitEvent) {
-        let mut known = self.lock();
-        match &event.tables {
-            Some(tables) => {
-                for table in tables {
-                    known.remove(&(table.namespace.join("."), table.name.clone()));
-                }
-            }
-            None => known.clear(),
-        }
+    pub fn forget(&self, table: &TableRef) {
+        self.lock().remove(&(table.namespace.clone(), table.name.clone()));
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<(String, String), (Instant, TableStats)>> {
@@ -78,8 +59,6 @@ pub fn of_table(metadata: &TableMetadata) -> TableStats {
     let columns = unsupported::columns(metadata);
     TableStats {
         format: metadata.format_version,
-        sorted: metadata.default_sort_order_id != 0,
-        why_not_writable: unsupported::why_not_writable(metadata, &columns),
         misplaced: unsupported::misplaced(metadata, &columns),
         sequence: metadata.last_sequence_number,
         ..size

@@ -1,4 +1,4 @@
-//! Detects features of other programs' tables that DuckDB does not read or write according to the Iceberg
+//! Detects features of other programs' tables that DuckDB does not read according to the Iceberg
 //! specification.
 
 use serde::Deserialize;
@@ -8,28 +8,6 @@ use crate::gateway::client::TableMetadata;
 
 /// A column's id, name and type.
 type Column = (i64, String, String);
-
-/// Returns the reason why the table cannot be written, if any, as a phrase that follows the table's name.
-pub fn why_not_writable(metadata: &TableMetadata, columns: &[Column]) -> Option<String> {
-    let fixed = columns.iter().find(|(_, _, ty)| ty.starts_with("fixed"));
-    if let Some((_, name, ty)) = fixed {
-        return Some(format!("has the column \"{name}\" of type {ty}, whose length the engine cannot enforce"));
-    }
-    let spec =
-        metadata.partition_specs.iter().find(|spec| spec["spec-id"].as_i64() == Some(metadata.default_spec_id))?;
-    spec["fields"].as_array()?.iter().find_map(|field| {
-        let transform = field["transform"].as_str()?;
-        let (_, name, ty) = columns.iter().find(|(id, ..)| field["source-id"].as_i64() == Some(*id))?;
-        let is_kept = transform == "identity" || transform.starts_with("truncate");
-        let is_odd = ["decimal", "uuid", "binary", "fixed"].iter().any(|odd| ty.starts_with(odd));
-        if transform == "void" || (is_kept && is_odd) || hashes_incorrectly(transform, ty) {
-            return Some(format!(
-                "is partitioned by {transform} of \"{name}\", of type {ty}, which the engine cannot write correctly"
-            ));
-        }
-        None
-    })
-}
 
 /// Returns the bucketed columns on which DuckDB would prune files that contain matching rows.
 pub fn misplaced(metadata: &TableMetadata, columns: &[Column]) -> Vec<String> {
@@ -77,33 +55,13 @@ mod tests {
         .unwrap()
     }
 
-    fn reason(ty: &str, transform: &str) -> Option<String> {
-        let table = table(ty, transform);
-        why_not_writable(&table, &columns(&table))
-    }
-
     fn misplaced_by(ty: &str, transform: &str) -> Vec<String> {
         let table = table(ty, transform);
         misplaced(&table, &columns(&table))
     }
 
     #[test]
-    fn unsupported_features_are_detected() {
-        for (ty, transform) in [
-            ("decimal(12, 3)", "identity"),
-            ("decimal(12, 3)", "truncate[4]"),
-            ("uuid", "identity"),
-            ("uuid", "bucket[16]"),
-            ("long", "void"),
-            ("fixed[4]", "bucket[2]"),
-        ] {
-            assert!(reason(ty, transform).unwrap().contains("\"k\""), "{ty} {transform}");
-        }
-        for (ty, transform) in
-            [("long", "identity"), ("string", "truncate[4]"), ("decimal(12, 3)", "bucket[4]"), ("timestamptz", "month")]
-        {
-            assert_eq!(reason(ty, transform), None, "{ty} {transform}");
-        }
+    fn only_buckets_of_uuids_are_misplaced() {
         assert_eq!(misplaced_by("uuid", "bucket[16]"), ["k"]);
         assert_eq!(misplaced_by("long", "bucket[16]"), [""; 0]);
     }

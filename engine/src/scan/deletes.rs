@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::deletes::positions;
 use coldfront_lake::parquet::data_file::Partition;
+use coldfront_lake::partition_schema::present_type;
 use coldfront_lake::read::Reader;
 use coldfront_lake::view::File;
 use coldfront_lake::{LakeError, Result};
@@ -16,6 +17,7 @@ use iceberg::spec::{DataContentType, Struct};
 use roaring::RoaringTreemap;
 use tokio::sync::OnceCell;
 
+use super::pruning::Predicates;
 use super::snapshot::{DataFile, load_entries, partition_of};
 use super::{REQUESTS_MAX, Scan};
 use crate::cache::Key;
@@ -82,6 +84,21 @@ impl DataFile {
 }
 
 impl Scan {
+    /// Returns the path, the partition and the positions of the live rows of each named file that the snapshot has.
+    pub async fn live_rows_of(&self, named: &positions::Positions) -> Result<Vec<(String, Partition, RoaringTreemap)>> {
+        let mut files = self.snapshot.data_files(&self.io, &Predicates::default()).await?;
+        files.retain(|file| named.contains_key(&*file.url));
+        let describe = |file: Arc<DataFile>| async move {
+            let mut live = RoaringTreemap::new();
+            live.insert_range(0..file.rows);
+            live -= &*self.deleted_rows(&file).await?.unwrap_or_default();
+            let spec = self.metadata.partition_spec_by_id(file.spec_id);
+            let types = spec.and_then(|spec| present_type(&self.metadata, spec));
+            Ok((file.url.to_string(), Partition::of(file.spec_id, &file.partition_values, types.as_ref()), live))
+        };
+        futures::stream::iter(files).map(describe).buffered(REQUESTS_MAX).try_collect().await
+    }
+
     /// Returns the positions of a file's deleted rows, or None if it has none.
     pub async fn deleted_rows(&self, file: &DataFile) -> Result<Option<Arc<RoaringTreemap>>> {
         let mut bitmaps: Vec<_> = self.tombstones.get(&*file.url).cloned().into_iter().collect();

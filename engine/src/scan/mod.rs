@@ -73,7 +73,7 @@ pub fn rewrite(sql: &str, mut open: impl FnMut(&TableUse) -> Result<Scan, Failur
         let registered = RegisteredScan::new(Arc::new(scan));
         let source = registered.sql();
         scans.push(registered);
-        Ok(source)
+        Ok::<_, Failure>(source)
     })?;
     Ok(Rewritten { sql, counters, _scans: scans })
 }

@@ -6,7 +6,9 @@ use coldfront_lake::io::ObjectIo;
 use coldfront_lake::manifest::{self, ManifestContent};
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{DataFileFormat, ManifestContentType, ManifestEntry, ManifestFile, TableMetadata, Transform};
+use iceberg::spec::{
+    DataFileFormat, ManifestContentType, ManifestEntry, ManifestFile, Struct, TableMetadata, Transform,
+};
 
 use super::REQUESTS_MAX;
 use super::pruning::Predicates;
@@ -23,6 +25,7 @@ pub struct DataFile {
     pub format: DataFileFormat,
     pub spec_id: i32,
     pub partition: Key,
+    pub partition_values: Struct,
     /// The values of identity partitions, by the ID of their source column.
     pub constants: Vec<(i32, Option<Scalar>)>,
     pub statistics: Statistics,
@@ -135,6 +138,7 @@ impl DataFile {
             format: file.file_format(),
             spec_id: content.spec.spec_id(),
             partition,
+            partition_values: file.partition().clone(),
             constants: identities.map(|(field, value)| (field.source_id, value)).collect(),
             statistics,
         }

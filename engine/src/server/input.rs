@@ -1,6 +1,6 @@
 //! Inputs: rows that a client sends for a statement to read.
 //!
-//! An input that an `Exec` names before it is opened is *streamed*: only a few batches are queued, and a slow statement
+//! An input that a `Stage` names before it is opened is *streamed*: only a few batches are queued, and a slow statement
 //! applies backpressure to the client. Any other input is *spooled*, first in memory and then to a spill file, and can
 //! be read repeatedly. Only `InputEnd` completes an input; a closed connection never does.
 
@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_schema::SchemaRef;
+use coldfront_core::frame::Failure;
 use metrics::counter;
 
-use super::request::Request;
+use crate::error;
 use crate::ipc;
 use crate::metrics as names;
 use crate::spill::{Block, Spill, SpillFile};
@@ -27,17 +28,23 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How much of a spooled input stays in memory before the rest is spilled.
 const SPOOL_MEMORY_BYTES: usize = 16 * 1024 * 1024;
-/// How often a waiting statement checks for cancellation.
+/// How often a waiting thread checks its conditions again.
 const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 /// Why an input cannot be written or read. The text is for the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct InputError(pub String);
+#[error("{}", .0.message)]
+pub struct InputError(Failure);
+
+impl From<InputError> for Failure {
+    fn from(error: InputError) -> Self {
+        error.0
+    }
+}
 
 impl InputError {
     fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+        Self(error::protocol(text))
     }
 }
 
@@ -58,8 +65,6 @@ struct State {
     ended: bool,
     /// No statement will read the input any more.
     discarded: bool,
-    /// The `Exec` that named this input.
-    consumer: Option<Arc<Request>>,
 }
 
 enum Progress {
@@ -80,27 +85,20 @@ enum Part {
 }
 
 impl Input {
-    /// Creates an input that `consumer` reads while it arrives.
-    pub fn streamed(number: u64, spill: Arc<Spill>, consumer: Arc<Request>) -> Arc<Self> {
+    /// Creates an input that is read once, while it arrives.
+    pub fn streamed(number: u64, spill: Arc<Spill>) -> Arc<Self> {
         let content = Content::Streamed { queue: VecDeque::new(), bytes: 0, taken: false };
-        Self::new(number, spill, content, Some(consumer))
+        Self::new(number, spill, content)
     }
 
     /// Creates an input that is stored until a statement reads it.
     pub fn spooled(number: u64, spill: Arc<Spill>) -> Arc<Self> {
-        Self::new(number, spill, Content::Spooled { parts: Vec::new(), bytes: 0, file: None }, None)
+        Self::new(number, spill, Content::Spooled { parts: Vec::new(), bytes: 0, file: None })
     }
 
-    fn new(number: u64, spill: Arc<Spill>, content: Content, consumer: Option<Arc<Request>>) -> Arc<Self> {
-        let state = State {
-            schema: None,
-            rows: 0,
-            progress: Progress::Arriving,
-            content,
-            ended: false,
-            discarded: false,
-            consumer,
-        };
+    fn new(number: u64, spill: Arc<Spill>, content: Content) -> Arc<Self> {
+        let state =
+            State { schema: None, rows: 0, progress: Progress::Arriving, content, ended: false, discarded: false };
         Arc::new(Self { number, spill, state: Mutex::new(state), changed: Condvar::new() })
     }
 
@@ -196,7 +194,11 @@ impl Input {
             .and_then(|file| file.lock().unwrap_or_else(PoisonError::into_inner).append(message));
             match spilled {
                 Ok(block) => parts.push(Part::Disk(block)),
-                Err(error) => return Err(self.fail(state, error.to_string())),
+                Err(cause) => {
+                    let error = InputError(error::from_spill(&cause));
+                    state.progress = Progress::Failed(error.clone());
+                    return Err(error);
+                }
             }
         }
         self.changed.notify_all();
@@ -246,9 +248,8 @@ impl Input {
         error
     }
 
-    /// Sets the request whose cancellation ends any wait for this input.
-    pub fn attach(&self, request: Arc<Request>) {
-        self.lock().consumer = Some(request);
+    pub fn is_arriving(&self) -> bool {
+        matches!(self.lock().progress, Progress::Arriving)
     }
 
     /// Returns the schema, waiting until the input is opened.
@@ -268,13 +269,10 @@ impl Input {
         matches!(state.progress, Progress::Complete).then_some(state.rows)
     }
 
-    /// Waits for a change. Returns an error if the input failed or its consumer was cancelled.
+    /// Waits for a change, unless the input has failed.
     fn wait<'a>(&'a self, state: MutexGuard<'a, State>) -> Result<MutexGuard<'a, State>, InputError> {
         if let Progress::Failed(error) = &state.progress {
             return Err(error.clone());
-        }
-        if state.consumer.as_ref().is_some_and(|request| request.is_cancelled()) {
-            return Err(InputError::new("cancelled while waiting for rows"));
         }
         Ok(self.changed.wait_timeout(state, CANCEL_POLL).unwrap_or_else(PoisonError::into_inner).0)
     }
@@ -352,7 +350,7 @@ impl Reader {
     fn read(&self, block: Block, file: &Mutex<SpillFile>) -> Result<RecordBatch, InputError> {
         let schema = self.input.schema()?;
         let bytes = file.lock().unwrap_or_else(PoisonError::into_inner).read(block);
-        let bytes = Buffer::from_vec(bytes.map_err(|e| InputError::new(e.to_string()))?);
+        let bytes = Buffer::from_vec(bytes.map_err(|e| InputError(error::from_spill(&e)))?);
         ipc::decode_batch(&schema, &bytes)
             .map_err(|e| InputError::new(format!("could not decode a spilled batch: {e}")))
     }
@@ -413,7 +411,7 @@ mod tests {
     fn a_streamed_input_slows_the_client_down_and_reads_once() {
         let (_directory, spill) = spill();
         let (head, body) = messages(30, 100_000);
-        let input = Input::streamed(7, spill, Request::new(1));
+        let input = Input::streamed(7, spill);
         let writer = {
             let input = input.clone();
             std::thread::spawn(move || {
@@ -435,23 +433,13 @@ mod tests {
     fn an_unfinished_input_is_an_error_not_an_end() {
         let (_directory, spill) = spill();
         let (head, body) = messages(1, 10);
-        let input = Input::streamed(3, spill, Request::new(1));
+        let input = Input::streamed(3, spill);
         input.open(&head).unwrap();
         input.push(body[0].clone(), 0, &|| false).unwrap();
         input.abort("the client disconnected");
         let mut reader = input.reader().unwrap();
         reader.next_batch().unwrap();
         assert_eq!(reader.next_batch(), Err(InputError::new("the client disconnected")));
-    }
-
-    #[test]
-    fn cancelling_the_reader_ends_its_wait() {
-        let (_directory, spill) = spill();
-        let request = Request::new(1);
-        let input = Input::streamed(3, spill, request.clone());
-        input.open(&messages(1, 1).0).unwrap();
-        request.cancel();
-        assert!(input.reader().unwrap().next_batch().unwrap_err().0.contains("cancelled"));
     }
 
     #[test]

@@ -9,14 +9,18 @@ mod inbox;
 mod input;
 pub mod listen;
 mod peer;
+mod raw;
 mod reader;
 mod reads;
 mod request;
+mod row_ids;
 mod scopes;
 mod session;
+mod staged_input;
 mod stream;
 mod streams;
 mod worker;
+mod writes;
 
 pub use input::Input;
 pub use request::Request;

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::io::{self, BufReader};
 use std::sync::Arc;
 
-use coldfront_core::frame::{self, Exec, Frame, Kind};
+use coldfront_core::frame::{self, Frame, Kind};
 
 use super::inbox::Job;
-use super::input::{Input, InputError};
+use super::input::Input;
 use super::request::Request;
 use super::session::Session;
 use super::{cancel, peer};
@@ -40,13 +40,6 @@ fn queue(session: &Arc<Session>, frame: Frame) {
         Kind::Commit | Kind::Rollback | Kind::Undo => Request::protected(frame.seq),
         _ => Request::new(frame.seq),
     });
-    if frame.kind == Kind::Exec
-        && let Ok(Exec { input: Some(number), .. }) = frame.json()
-    {
-        let spill = session.engine.spill.clone();
-        let input = session.inputs.get_or_add(number, || Input::streamed(number, spill, request.clone()));
-        input.attach(request.clone());
-    }
     session.inbox.push(Job { request: Some(request), frame });
 }
 
@@ -69,8 +62,8 @@ fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, f
         session.inputs.forget_discarded(number);
     }
     // The statement that reads a failed input reports the error. The remaining frames are discarded.
-    if let Err(InputError(text)) = outcome {
-        tracing::debug!(session = session.number, input = number, text, "an input failed");
+    if let Err(error) = outcome {
+        tracing::debug!(session = session.number, input = number, %error, "an input failed");
     }
     Ok(())
 }

@@ -1,46 +1,40 @@
-//! The DuckDB transactions of a session: one read transaction per number, and one write transaction.
+//! The transactions of a session: one read transaction per number, and one write transaction.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use coldfront_core::frame::{Failure, MetadataLocation, Scope};
+use coldfront_core::frame::{Failure, Scope};
 use coldfront_core::sqlstate;
 
-use super::reads::Pinned;
+use super::raw::RawState;
 use super::request::Request;
 use super::session::SessionInputs;
+use super::staged_input::StagedInput;
 use crate::duckdb::{Error, Interrupter};
-use crate::error::failure;
-use crate::gateway::Registration;
-use crate::gateway::embedded::Lease;
+use crate::error::{self, failure};
 use crate::instance::{Instance, SessionConnection};
-use crate::staging::WriteStaging;
+use crate::txn::{LakeTransaction, Prepared};
 
-/// How long a running statement may take to stop when its transaction is rolled back.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the statement is interrupted during that time.
-const INTERRUPT_INTERVAL: Duration = Duration::from_millis(5);
-
-/// A connection with an open transaction.
+/// A lake transaction, and the DuckDB connection that computes for it.
+///
+/// The connection of the write scope is normally in autocommit mode, so a failed statement leaves it usable.
 pub struct Transaction {
     pub connection: SessionConnection,
     /// The stream that occupies the connection.
     pub live: Option<u32>,
-    /// Whether a statement aborted the transaction, after which DuckDB accepts only ROLLBACK.
+    /// Whether a statement aborted DuckDB's transaction, after which it accepts only ROLLBACK.
     pub failed: bool,
-    /// The files that a write transaction has staged in the object store.
-    pub staging: Option<WriteStaging>,
-    /// The states of the tables that the transaction has scanned.
-    pub pinned: Pinned,
-    /// The transaction's view of the embedded lake. It must be dropped last.
-    pub lease: Option<Lease>,
+    pub raw: RawState,
+    /// The writers must stop before the lake transaction removes their files, so they are declared first.
+    pub staged: HashMap<u64, StagedInput>,
+    pub lake: LakeTransaction,
+    /// The savepoint before each successful write request.
+    pub writes: Vec<usize>,
 }
 
 impl Transaction {
-    /// Runs a DuckDB call, and records whether an error aborted the transaction.
+    /// Runs a DuckDB call, and records whether an error aborted DuckDB's transaction.
     pub fn call<T>(
         &mut self,
         request: &Request,
@@ -52,76 +46,51 @@ impl Transaction {
             self.probe();
             // After a cancellation, report that instead of the error that it caused.
             match request.is_cancelled() {
-                true => failure(sqlstate::QUERY_CANCELED, "the statement was cancelled"),
+                true => error::canceled(),
                 false => self.connection.instance.explain(&error, request.began),
             }
         })
     }
 
-    /// Checks whether an error aborted the transaction. A test query is cheap and reliable: parser, binder and catalog
-    /// errors leave the transaction usable, and others do not.
+    /// Checks whether an error aborted DuckDB's transaction. A test query is cheap and reliable: parser, binder and
+    /// catalog errors leave the transaction usable, and others do not.
     pub fn probe(&mut self) {
-        self.failed = self.connection.execute("SELECT 1").is_err();
-    }
-
-    /// Passes metadata locations to the embedded catalog, and rewrites `sql` to use this transaction's table names.
-    pub fn locate(&self, places: Vec<MetadataLocation>, sql: String) -> String {
-        match &self.lease {
-            Some(lease) => {
-                lease.tell(places);
-                lease.sql(&sql)
-            }
-            None => sql,
-        }
-    }
-
-    /// Records which tables a statement writes, rejects unsafe writes, and returns the SQL for DuckDB to run.
-    pub fn prepare<'a>(&mut self, sql: &'a str) -> Result<Cow<'a, str>, Failure> {
-        self.staging.as_mut().map_or(Ok(Cow::Borrowed(sql)), |staging| staging.prepare(sql))
-    }
-
-    /// Data files that were written since the last call.
-    pub fn new_files(&mut self) -> Vec<String> {
-        self.staging.as_mut().map(WriteStaging::new_files).unwrap_or_default()
-    }
-
-    /// Rolls back and removes the staged files. Returns true if the connection can be reused.
-    pub fn undo(&mut self) -> bool {
-        let usable = self.connection.execute("ROLLBACK").is_ok();
-        if let Some(mut staging) = self.staging.take() {
-            staging.interrupted = self.failed;
-            staging.undo();
-        }
-        usable
+        self.failed |= self.connection.execute("SELECT 1").is_err();
     }
 
     pub fn interrupter(&self) -> Interrupter {
         self.connection.interrupter()
     }
-}
 
-/// The write transaction's state.
-#[allow(clippy::large_enum_variant, reason = "a session has one")]
-#[derive(Default)]
-pub enum Write {
-    #[default]
-    Idle,
-    Open(Transaction),
-    /// An `Exec` is running in a separate thread, which returns the transaction when it exits.
-    Busy {
-        request: Arc<Request>,
-        thread: JoinHandle<Transaction>,
-    },
-    /// A statement failed or could not be stopped. All writes have been or will be undone, and the client must roll
-    /// back.
-    Lost,
+    /// Runs a write request atomically, and counts it if it succeeds.
+    pub fn statement<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let savepoint = self.lake.savepoint();
+        let outcome = run(self);
+        match outcome {
+            Ok(_) => self.writes.push(savepoint),
+            Err(_) => self.failed |= self.lake.roll_back_to(savepoint).is_err(),
+        }
+        outcome
+    }
+
+    /// Undoes all write requests but the first `kept`, and the staging of inputs from `first_input` on.
+    pub fn undo(&mut self, kept: usize, first_input: u64) {
+        self.staged.retain(|input, _| *input < first_input);
+        self.undo_own_tables(kept);
+        if let Some(savepoint) = self.writes.get(kept) {
+            self.failed |= self.lake.roll_back_to(*savepoint).is_err();
+        }
+        self.writes.truncate(kept);
+        self.lake.remove_garbage(&self.staged.keys().copied().collect::<Vec<_>>());
+    }
 }
 
 /// All transactions of a session.
 #[derive(Default)]
 pub struct Scopes {
-    reads: HashMap<u64, Transaction>,
-    pub write: Write,
+    open: HashMap<Scope, Transaction>,
+    /// Whether the write transaction was abandoned with a thread that could not be stopped. The client must roll back.
+    pub is_write_lost: bool,
     /// A connection without a transaction, kept for the next one.
     spare: Option<SessionConnection>,
 }
@@ -134,144 +103,72 @@ impl Scopes {
         instance: &Arc<Instance>,
         inputs: &Arc<SessionInputs>,
     ) -> Result<&mut Transaction, Failure> {
-        match scope {
-            Scope::Read(number) => {
-                if !self.reads.contains_key(&number) {
-                    let transaction = self.begin(instance, inputs, "BEGIN TRANSACTION READ ONLY")?;
-                    self.reads.insert(number, transaction);
-                }
-                usable(self.reads.get_mut(&number))
-            }
-            Scope::Write => {
-                self.join_answered();
-                match self.write {
-                    Write::Idle => {
-                        let mut transaction = self.begin(instance, inputs, "BEGIN TRANSACTION")?;
-                        transaction.staging = Some(WriteStaging::new(instance.clone()));
-                        self.write = Write::Open(transaction);
-                    }
-                    Write::Busy { .. } => return Err(busy()),
-                    Write::Lost => return Err(aborted()),
-                    Write::Open(_) => {}
-                }
-                let Write::Open(transaction) = &mut self.write else { return Err(aborted()) };
-                usable(Some(transaction))
-            }
+        if scope == Scope::Write && self.is_write_lost {
+            return Err(aborted());
         }
+        if !self.open.contains_key(&scope) {
+            let transaction = self.begin(scope, instance, inputs).map_err(|e| instance.explain(&e, Instant::now()))?;
+            self.open.insert(scope, transaction);
+        }
+        self.existing(scope).filter(|transaction| !transaction.failed).ok_or_else(aborted)
     }
 
-    /// The transaction of `scope` if there is one.
+    /// Returns the transaction of `scope` if there is one.
     pub fn existing(&mut self, scope: Scope) -> Option<&mut Transaction> {
-        match scope {
-            Scope::Read(number) => self.reads.get_mut(&number),
-            Scope::Write => match &mut self.write {
-                Write::Open(transaction) => Some(transaction),
-                _ => None,
-            },
-        }
+        self.open.get_mut(&scope)
     }
 
     fn begin(
         &mut self,
+        scope: Scope,
         instance: &Arc<Instance>,
         inputs: &Arc<SessionInputs>,
-        sql: &str,
-    ) -> Result<Transaction, Failure> {
-        let mut connection = match self.spare.take() {
-            Some(spare) => spare,
-            None => instance.connect(inputs).map_err(|e| instance.explain(&e, Instant::now()))?,
-        };
-        connection.execute(sql).map_err(|e| instance.explain(&e, Instant::now()))?;
-        let lease = instance.registration().and_then(Registration::embedded).cloned().map(Lease::new);
-        Ok(Transaction { connection, live: None, failed: false, staging: None, pinned: Pinned::new(), lease })
-    }
-
-    /// Takes ownership of the write transaction, if it is open.
-    pub fn take_write(&mut self) -> Option<Transaction> {
-        match std::mem::take(&mut self.write) {
-            Write::Open(transaction) => Some(transaction),
-            other => {
-                self.write = other;
-                None
-            }
+    ) -> Result<Transaction, Error> {
+        let mut connection = self.spare.take().map_or_else(|| instance.connect(inputs), Ok)?;
+        if scope != Scope::Write {
+            connection.execute("BEGIN TRANSACTION READ ONLY")?;
         }
+        Ok(Transaction {
+            connection,
+            live: None,
+            failed: false,
+            raw: RawState::default(),
+            staged: HashMap::new(),
+            lake: LakeTransaction::new(instance.clone()),
+            writes: Vec::new(),
+        })
     }
 
-    /// Takes the write transaction back from a thread that has sent its response and is about to exit.
-    pub fn join_answered(&mut self) {
-        if matches!(&self.write, Write::Busy { request, .. } if request.is_answered()) {
-            self.join();
+    /// Commits the write transaction, and ends all others. Their streams must be closed.
+    pub fn commit(&mut self, request: &Request) -> Result<Option<Prepared>, Failure> {
+        let (write, is_lost) = (self.open.remove(&Scope::Write), self.is_write_lost);
+        self.roll_back();
+        let Some(mut transaction) = write else { return if is_lost { Err(aborted()) } else { Ok(None) } };
+        if transaction.failed {
+            return Err(aborted());
         }
-    }
-
-    /// Stops the thread that owns the write transaction, and takes it back. A thread that does not stop is abandoned.
-    pub fn stop_busy(&mut self) {
-        let began = Instant::now();
-        while let Write::Busy { request, thread } = &self.write {
-            if thread.is_finished() {
-                self.join();
-            } else if began.elapsed() < STOP_TIMEOUT {
-                request.cancel();
-                std::thread::sleep(INTERRUPT_INTERVAL);
-            } else {
-                self.write = Write::Lost;
-            }
+        transaction.staged.clear();
+        if transaction.connection.transaction_status().is_open {
+            transaction.call(request, |connection| connection.execute("COMMIT"))?;
         }
+        transaction.detach();
+        self.keep(transaction.connection);
+        transaction.lake.commit()
     }
 
-    /// Cancels the thread that owns the write transaction, without waiting for it.
-    pub fn abandon_busy(&mut self) {
-        if let Write::Busy { request, .. } = &self.write {
-            request.cancel();
-            self.write = Write::Lost;
-        }
-    }
-
-    fn join(&mut self) {
-        if let Write::Busy { thread, .. } = std::mem::take(&mut self.write) {
-            self.write = match thread.join() {
-                Ok(transaction) if !transaction.failed => Write::Open(transaction),
-                // The thread has already rolled back.
-                Ok(transaction) => {
-                    self.keep(transaction.connection);
-                    Write::Lost
-                }
-                Err(_) => Write::Lost,
-            };
-        }
-    }
-
-    /// Ends a read transaction.
-    pub fn release(&mut self, number: u64) {
-        if let Some(transaction) = self.reads.remove(&number) {
-            self.retire(transaction);
-        }
-    }
-
-    /// Ends all read transactions.
-    pub fn release_all(&mut self) {
-        let numbers: Vec<u64> = self.reads.keys().copied().collect();
-        for number in numbers {
-            self.release(number);
-        }
-    }
-
-    /// Rolls a transaction back, and keeps its connection unless there already is a spare one.
-    pub fn retire(&mut self, mut transaction: Transaction) {
-        if transaction.undo() {
+    /// Rolls back one transaction, whose streams must be closed.
+    pub fn release(&mut self, scope: Scope) {
+        let Some(mut transaction) = self.open.remove(&scope) else { return };
+        if transaction.roll_back_connection() && !transaction.raw.has_committed_temporary {
+            transaction.detach();
             self.keep(transaction.connection);
         }
     }
 
-    /// Rolls the write transaction back if a statement aborted it, so that staged files are removed without waiting for
-    /// the client.
-    pub fn undo_failed_write(&mut self) {
-        if matches!(&self.write, Write::Open(transaction) if transaction.failed)
-            && let Some(transaction) = self.take_write()
-        {
-            self.retire(transaction);
-            self.write = Write::Lost;
-        }
+    /// Rolls back all transactions.
+    pub fn roll_back(&mut self) {
+        self.is_write_lost = false;
+        self.open.keys().copied().collect::<Vec<_>>().into_iter().for_each(|scope| self.release(scope));
     }
 
     pub fn drop_spare(&mut self) {
@@ -279,31 +176,16 @@ impl Scopes {
     }
 
     /// Keeps an idle connection for reuse.
-    pub fn keep(&mut self, connection: SessionConnection) {
+    fn keep(&mut self, connection: SessionConnection) {
         if !connection.instance.is_broken() {
             self.spare.get_or_insert(connection);
         }
     }
 }
 
-fn usable(transaction: Option<&mut Transaction>) -> Result<&mut Transaction, Failure> {
-    match transaction {
-        Some(transaction) if !transaction.failed => Ok(transaction),
-        _ => Err(aborted()),
-    }
-}
-
-fn busy() -> Failure {
-    failure(
-        sqlstate::FEATURE_NOT_SUPPORTED,
-        "the cold write transaction is in use by a statement that is still reading its input",
-    )
-}
-
-/// The error for an aborted transaction. DuckDB has no savepoints to return to.
 pub fn aborted() -> Failure {
-    failure(
-        sqlstate::IN_FAILED_SQL_TRANSACTION,
-        "an earlier statement of this transaction failed, so its cold tables cannot be used any more",
-    )
+    let message = "an earlier statement of this transaction failed, so its cold tables cannot be used any more";
+    let detail =
+        "The statement could not be stopped, or raw SQL had changed DuckDB's own tables, which have no savepoints.";
+    Failure { detail: Some(detail.into()), ..failure(sqlstate::IN_FAILED_SQL_TRANSACTION, message) }
 }

@@ -12,7 +12,7 @@ use coldfront_core::frame::{self, Failure, Hello, Kind};
 use coldfront_core::redact;
 
 use super::inbox::Inbox;
-use super::input::Input;
+use super::input::{Input, Reader};
 use super::request::{Request, Requests};
 use crate::engine::Engine;
 
@@ -176,6 +176,12 @@ impl Drop for WorkerCount {
 pub struct SessionInputs(Mutex<HashMap<u64, Arc<Input>>>);
 
 impl SessionInputs {
+    /// Starts reading an input that the client has ended. Waiting for more rows here would block the session.
+    pub fn complete(&self, number: u64) -> Result<Reader, Failure> {
+        let input = self.get(number).filter(|input| !input.is_arriving());
+        Ok(input.ok_or_else(|| crate::error::protocol(format!("input {number} is not complete")))?.reader()?)
+    }
+
     pub fn get(&self, number: u64) -> Option<Arc<Input>> {
         self.map().get(&number).cloned()
     }

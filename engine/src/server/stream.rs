@@ -240,6 +240,15 @@ impl Stream {
         }
     }
 
+    /// Runs the statement to completion, and reports its error now instead of at a later fetch.
+    pub fn complete(&mut self, spill: &Arc<Spill>) -> Result<(), StreamError> {
+        while self.is_live() && self.ready_bytes < PARKED_BYTES {
+            self.pull();
+        }
+        self.park(spill);
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
     /// Returns true if the stream ended with an error, which may have aborted DuckDB's transaction.
     pub fn failed(&self) -> bool {
         self.failure.is_some()

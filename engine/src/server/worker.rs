@@ -1,7 +1,4 @@
-//! Executes a session's requests in order.
-//!
-//! Between requests, the worker reads ahead in the most recently fetched stream. Only an `Exec` with a streamed input
-//! runs in a separate thread, so that reads can continue concurrently.
+//! Executes a session's requests one at a time. Between requests it reads ahead in the stream that was fetched last.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,13 +11,13 @@ use metrics::{counter, histogram};
 use super::handlers;
 use super::inbox::{Job, Next};
 use super::request::Request;
-use super::scopes::{Scopes, Write};
+use super::scopes::Scopes;
 use super::session::Session;
 use super::streams::Streams;
 use crate::error;
-use crate::gateway::embedded::Prepared;
 use crate::instance::Instance;
 use crate::metrics as names;
+use crate::txn::Prepared;
 
 /// The state of a worker thread.
 pub struct Worker {
@@ -39,19 +36,13 @@ pub struct Worker {
     generation: u64,
 }
 
-/// The result of a handler.
-pub enum Response {
-    Frame(Kind, Vec<u8>),
-    /// Another thread will send the response.
-    Later,
-}
+/// The kind and the payload of the frame that answers a request.
+pub struct Response(pub Kind, pub Vec<u8>);
 
 /// Starts the worker of `generation`. `lost` means that a write transaction was abandoned with the previous worker.
 pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
     let mut scopes = Scopes::default();
-    if lost {
-        scopes.write = Write::Lost;
-    }
+    scopes.is_write_lost = lost;
     let worker = Worker {
         session: session.clone(),
         scopes,
@@ -111,11 +102,10 @@ impl Worker {
         let outcome = self.dispatch(&request, &job.frame);
         let kind = kind_label(job.frame.kind);
         match outcome {
-            Ok(Response::Frame(answer, payload)) => {
+            Ok(Response(answer, payload)) => {
                 record(kind, "ok", began);
                 self.session.answer(&request, answer, &payload);
             }
-            Ok(Response::Later) => {}
             Err(failure) => {
                 record(kind, &failure.sqlstate, began);
                 self.session.fail(&request, &failure);
@@ -136,6 +126,8 @@ impl Worker {
             Kind::Progress => handlers::progress(self, frame),
             Kind::Prewarm => handlers::prewarm(self, request, frame),
             Kind::Exec => handlers::exec(self, request, frame),
+            Kind::Write => handlers::write(self, request, frame),
+            Kind::Stage => handlers::stage(self, request, frame),
             Kind::Commit => handlers::commit(self, request),
             Kind::Rollback => handlers::rollback(self),
             Kind::Stats => handlers::stats(self, frame),
@@ -149,16 +141,12 @@ impl Worker {
     /// Rolls back all open transactions when the session or this worker ends.
     fn finish(mut self) {
         self.streams.clear();
-        self.scopes.abandon_busy();
-        self.scopes.release_all();
-        if let Some(transaction) = self.scopes.take_write() {
-            self.scopes.retire(transaction);
-        }
+        self.scopes.roll_back();
     }
 }
 
 /// Records the metrics of a completed statement.
-pub fn record(kind: &'static str, outcome: &str, began: Instant) {
+fn record(kind: &'static str, outcome: &str, began: Instant) {
     counter!(names::STATEMENTS_TOTAL, "kind" => kind, "outcome" => outcome.to_owned()).increment(1);
     histogram!(names::STATEMENT_SECONDS, "kind" => kind).record(began.elapsed().as_secs_f64());
 }
@@ -170,7 +158,8 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Fetch => "fetch",
         Kind::Progress => "progress",
         Kind::Prewarm => "prewarm",
-        Kind::Exec => "exec",
+        Kind::Exec | Kind::Write => "exec",
+        Kind::Stage => "stage",
         Kind::Commit => "commit",
         Kind::Rollback => "rollback",
         Kind::Stats => "stats",

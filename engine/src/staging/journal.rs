@@ -5,8 +5,7 @@
 //! therefore trusted only in its original file and until the next reboot. A copy (in a base backup) describes another
 //! server's transactions, and after a power failure the last lines may be missing, including the one for COMMIT.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -30,9 +29,11 @@ pub enum Line {
     Table(Base),
     /// An object that was written to.
     Object(String),
-    /// An object that was opened, possibly for writing, and so may have an unfinished upload.
+    /// An object that may have an unfinished upload with an unknown ID, which a listing has to find.
     Opened(String),
-    /// Another transaction wrote to this table location concurrently, so the objects there may not be ours.
+    /// A multipart upload that was started.
+    Upload { url: String, id: String },
+    /// A table location whose objects may belong to another transaction. Only releases before 0.3.0 write this.
     Shared(String),
     /// The commit is being sent or resent. From this point on, only the catalog knows whether the objects are in use.
     Committing,
@@ -67,12 +68,6 @@ pub struct Base {
     pub snapshot: Option<i64>,
 }
 
-impl fmt::Display for Base {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.namespace, self.name)
-    }
-}
-
 /// Which lake a journal belongs to, without credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LakeName {
@@ -93,19 +88,34 @@ pub struct Entries {
     pub tables: Vec<Base>,
     /// The objects that the transaction wrote.
     pub objects: BTreeSet<String>,
-    /// The objects that may have an unfinished upload, a superset of `objects`.
+    /// The objects that may have an unfinished upload with an unknown ID.
     pub opened: BTreeSet<String>,
+    /// The IDs of multipart uploads, by object.
+    pub uploads: BTreeMap<String, String>,
     /// Table locations where nothing may be removed.
     pub shared: BTreeSet<String>,
     pub committing: bool,
 }
 
 impl Entries {
+    pub fn of(lines: Vec<Line>) -> Self {
+        let mut entries = Self::default();
+        lines.into_iter().for_each(|line| entries.add(line));
+        entries
+    }
+
     fn add(&mut self, line: Line) {
         match line {
             Line::Origin(_) => {}
             Line::Lake { warehouse, catalog_uri } => self.lake = Some(LakeName { warehouse, catalog_uri }),
-            Line::Table(base) => self.tables.push(base),
+            Line::Table(base) => {
+                self.tables.retain(|known| known.uuid != base.uuid);
+                self.tables.push(base);
+            }
+            Line::Upload { url, id } => {
+                self.opened.remove(&url);
+                self.uploads.insert(url, id);
+            }
             Line::Object(path) => {
                 self.objects.insert(path);
             }
@@ -130,9 +140,7 @@ impl Entries {
         if lines.first() != Some(&Line::Origin(origin)) {
             return Ok(None);
         }
-        let mut entries = Self::default();
-        lines.into_iter().for_each(|line| entries.add(line));
-        Ok(Some(entries))
+        Ok(Some(Self::of(lines)))
     }
 }
 
@@ -171,17 +179,12 @@ impl JournalDir {
     }
 
     /// Begins the journal of a transaction. Its file appears with the first object.
-    pub fn begin(&self, lake: &Lake) -> Arc<Journal> {
+    pub fn begin(&self, lake: &Lake) -> Journal {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let LakeName { warehouse, catalog_uri } = lake.into();
         let path = self.path.join(format!("{number}.jsonl"));
-        let state = State {
-            file: JournalFile::NotYet,
-            pending: vec![Line::Lake { warehouse, catalog_uri }],
-            entries: Entries::default(),
-        };
-        let began_ms = UNIX_EPOCH.elapsed().map_or(0, |t| u64::try_from(t.as_millis()).unwrap_or(0));
-        Arc::new(Journal { path, began_ms, state: Mutex::new(state) })
+        let state = State { file: JournalFile::NotYet, pending: vec![Line::Lake { warehouse, catalog_uri }] };
+        Journal { path, state: Mutex::new(state) }
     }
 
     /// Takes a lake's left-over journals that are due. The caller must resolve each one or return it with
@@ -227,8 +230,6 @@ impl JournalDir {
 #[derive(Debug)]
 pub struct Journal {
     pub path: PathBuf,
-    /// When the transaction began, in milliseconds since 1970.
-    pub began_ms: u64,
     state: Mutex<State>,
 }
 
@@ -245,83 +246,12 @@ struct State {
     file: JournalFile,
     /// Lines that are buffered until the first object is recorded.
     pending: Vec<Line>,
-    entries: Entries,
 }
 
 impl Journal {
-    /// Records a table that the transaction writes.
-    pub fn table(&self, base: Base) {
-        self.append_or_keep(Line::Table(base));
-    }
-
-    /// Appends a line, or buffers it if no object has been recorded yet.
-    fn append_or_keep(&self, line: Line) {
-        let mut state = self.lock();
-        match state.file {
-            JournalFile::NotYet => state.pending.push(line),
-            _ => self.append(&mut state, line),
-        }
-    }
-
-    /// Records a written object. Returns false if it was already recorded.
-    pub fn object(&self, path: &str) -> bool {
-        let state = self.lock();
-        !state.entries.objects.contains(path) && self.note(state, Line::Object(path.to_owned()))
-    }
-
-    /// Records an opened object. Returns false if it was already recorded.
-    pub fn opened(&self, path: &str) -> bool {
-        let state = self.lock();
-        !state.entries.opened.contains(path) && self.note(state, Line::Opened(path.to_owned()))
-    }
-
-    fn note(&self, mut state: MutexGuard<'_, State>, line: Line) -> bool {
-        for line in std::mem::take(&mut state.pending) {
-            self.append(&mut state, line);
-        }
-        self.append(&mut state, line);
-        true
-    }
-
-    /// Records that the commit is about to be sent. Call this for every attempt, because the last one determines how
-    /// long the commit may be in flight.
-    pub fn committing(&self) {
-        self.append_or_keep(Line::Committing);
-    }
-
-    /// Records another transaction's commit to a matching table, unless this transaction is itself committing.
-    pub fn shared(&self, is_table: impl Fn(&Base) -> bool) {
-        let state = self.lock();
-        let pending = state.pending.iter().filter_map(|line| match line {
-            Line::Table(base) => Some(base),
-            _ => None,
-        });
-        let committing = state.entries.committing || state.pending.contains(&Line::Committing);
-        let tables: Vec<Base> = match committing {
-            true => Vec::new(),
-            false => state.entries.tables.iter().chain(pending).filter(|base| is_table(base)).cloned().collect(),
-        };
-        drop(state);
-        for base in tables {
-            tracing::warn!(table = %base, "another transaction committed to a table that is being written; staged objects are left to the compactor");
-            self.append_or_keep(Line::Shared(base.location));
-        }
-    }
-
     /// Returns true if objects were staged and the journal file records them.
     pub fn is_kept(&self) -> bool {
         matches!(self.lock().file, JournalFile::Open(_))
-    }
-
-    /// True if the transaction wrote the manifest list of one of these snapshots.
-    pub fn has_snapshot(&self, ids: &[i64]) -> bool {
-        let state = self.lock();
-        let has = |id: &i64| state.entries.objects.iter().any(|object| object.contains(&format!("/snap-{id}-")));
-        ids.iter().any(has)
-    }
-
-    pub fn entries(&self) -> Entries {
-        self.lock().entries.clone()
     }
 
     /// Removes the file once no cleanup remains.
@@ -333,13 +263,19 @@ impl Journal {
 
     /// Appends a line. If that fails, the journal is removed, because recovery must not rely on a partial one. The
     /// statement continues, but a crash may then orphan its objects.
-    fn append(&self, state: &mut State, line: Line) {
-        if let Err(error) = self.write(state, &line) {
+    pub fn append(&self, line: Line) {
+        let mut state = self.lock();
+        let can_wait = matches!(state.file, JournalFile::NotYet) && !matches!(line, Line::Object(_));
+        state.pending.push(line);
+        if can_wait {
+            return;
+        }
+        if let Err(error) = std::mem::take(&mut state.pending).iter().try_for_each(|line| self.write(&mut state, line))
+        {
             tracing::error!(path = %self.path.display(), %error, "could not write a staging journal; after a crash, its objects are left to the compactor");
             state.file = JournalFile::Lost;
             forget(&self.path);
         }
-        state.entries.add(line);
     }
 
     fn write(&self, state: &mut State, line: &Line) -> io::Result<()> {
@@ -358,6 +294,13 @@ impl Journal {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether an object lies below a table location. DuckDB writes local paths without their scheme.
+pub fn is_below(path: &str, location: &str) -> bool {
+    let bare =
+        |url: &str| url.trim_start_matches("file://").trim_start_matches("file:").trim_end_matches('/').to_owned();
+    bare(path).starts_with(&(bare(location) + "/"))
 }
 
 fn write_line(file: &mut File, line: &Line) -> io::Result<()> {
@@ -403,11 +346,11 @@ mod tests {
                 location: "l".into(),
                 snapshot: Some(7),
             };
-            journal.table(base);
+            journal.append(Line::Table(base));
             assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0, "no object, no file");
-            assert!(journal.object("s3://b/1"));
-            assert!(!journal.object("s3://b/1"));
-            journal.committing();
+            journal.append(Line::Object("s3://b/1".into()));
+
+            journal.append(Line::Committing);
         }
         let other = LakeName { warehouse: "other".into(), catalog_uri: "http://c".into() };
         assert!(JournalDir::open(root.path().to_owned()).unwrap().take_left_over(&other).is_empty());
@@ -460,7 +403,7 @@ mod tests {
         for (what, harm) in harms {
             let root = tempfile::tempdir().unwrap();
             let journal = JournalDir::open(root.path().to_owned()).unwrap().begin(&lake());
-            journal.object("s3://b/1");
+            journal.append(Line::Object("s3://b/1".into()));
             harm(&journal.path, fs::read(&journal.path).unwrap());
             assert_eq!(found(root.path()), (Vec::new(), false), "{what}");
         }
@@ -470,11 +413,11 @@ mod tests {
     fn a_journal_that_cannot_be_written_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let journal = JournalDir::open(root.path().to_owned()).unwrap().begin(&lake());
-        journal.object("s3://b/1");
+        journal.append(Line::Object("s3://b/1".into()));
         journal.lock().file = JournalFile::Open(OpenOptions::new().write(true).open("/dev/full").unwrap());
-        journal.committing();
-        assert!(!journal.is_kept() && journal.entries().committing && journal.entries().objects.len() == 1);
-        journal.object("s3://b/2");
+        journal.append(Line::Committing);
+        assert!(!journal.is_kept());
+        journal.append(Line::Object("s3://b/2".into()));
         assert_eq!(found(root.path()), (Vec::new(), false));
     }
 }

@@ -1,19 +1,18 @@
-//! Tracks the objects that a write transaction stages in the object store, and removes them if it does not commit.
+//! Tracks the files that a transaction writes before it commits, and removes them if it does not.
 //!
-//! DuckDB logs every object it writes to before the object can exist. Each name is appended at once to a journal file
-//! of the transaction that holds the table. After a failed, cancelled, rolled back or killed transaction exactly the
-//! objects in its journal are removed; after a successful one the journal is forgotten. An object that cannot be
-//! attributed to one transaction beyond doubt is never removed here: orphan reaping is the compactor's work.
+//! The name of each file is appended to the transaction's journal before the file can exist. After a crash, recovery
+//! removes exactly the files in the journal, unless the catalog may have applied the commit. Files whose fate is in
+//! doubt are left to the compactor's orphan task.
 
-mod attribution;
+mod io;
 mod journal;
+mod raw;
 mod recovery;
 mod remove;
-mod target;
 mod transaction;
 mod verdict;
 
-pub use attribution::Attribution;
 pub use journal::JournalDir;
+pub use raw::RawWrites;
 pub use recovery::recover;
-pub use transaction::{CommitError, WriteStaging};
+pub use transaction::Staging;

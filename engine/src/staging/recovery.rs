@@ -3,20 +3,24 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use coldfront_lake::rest::SEND_LIMIT;
+
 use super::journal::{self, Entries};
 use super::remove::remove_staged;
 use super::verdict::{self, Verdict};
-use crate::commit_time::{ARRIVAL_LIMIT, RETRY};
 use crate::instance::Instance;
 
 /// How long the removal of one transaction's objects may take.
 const REMOVE_LIMIT: Duration = Duration::from_secs(120);
+/// The interval between attempts to remove staged files.
+pub const RETRY: Duration = Duration::from_secs(15);
+/// How long a commit may still be applied after it was last sent. A catalog may continue after its client has given up.
+const ARRIVAL_LIMIT: Duration = SEND_LIMIT.saturating_add(Duration::from_secs(60));
 
 /// Processes the left-over journals of the instance's lake. Those that cannot be resolved yet are retried later.
 pub fn recover(instance: &Instance) {
     for (path, entries) in instance.journals.take_left_over(&(&instance.lake).into()) {
         if settle(instance, &path, &entries) {
-            instance.attribution.release(&path);
             journal::forget(&path);
         } else {
             instance.journals.leave(path, RETRY);
@@ -27,6 +31,10 @@ pub fn recover(instance: &Instance) {
 /// True if the journal is not needed any more.
 fn settle(instance: &Instance, path: &Path, entries: &Entries) -> bool {
     if entries.committing {
+        if instance.lake.is_embedded() {
+            // Only PostgreSQL knows the outcome.
+            return true;
+        }
         let Some(registration) = instance.registration() else { return false };
         match verdict::ask(registration, entries) {
             Verdict::Committed => {

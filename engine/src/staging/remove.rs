@@ -5,10 +5,10 @@ use std::time::Duration;
 use coldfront_core::frame::Storage;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::store::{self, ErrorKind};
 use metrics::counter;
 
-use super::attribution::is_below;
-use super::journal::Entries;
+use super::journal::{Entries, is_below};
 use crate::instance::Instance;
 use crate::metrics as names;
 
@@ -39,11 +39,28 @@ pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) ->
                 }
             }
         }
+        for (url, id) in &entries.uploads {
+            abort_upload(instance, url, id).await?;
+        }
         instance.stores.remove_all(&objects).await?;
         instance.stores.abort_uploads(&opened).await
     };
     let removed = instance.runtime.block_on(async { tokio::time::timeout(limit, remove).await });
     removed.map_err(|_| RemoveError::Time { count: objects.len() })??;
     counter!(names::STAGED_REMOVED_TOTAL).increment(objects.len() as u64);
+    Ok(())
+}
+
+async fn abort_upload(instance: &Instance, url: &str, id: &String) -> Result<(), LakeError> {
+    let Some((client, path)) = instance.stores.multipart(url)? else { return Ok(()) };
+    let Err(error) = client.abort_multipart(&path, id).await else { return Ok(()) };
+    match store::classify(&error) {
+        // The upload was completed or aborted before.
+        ErrorKind::NotFound | ErrorKind::NoBucket => {}
+        ErrorKind::Forbidden => {
+            tracing::warn!(url, "the storage credentials may not abort an upload; a lifecycle rule must remove it")
+        }
+        _ => return Err(LakeError::Store { action: "abort the upload of", what: url.to_owned(), error }),
+    }
     Ok(())
 }

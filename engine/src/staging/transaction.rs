@@ -1,317 +1,242 @@
-//! The staged objects of one write transaction, from its first statement to its end.
+//! Tracks the files that one transaction has written, and removes those that it does not commit.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use coldfront_core::frame::Failure;
+use bytes::Bytes;
 use coldfront_core::ident::TableRef;
+use coldfront_lake::io::ObjectIo;
+use coldfront_lake::{LakeError, Result};
+use futures::TryStreamExt;
+use iceberg::spec::TableMetadata;
 
-use super::attribution::is_below;
-use super::journal::{Base, Entries, Journal};
+use super::io::{self, StagedIo};
+use super::journal::{Base, Entries, Journal, Line};
+use super::recovery::RETRY;
 use super::remove::remove_staged;
-use super::target::{Effect, Target, purging_drop, written_tables};
-use super::verdict::{self, Verdict};
-use crate::commit_time::{ASK_LIMIT, ASK_PAUSE, RETRY, SETTLE_LIMIT};
-use crate::duckdb;
-use crate::error;
-use crate::gateway::client;
-use crate::gateway::observe::{CommitEvent, CommitOutcome, CommittedTable};
 use crate::instance::Instance;
 
-/// How long the removal may keep a rollback waiting.
+/// How long the removal of files may delay a rollback.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
-/// The delay before a second cleanup after an interrupted statement.
-const RECHECK_DELAY: Duration = Duration::from_secs(2);
+/// A request that was abandoned can still reach the store, so its file is removed a second time after this delay.
+const SECOND_REMOVAL: Duration = Duration::from_secs(2);
+/// Manifests beyond this size in total are written to the store immediately.
+const HELD_BYTES_MAX: usize = 16 << 20;
+const CONCURRENT_UPLOADS: usize = 16;
 
-/// Why a commit is not known to have succeeded.
-#[derive(Debug, thiserror::Error)]
-pub enum CommitError {
-    /// Nothing was published.
-    #[error("{0}")]
-    DuckDb(duckdb::Error),
-    /// The catalog refused it; 409 means that another writer came first.
-    #[error("the Iceberg catalog refused the commit with status {status}: {error}")]
-    Refused { status: u16, error: duckdb::Error },
-    /// The response was lost. The catalog does not show the commit, but the request may still be in flight.
-    #[error("the Iceberg catalog does not show the commit, but may still apply it: {cause}")]
-    Lost { cause: String },
-    /// A catalog without multi-table commits applied it to some tables only.
-    #[error("the Iceberg catalog applied the commit to some tables only: {error}")]
-    Partial { error: duckdb::Error },
-    /// The outcome could not be determined.
-    #[error("the Iceberg catalog cannot tell whether the commit was applied: {cause}")]
-    Unknown { cause: String },
+pub struct Staging {
+    pub(super) instance: Arc<Instance>,
+    journal: Journal,
+    /// Whether raw SQL has changed rows. Its output does not fill the cache, and neither do the manifests for it.
+    pub has_raw_rows: AtomicBool,
+    state: Mutex<State>,
 }
 
-/// The staging state of a write transaction.
-pub struct WriteStaging {
-    instance: Arc<Instance>,
-    journal: Arc<Journal>,
-    tables: Vec<TableRef>,
-    /// The data files that [`Self::new_files`] has already returned.
-    reported: BTreeSet<String>,
-    /// The tables whose rows the transaction changes.
-    changed: Vec<TableRef>,
-    /// The written tables that have several partition specs.
-    multiple_partition_specs: Vec<TableRef>,
-    /// Tables that are dropped with their files.
-    purged: Vec<TableRef>,
-    /// A statement ended early, so that uploads may still be under way.
-    pub interrupted: bool,
-    resolved: bool,
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    tables: Vec<Base>,
+    files: BTreeMap<String, StagedFile>,
+    /// The sizes of the manifests that exist only in memory.
+    held: HashMap<String, usize>,
 }
 
-impl WriteStaging {
-    pub fn new(instance: Arc<Instance>) -> Self {
-        let journal = instance.journals.begin(&instance.lake);
-        Self {
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Open,
+    /// The catalog may have applied the commit.
+    Committing,
+    Ended,
+}
+
+struct StagedFile {
+    /// The staged input that the file belongs to, if any.
+    input: Option<u64>,
+    progress: Progress,
+}
+
+pub(super) enum Progress {
+    Writing,
+    /// A multipart upload was requested, and its ID is not known yet.
+    Starting,
+    Uploading(String),
+    Complete,
+}
+
+impl Progress {
+    fn line(&self, url: &str) -> Option<Line> {
+        match self {
+            Self::Starting => Some(Line::Opened(url.to_owned())),
+            Self::Uploading(id) => Some(Line::Upload { url: url.to_owned(), id: id.clone() }),
+            Self::Writing | Self::Complete => None,
+        }
+    }
+}
+
+impl Staging {
+    pub fn new(instance: Arc<Instance>) -> Arc<Self> {
+        Arc::new(Self {
+            journal: instance.journals.begin(&instance.lake),
             instance,
-            journal,
-            tables: Vec::new(),
-            reported: BTreeSet::new(),
-            changed: Vec::new(),
-            multiple_partition_specs: Vec::new(),
-            purged: Vec::new(),
-            interrupted: false,
-            resolved: false,
-        }
-    }
-
-    /// Prepares for a statement and returns the SQL for DuckDB to run. From now on, objects under the tables that it
-    /// writes are attributed to this transaction.
-    ///
-    /// Deletes are rejected if a table has several partition specs. DuckDB 1.5.5 writes them as if all files had the
-    /// current spec, so other programs ignore them, and DuckDB itself cannot read some of them. Writing a second table
-    /// is rejected if the catalog has no multi-table commits.
-    pub fn prepare<'a>(&mut self, sql: &'a str) -> Result<Cow<'a, str>, Failure> {
-        if let Some((table, plain)) = purging_drop(sql) {
-            self.purged.push(table);
-            return Ok(Cow::Owned(plain));
-        }
-        for Target { table, effect } in written_tables(sql) {
-            if effect != Effect::Defines && !self.changed.contains(&table) {
-                self.check_multi_table_commit(&table)?;
-                self.changed.push(table.clone());
-            }
-            if !self.tables.contains(&table) {
-                self.claim(&table);
-                self.tables.push(table.clone());
-            }
-            if effect == Effect::ChangesRows && self.multiple_partition_specs.contains(&table) {
-                return Err(error::multiple_partition_specs(&table));
-            }
-        }
-        Ok(Cow::Borrowed(sql))
-    }
-
-    /// Data files that were written since the last call.
-    pub fn new_files(&mut self) -> Vec<String> {
-        let is_data = |path: &String| path.ends_with(".parquet") && !path.ends_with("-deletes.parquet");
-        let new: Vec<String> = self
-            .journal
-            .entries()
-            .objects
-            .into_iter()
-            .filter(|path| is_data(path) && !self.reported.contains(path))
-            .collect();
-        self.reported.extend(new.iter().cloned());
-        new
-    }
-
-    /// Refuses to change another table if a part of the transaction could be committed without the rest.
-    fn check_multi_table_commit(&self, table: &TableRef) -> Result<(), Failure> {
-        let (Some(first), Some(registration)) = (self.changed.first(), self.instance.registration()) else {
-            return Ok(());
-        };
-        match client::commits_together(registration) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(error::no_multi_table_commit(first, table)),
-            Err(error) => Err(error::from_catalog(&error)),
-        }
-    }
-
-    /// A table that cannot be loaded is not claimed: the statement will fail or create it.
-    fn claim(&mut self, table: &TableRef) {
-        let Some(registration) = self.instance.registration() else { return };
-        match client::load_table(registration, &[&table.namespace], &table.name) {
-            Ok(metadata) => {
-                self.journal.table(Base {
-                    namespace: table.namespace.clone(),
-                    name: table.name.clone(),
-                    uuid: metadata.table_uuid,
-                    location: metadata.location.clone(),
-                    snapshot: metadata.current_snapshot_id,
-                });
-                self.instance.attribution.claim(&metadata.location, &self.journal);
-                if metadata.partition_specs.len() > 1 {
-                    self.multiple_partition_specs.push(table.clone());
-                }
-            }
-            Err(error) => tracing::debug!(%table, %error, "a table to be written is not in the catalog"),
-        }
-    }
-
-    /// Runs `commit` and determines the real outcome, regardless of what DuckDB reports.
-    pub fn commit(mut self, commit: impl FnOnce() -> Result<u64, duckdb::Error>) -> Result<(), CommitError> {
-        let instance = self.instance.clone();
-        let Some(registration) = instance.registration() else {
-            self.resolved = true;
-            return commit().map(drop).map_err(CommitError::DuckDb);
-        };
-        let (journal, written) = (self.journal.clone(), self.tables.clone());
-        let watch = registration.watch_sends(move |tables| {
-            if is_ours(tables, &written, &journal) {
-                journal.committing();
-            }
-        });
-        let purged = self.purged.iter().map(|table| (table.namespace.clone(), table.name.clone()));
-        let purging = registration.purge(purged.collect());
-        let result = commit();
-        drop(purging);
-        let settled = watch.settle(SETTLE_LIMIT);
-        let entries = self.journal.entries();
-        if !settled {
-            // The outcome is unknown, regardless of the response that DuckDB received.
-            return self.settle_unknown(&entries, "the catalog has not answered yet".to_owned());
-        }
-        let events: Vec<CommitEvent> = (watch.events().into_iter())
-            .filter(|event| is_ours(event.tables.as_deref(), &self.tables, &self.journal))
-            .collect();
-        if let Some(cause) = events.iter().find_map(unknown) {
-            return self.settle_unknown(&entries, cause);
-        }
-        let Err(error) = result else {
-            self.forget();
-            return Ok(());
-        };
-        let applied: Vec<&CommitEvent> = events.iter().filter(|e| e.outcome == CommitOutcome::Committed).collect();
-        if !applied.is_empty() {
-            if applied.len() == events.len() {
-                tracing::warn!(%error, "DuckDB reports a failure of a commit that the catalog applied");
-                self.forget();
-                return Ok(());
-            }
-            self.undo_except(&locations(&entries, &applied));
-            return Err(CommitError::Partial { error });
-        }
-        self.undo();
-        // DuckDB retries after some statuses, so the last one counts.
-        let refused = events.iter().rev().find_map(|event| match event.outcome {
-            CommitOutcome::Refused { status } => Some(status),
-            _ => None,
-        });
-        Err(match refused {
-            Some(status) => CommitError::Refused { status, error },
-            None => CommitError::DuckDb(error),
+            has_raw_rows: AtomicBool::default(),
+            state: Mutex::default(),
         })
     }
 
-    /// Polls the catalog for the outcome of a commit whose response was lost.
-    fn settle_unknown(mut self, entries: &Entries, cause: String) -> Result<(), CommitError> {
-        let Some(registration) = self.instance.registration() else { return Err(CommitError::Unknown { cause }) };
-        let began = Instant::now();
-        loop {
-            let verdict = verdict::ask(registration, entries);
-            if verdict == Verdict::Committed {
-                self.forget();
-                return Ok(());
-            }
-            if began.elapsed() < ASK_LIMIT {
-                std::thread::sleep(ASK_PAUSE);
-                continue;
-            }
-            // Keep the journal. Recovery removes the objects once the commit can no longer be in flight.
-            self.leave_to_recovery();
-            return Err(match verdict {
-                Verdict::NotCommitted => CommitError::Lost { cause },
-                Verdict::Untraceable(why) | Verdict::Unreachable(why) => CommitError::Unknown { cause: why },
-                Verdict::Committed => CommitError::Unknown { cause },
-            });
+    /// Returns I/O for a table that journals each file before writing it, and holds manifests in memory.
+    pub fn io(self: &Arc<Self>, table: &TableRef, metadata: &TableMetadata, input: Option<u64>) -> Arc<dyn ObjectIo> {
+        self.mention_table(table, metadata);
+        Arc::new(StagedIo { staging: self.clone(), table: self.instance.objects.table(metadata), input })
+    }
+
+    /// Journals a table that may get files, unless it is known. Recovery loads it to obtain vended credentials.
+    pub fn mention_table(&self, table: &TableRef, metadata: &TableMetadata) {
+        if !self.lock().tables.iter().any(|base| base.location == metadata.location()) {
+            self.record_table(table, metadata);
         }
     }
 
-    /// Removes everything that was staged. DuckDB's transaction must have ended before.
-    pub fn undo(&mut self) {
-        self.undo_except(&[]);
+    /// Journals the state on which a commit builds. Recovery looks for the commit in the history after that state.
+    pub fn record_table(&self, table: &TableRef, metadata: &TableMetadata) {
+        let base = Base {
+            namespace: table.namespace.clone(),
+            name: table.name.clone(),
+            uuid: metadata.uuid().to_string(),
+            location: metadata.location().to_owned(),
+            snapshot: metadata.current_snapshot_id(),
+        };
+        self.lock().tables.push(base.clone());
+        self.journal.append(Line::Table(base));
     }
 
-    /// Removes the staged objects, except those under the given table locations.
-    fn undo_except(&mut self, kept: &[String]) {
-        if std::mem::replace(&mut self.resolved, true) {
+    /// Journals a file that is about to be written.
+    pub(super) fn begin_file(&self, url: &str, input: Option<u64>) -> Result<()> {
+        let catalog = self.instance.registration().and_then(|lake| lake.embedded());
+        if catalog.is_some_and(|catalog| !catalog.files.contains(url)) {
+            return Err(LakeError::Outside { url: url.to_owned(), warehouse: self.instance.lake.warehouse.clone() });
+        }
+        let mut state = self.lock();
+        if state.phase != Phase::Open {
+            return Err(LakeError::Refused(format!("cannot write {url} because its transaction has ended")));
+        }
+        self.journal.append(Line::Object(url.to_owned()));
+        state.files.insert(url.to_owned(), StagedFile { input, progress: Progress::Writing });
+        Ok(())
+    }
+
+    pub(super) fn advance(&self, url: &str, progress: Progress) {
+        if let Some(file) = self.lock().files.get_mut(url) {
+            progress.line(url).into_iter().for_each(|line| self.journal.append(line));
+            file.progress = progress;
+        }
+    }
+
+    /// Takes responsibility for a new file that was written by other means.
+    pub fn adopt(&self, url: &str) {
+        let file = StagedFile { input: None, progress: Progress::Complete };
+        if self.lock().files.insert(url.to_owned(), file).is_none() {
+            self.journal.append(Line::Object(url.to_owned()));
+        }
+    }
+
+    /// Renames a local file.
+    pub fn rename(&self, from: &str, to: &str) -> Result<()> {
+        self.adopt(to);
+        std::fs::rename(from, to).map_err(|cause| io::unwritable(to, cause))?;
+        self.lock().files.remove(from);
+        Ok(())
+    }
+
+    /// Keeps a manifest in memory. Returns false if there is no room.
+    pub(super) fn hold(&self, url: &str, bytes: &Bytes) -> bool {
+        let mut state = self.lock();
+        let has_room = state.held.values().sum::<usize>() + bytes.len() <= HELD_BYTES_MAX;
+        if has_room {
+            state.held.insert(url.to_owned(), bytes.len());
+            self.instance.objects.hold(url, bytes.clone());
+        }
+        has_room
+    }
+
+    /// Writes those of a table's files that exist only in memory to the store.
+    pub async fn store_held(self: &Arc<Self>, metadata: &TableMetadata, urls: &[String]) -> Result<()> {
+        let objects = &self.instance.objects;
+        let io = StagedIo { staging: self.clone(), table: objects.table(metadata), input: None };
+        let held = futures::stream::iter(urls.iter().filter_map(|url| Some(Ok((url, objects.held(url)?)))));
+        held.try_for_each_concurrent(CONCURRENT_UPLOADS, |(url, bytes)| io.store(url, bytes)).await
+    }
+
+    /// Removes each file unless `keep` accepts its URL and input. Failures are retried in the background.
+    pub fn retain(&self, keep: impl Fn(&str, Option<u64>) -> bool) {
+        let mut state = self.lock();
+        state.held.extract_if(|url, _| !keep(url, None)).for_each(|(url, _)| drop(self.instance.objects.release(&url)));
+        let garbage: BTreeMap<_, _>;
+        (state.files, garbage) =
+            std::mem::take(&mut state.files).into_iter().partition(|(url, file)| keep(url, file.input));
+        if garbage.is_empty() {
             return;
         }
-        self.instance.attribution.close(&self.journal);
-        let mut entries = self.journal.entries();
-        entries.objects.retain(|object| !kept.iter().any(|location| is_below(object, location)));
-        if !self.interrupted {
-            // Statements that ran to their end have finished their uploads.
-            entries.opened.clear();
+        let mut lines: Vec<Line> = state.tables.iter().cloned().map(Line::Table).collect();
+        drop(state);
+        for (url, file) in &garbage {
+            lines.push(Line::Object(url.clone()));
+            lines.extend(file.progress.line(url));
         }
-        match remove_staged(&self.instance, &entries, REMOVE_LIMIT) {
-            // DuckDB's upload threads do not stop with the statement.
-            Ok(()) if self.interrupted && self.journal.is_kept() => {
-                self.instance.journals.leave(self.journal.path.clone(), RECHECK_DELAY);
-            }
-            Ok(()) => {
-                self.instance.attribution.release(&self.journal.path);
-                self.journal.forget();
-            }
+        let delay = match remove_staged(&self.instance, &Entries::of(lines.clone()), REMOVE_LIMIT) {
+            Ok(()) if garbage.values().all(|file| matches!(file.progress, Progress::Complete)) => return,
+            Ok(()) => SECOND_REMOVAL,
             Err(error) => {
-                let chain = anyhow::Error::from(error);
-                if self.journal.is_kept() {
-                    tracing::warn!("{chain:#}; will retry");
-                    self.instance.journals.leave(self.journal.path.clone(), RETRY);
-                } else {
-                    tracing::warn!("{chain:#}; they are left to the compactor");
-                    self.instance.attribution.release(&self.journal.path);
-                }
+                tracing::warn!("{:#}; it will be tried again", anyhow::Error::from(error));
+                RETRY
             }
-        }
+        };
+        // These files need a journal of their own, because the transaction may still commit.
+        let journal = self.instance.journals.begin(&self.instance.lake);
+        lines.into_iter().for_each(|line| journal.append(line));
+        self.leave(&journal, delay);
     }
 
-    fn forget(&mut self) {
-        self.resolved = true;
-        self.instance.attribution.release(&self.journal.path);
+    /// Must be called each time before the commit is sent. No file is removed until the outcome is known.
+    pub fn committing(&self) {
+        self.lock().phase = Phase::Committing;
+        self.journal.append(Line::Committing);
+    }
+
+    /// Records that the commit was not applied and never will be.
+    pub fn rejected(&self) {
+        self.lock().phase = Phase::Open;
+    }
+
+    /// Records that the files now belong to their tables.
+    pub fn committed(&self) {
+        let mut state = self.lock();
+        (state.phase, state.files) = (Phase::Ended, BTreeMap::new());
         self.journal.forget();
     }
 
-    fn leave_to_recovery(&mut self) {
-        self.resolved = true;
-        self.instance.attribution.release(&self.journal.path);
-        self.instance.journals.leave(self.journal.path.clone(), RETRY);
+    /// Removes all uncommitted files. If a commit is in doubt, recovery decides about them.
+    pub fn roll_back(&self) {
+        let phase = std::mem::replace(&mut self.lock().phase, Phase::Ended);
+        if phase == Phase::Committing {
+            self.lock().files.clear();
+            self.leave(&self.journal, RETRY);
+        }
+        self.retain(|_, _| false);
+        if phase == Phase::Open {
+            self.journal.forget();
+        }
     }
-}
 
-/// Returns true if a commit to these tables may belong to this transaction, which includes one that could not be
-/// parsed.
-fn is_ours(tables: Option<&[CommittedTable]>, written: &[TableRef], journal: &Journal) -> bool {
-    let Some(tables) = tables else { return true };
-    let is_written = |table: &CommittedTable| {
-        written.iter().any(|written| table.namespace.join(".") == written.namespace && table.name == written.name)
-    };
-    tables.iter().any(|table| is_written(table) || journal.has_snapshot(&table.new_snapshots))
-}
-
-/// Locations of the tables of some commits.
-fn locations(entries: &Entries, commits: &[&CommitEvent]) -> Vec<String> {
-    let tables = || commits.iter().filter_map(|event| event.tables.as_ref()).flatten();
-    let is_in = |base: &&Base| tables().any(|t| t.namespace.join(".") == base.namespace && t.name == base.name);
-    entries.tables.iter().filter(is_in).map(|base| base.location.clone()).collect()
-}
-
-fn unknown(event: &CommitEvent) -> Option<String> {
-    match &event.outcome {
-        CommitOutcome::Unknown { cause } => Some(cause.clone()),
-        _ => None,
+    fn leave(&self, journal: &Journal, delay: Duration) {
+        if journal.is_kept() {
+            self.instance.journals.leave(journal.path.clone(), delay);
+        }
     }
-}
 
-impl Drop for WriteStaging {
-    /// A transaction that is dropped was lost with its connection.
-    fn drop(&mut self) {
-        self.interrupted = true;
-        self.undo();
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,8 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::attribution::is_below;
-use super::journal::{Base, Entries};
+use super::journal::{Base, Entries, is_below};
 use crate::gateway::Registration;
 use crate::gateway::client::{self, ClientError, TableMetadata};
 

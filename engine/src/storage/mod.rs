@@ -24,7 +24,7 @@ use crate::duckdb::file_system::Caller;
 use crate::error;
 pub use file_system::{LakeFileSystem, WriteObserver};
 pub use footer::{Chunk, Footer, RowGroup};
-pub use local::is_local;
+pub use local::{is_local, path as local_path};
 pub use object::{Object, REQUEST_BLOCKS, blocks_of};
 pub use table_io::{Counters, TableIo};
 

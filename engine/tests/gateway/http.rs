@@ -4,6 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use coldfront_engine::gateway::Registration;
+use coldfront_lake::LakeError;
+use coldfront_lake::catalog::{TableCommit, TableId};
 
 /// A request or an answer as it was on the wire.
 #[derive(Debug, Clone)]
@@ -127,4 +129,19 @@ impl Client {
     pub fn post(&self, path: &str, body: &str) -> Message {
         self.send("POST", path, body)
     }
+}
+
+/// Sends a commit to the table `n.t` the way a transaction does.
+pub fn commit(lake: &Registration, change: &str) -> Result<(), LakeError> {
+    let change: serde_json::Value = serde_json::from_str(change).unwrap();
+    let list = |key: &str| change[key].as_array().cloned().unwrap_or_default();
+    let commit =
+        TableCommit { table: TableId::new("n", "t"), requirements: list("requirements"), updates: list("updates") };
+    lake.block_on(lake.catalog().commit(&[commit], &|| ()))
+}
+
+/// Sends one POST request with the engine's own client.
+pub fn post(lake: &Registration, path: &str, body: &str) -> Result<(), LakeError> {
+    let call = lake.catalog().client().call(axum::http::Method::POST, path.into(), body.to_owned().into(), "a test");
+    lake.block_on(call).map(drop)
 }

@@ -2,7 +2,6 @@
 
 mod bound;
 mod commits;
-mod duckdb;
 mod faults;
 mod http;
 mod oauth;

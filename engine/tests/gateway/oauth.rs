@@ -81,13 +81,11 @@ fn a_refused_token_is_renewed_once_and_the_request_repeated() {
     let catalog = catalog(3600, |number| number == 2);
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
-    let watch = lake.watch_commits();
     let commit = "/v1/p/transactions/commit";
-    assert_eq!(Client::of(&lake).post(commit, r#"{"table-changes":[]}"#).status(), 200);
+    crate::http::post(&lake, commit, r#"{"table-changes":[]}"#).unwrap();
     let (token, send) = ("POST /v1/oauth/tokens".to_owned(), format!("POST {commit}"));
     assert_eq!(catalog.lines(), [token.clone(), send.clone(), token, send]);
     assert_eq!(catalog.requests()[3].text(), r#"{"table-changes":[]}"#);
-    assert_eq!(watch.events().len(), 1);
 }
 
 #[test]

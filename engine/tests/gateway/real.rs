@@ -1,20 +1,18 @@
 //! The gateway in front of a real catalog.
 
-use coldfront_engine::gateway::observe::CommitOutcome;
 use coldfront_engine::gateway::{Gateway, Registration, client};
 use serde_json::json;
 
-use crate::http::Client;
+use crate::http;
 use crate::seaweed::{SECRET, SeaweedFs, WAREHOUSE};
 
 fn create_table(lake: &Registration) {
-    let client = Client::of(lake);
-    let answer = client.post("/v1/lake/namespaces", &json!({"namespace": ["n"], "properties": {}}).to_string());
-    assert_eq!(answer.status(), 200, "{}", answer.text());
+    for _ in 0..2 {
+        client::create_namespace(lake, "n").unwrap();
+    }
     let table = json!({"name": "t", "schema": {"type": "struct", "schema-id": 0, "fields":
         [{"id": 1, "name": "a", "required": false, "type": "long"}]}});
-    let answer = client.post("/v1/lake/namespaces/n/tables", &table.to_string());
-    assert_eq!(answer.status(), 200, "{}", answer.text());
+    http::post(lake, "/v1/lake/namespaces/n/tables", &table.to_string()).unwrap();
 }
 
 fn commit(uuid: &str, value: &str) -> String {
@@ -31,19 +29,13 @@ fn a_table_lives_and_dies_behind_the_gateway() {
     let lake = gateway.register(&catalog.lake(SECRET, WAREHOUSE)).unwrap();
     client::check_warehouse(&lake).unwrap();
     create_table(&lake);
-    let watch = lake.watch_commits();
     let table = client::load_table(&lake, &["n"], "t").unwrap();
     assert_eq!((table.current_snapshot_id, table.snapshots.len()), (None, 0));
 
-    let path = "/v1/lake/namespaces/n/tables/t";
-    let answer = Client::of(&lake).post(path, &commit(&table.table_uuid, "red"));
-    assert_eq!(answer.status(), 200, "{}", answer.text());
+    http::commit(&lake, &commit(&table.table_uuid, "red")).unwrap();
     assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().properties["colour"], "red");
 
-    let stale = Client::of(&lake).post(path, &commit("00000000-0000-0000-0000-000000000000", "blue"));
-    assert!((400..500).contains(&stale.status()), "{}", stale.text());
-    let outcomes: Vec<_> = watch.events().into_iter().map(|event| event.outcome).collect();
-    assert_eq!(outcomes, [CommitOutcome::Committed, CommitOutcome::Refused { status: stale.status() }]);
+    assert!(http::commit(&lake, &commit("00000000-0000-0000-0000-000000000000", "blue")).unwrap_err().is_refusal());
 
     client::drop_table(&lake, &["n"], "t", true).unwrap();
     let error = client::load_table(&lake, &["n"], "t").unwrap_err();

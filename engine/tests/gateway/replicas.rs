@@ -5,14 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::{Gateway, client};
 
-use crate::http::{Client, Message};
+use crate::http::{Client, Message, commit};
 use crate::scripted::{Reply, Scripted};
 
-const COMMIT: &str = "/v1/transactions/commit";
 const TABLE: &str = "/v1/namespaces/n/tables/t";
-const APPEND: &str = r#"{"table-changes":[{"identifier":{"namespace":["n"],"name":"t"},
+const APPEND: &str = r#"{
     "requirements":[{"type":"assert-ref-snapshot-id","ref":"main","snapshot-id":5}],
-    "updates":[{"action":"add-snapshot","snapshot":{"snapshot-id":77,"sequence-number":3}}]}]}"#;
+    "updates":[{"action":"add-snapshot","snapshot":{"snapshot-id":77,"sequence-number":3}}]}"#;
 const BEFORE: &str = r#"{"metadata":{"table-uuid":"u","location":"l","current-snapshot-id":5,
     "last-sequence-number":2,"snapshots":[{"snapshot-id":5}]}}"#;
 const AFTER: &str = r#"{"metadata":{"table-uuid":"u","location":"l","current-snapshot-id":77,
@@ -35,7 +34,7 @@ fn a_table_is_asked_for_again_until_it_shows_the_last_commit() {
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
     assert!(Client::of(&lake).get(TABLE).text().contains(r#""current-snapshot-id":5"#), "nothing is known yet");
-    assert_eq!(Client::of(&lake).post(COMMIT, APPEND).status(), 204);
+    commit(&lake, APPEND).unwrap();
     assert!(Client::of(&lake).get(TABLE).text().contains(r#""current-snapshot-id":77"#));
     assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
 }
@@ -45,7 +44,7 @@ fn the_engine_itself_waits_for_the_last_commit_too() {
     let catalog = catalog(Reply::Json(200, BEFORE), 3);
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
-    assert_eq!(Client::of(&lake).post(COMMIT, APPEND).status(), 204);
+    commit(&lake, APPEND).unwrap();
     assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
 }
 
@@ -56,7 +55,7 @@ fn a_table_that_was_just_created_is_waited_for() {
     let catalog = catalog(Reply::Json(404, r#"{"error":{"message":"gone","type":"X","code":404}}"#), 3);
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
-    assert_eq!(Client::of(&lake).post(TABLE, CREATE).status(), 204);
+    commit(&lake, CREATE).unwrap();
     assert_eq!(Client::of(&lake).get(TABLE).status(), 200);
 }
 
@@ -65,7 +64,7 @@ fn a_dropped_table_is_not_waited_for() {
     let catalog = catalog(Reply::Json(200, BEFORE), usize::MAX);
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
-    assert_eq!(Client::of(&lake).post(COMMIT, APPEND).status(), 204);
-    assert_eq!(Client::of(&lake).send("DELETE", TABLE, "").status(), 200);
+    commit(&lake, APPEND).unwrap();
+    client::drop_table(&lake, &["n"], "t", false).unwrap();
     assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(5), "another of that name");
 }

@@ -2,9 +2,8 @@
 
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::Gateway;
-use coldfront_engine::gateway::observe::CommitOutcome;
 
-use crate::http::Client;
+use crate::http::{Client, post};
 use crate::scripted::{Reply, Scripted};
 
 const COMMIT: &str = "/v1/transactions/commit";
@@ -20,10 +19,8 @@ fn a_throttled_request_is_sent_again_whatever_it_is() {
     });
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
-    let watch = lake.watch_commits();
     assert_eq!(Client::of(&lake).get("/v1/namespaces").status(), 200);
-    assert_eq!(Client::of(&lake).post(COMMIT, CHANGE).status(), 200);
-    assert_eq!((watch.events().len(), &watch.events()[0].outcome), (1, &CommitOutcome::Committed));
+    post(&lake, COMMIT, CHANGE).unwrap();
     assert_eq!(catalog.requests().len(), 6);
 }
 
@@ -44,7 +41,7 @@ fn the_catalog_says_when_to_come_back() {
     assert_eq!(Client::of(&lake).get("/v1/namespaces").status(), 200);
     assert!(began.elapsed().as_secs() >= 1, "it was asked too early");
     // An hour is too long for whoever waits; DuckDB would repeat a 429 at once.
-    let answer = Client::of(&lake).post(COMMIT, CHANGE);
+    let answer = Client::of(&lake).get("/v1/namespaces");
     assert_eq!((answer.status(), answer.header("x-coldfront-upstream-status")), (502, Some("429")));
     assert_eq!(catalog.requests().len(), 3);
 }

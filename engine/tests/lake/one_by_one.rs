@@ -30,7 +30,7 @@ fn pass_on(request: &Message) -> Message {
 }
 
 #[test]
-fn a_second_table_is_refused_before_anything_of_it_is_written() {
+fn a_second_table_is_refused_and_the_first_can_still_commit() {
     let catalog = Scripted::start(|_, request| {
         let answer = pass_on(request);
         let mut body = answer.text();

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::time::{Duration, Instant, SystemTime};
 
-use coldfront_core::frame::{Exec, Kind, Scope};
+use coldfront_core::frame::{Exec, Kind, Scope, Undo};
 use rustix::process::Signal;
 
 use crate::support::{Client, Engine, input_batch};
-use crate::world::{client_at, client_with, lake, objects};
+use crate::world::{client_at, client_with, lake, objects, stage};
 
 const PARTITIONED: &str = "PARTITIONED BY (bucket(4, n))";
 
@@ -36,7 +36,7 @@ fn insert(client: &mut Client, name: &str, rows: u64) {
 fn insert_for_ever(client: &mut Client, name: &str, before: usize) -> u32 {
     let text = "md5(i::VARCHAR) || md5((i + 1)::VARCHAR)";
     let sql = format!("INSERT INTO \"ice\".\"t\".\"{name}\" SELECT i, {text} FROM range(1000000000) r(i)");
-    let seq = client.send(Kind::Exec, &Exec { scope: Scope::Write, sql, input: None });
+    let seq = client.send(Kind::Exec, &Exec { scope: Scope::Write, sql });
     let began = Instant::now();
     while objects(name).len() <= before {
         assert!(began.elapsed() < Duration::from_secs(60), "nothing is staged");
@@ -66,14 +66,17 @@ fn a_rollback_removes_what_every_kind_of_statement_wrote() {
 }
 
 #[test]
-fn a_failed_statement_removes_what_the_transaction_wrote_at_once() {
+fn undoing_a_failed_statement_removes_only_its_files() {
     let engine = Engine::start();
     let mut client = client_with(&engine, "failed", PARTITIONED);
     insert(&mut client, "failed", 1000);
+    let before = objects("failed");
     let sql = "INSERT INTO \"ice\".\"t\".\"failed\" SELECT i, CASE WHEN i = 1500000 THEN error('22012: no') ELSE 'x' END FROM range(2000000) r(i)";
     assert_eq!(client.exec(Scope::Write, sql).unwrap_err().sqlstate, "22012");
-    settles("failed", &BTreeSet::new());
-    client.rollback();
+    client.call(Kind::Undo, &Undo { writes: 1, streams_from: 1, inputs_from: 1 }).unwrap();
+    settles("failed", &before);
+    client.commit().unwrap();
+    assert_eq!(count(&mut client, Scope::Read(1), "failed"), 1000);
 }
 
 #[test]
@@ -103,7 +106,7 @@ fn a_client_that_dies_leaves_nothing() {
     settles("orphaned", &BTreeSet::new());
     // Also in the middle of its own rows, and between two statements.
     let mut client = client_at(&engine, lake());
-    client.start_exec("INSERT INTO \"ice\".\"t\".\"orphaned\" SELECT * FROM coldfront_input(1)", 1);
+    stage(&mut client, "orphaned");
     client.open_input(1).unwrap();
     client.send_batch(1, &input_batch(0, 1000)).unwrap();
     drop(client);

@@ -1,9 +1,10 @@
 //! Tests operations on Iceberg tables.
 
-use coldfront_core::frame::{Done, Kind, Scope, Stats, TableStats};
+use coldfront_core::frame::{Kind, Scope, Stats, TableStats};
+use coldfront_core::write::Written;
 
 use crate::support::Engine;
-use crate::world::{client_at, client_with, lake};
+use crate::world::{client_at, client_with, lake, stage};
 
 #[test]
 fn several_statements_on_several_tables_commit_together() {
@@ -11,9 +12,10 @@ fn several_statements_on_several_tables_commit_together() {
     let mut client = client_with(&engine, "left", "");
     client_with(&engine, "right", "PARTITIONED BY (bucket(3, n))");
     client.exec(Scope::Write, "INSERT INTO \"ice\".\"t\".\"left\" SELECT i, 'row ' || i FROM range(100) r(i)").unwrap();
-    let seq = client.start_exec("INSERT INTO \"ice\".\"t\".\"right\" SELECT * FROM coldfront_input(1)", 1);
+    let write = stage(&mut client, "right");
+    assert_eq!(client.number(Scope::Write, "SELECT count(*) FROM ice.t.left").unwrap(), 100);
     client.input(1, 4, 1000);
-    assert_eq!(client.answer(seq).unwrap().json::<Done>().unwrap().rows, 4000);
+    assert_eq!(client.call(Kind::Write, &write).unwrap().json::<Written>().unwrap().inserted, 4000);
     let update = "UPDATE \"ice\".\"t\".\"left\" SET s = 'changed' WHERE n < 10";
     assert_eq!(client.exec(Scope::Write, update).unwrap(), 10);
     let own = "SELECT count(*) FROM \"ice\".\"t\".\"left\" WHERE s = 'changed'";
@@ -98,4 +100,16 @@ fn a_transaction_may_create_and_fill_or_fill_and_drop_tables() {
     run(&[create, insert]);
     assert_eq!(client.number(Scope::Read(1), "SELECT count(*) FROM ice.t.there").unwrap(), 2);
     assert_eq!(client.number(Scope::Read(1), "SELECT count(*) FROM ice.t.made").unwrap(), 1);
+}
+
+#[test]
+fn a_transaction_sees_the_head_of_each_table_when_it_first_uses_it() {
+    let engine = Engine::start();
+    let (mut ours, mut other) = (client_with(&engine, "early", ""), client_with(&engine, "late", ""));
+    ours.exec(Scope::Write, "INSERT INTO ice.t.early VALUES (1, 'x')").unwrap();
+    other.exec(Scope::Write, "INSERT INTO ice.t.late VALUES (1, 'x'), (2, 'y')").unwrap();
+    other.commit().unwrap();
+    assert_eq!(ours.exec(Scope::Write, "DELETE FROM ice.t.late WHERE n = 1").unwrap(), 1);
+    ours.commit().unwrap();
+    assert_eq!(other.number(Scope::Read(1), "SELECT min(n) FROM ice.t.late").unwrap(), 2);
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex};
 
+use coldfront_core::frame::Kind;
 use coldfront_core::frame::{CatalogAuth, Lake, PROTOCOL_VERSION, Scope, Storage};
+use coldfront_core::ident::TableRef;
+use coldfront_core::write::{Action, Rows, Stage, Write};
 use coldfront_lake::Profile;
 use coldfront_lake::store::Stores;
 use futures::TryStreamExt;
@@ -109,4 +112,11 @@ pub fn objects(name: &str) -> BTreeSet<String> {
         );
         found
     })
+}
+
+/// Starts writing input 1 to files of a table, and returns the request that adds them.
+pub fn stage(client: &mut Client, name: &str) -> Write {
+    let (table, rows) = (TableRef::new("t", name), Rows { input: 1, columns: vec!["n".into(), "s".into()] });
+    client.call(Kind::Stage, &Stage { table: table.clone(), rows: rows.clone() }).unwrap();
+    Write { table, actions: vec![Action::Insert(rows)] }
 }

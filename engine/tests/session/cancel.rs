@@ -50,7 +50,7 @@ fn a_fetch_and_an_exec_can_be_cancelled() {
     assert_eq!(failure.sqlstate, "57014");
     assert!(took < Duration::from_secs(1));
 
-    let exec = coldfront_core::frame::Exec { scope: Scope::Write, sql: ENDLESS.into(), input: None };
+    let exec = coldfront_core::frame::Exec { scope: Scope::Write, sql: ENDLESS.into() };
     let seq = client.send(coldfront_core::frame::Kind::Exec, &exec);
     std::thread::sleep(Duration::from_millis(100));
     assert!(cancel_and_time(&mut client, seq) < Duration::from_secs(1));
@@ -83,22 +83,4 @@ fn a_request_that_waits_its_turn_can_be_cancelled() {
     assert_eq!(client.answer(first).unwrap_err().sqlstate, "57014");
     assert_eq!(client.answer(second).unwrap_err().sqlstate, "57014");
     assert_eq!(client.number(Scope::Read(3), "SELECT 5::BIGINT").unwrap(), 5);
-}
-
-#[test]
-fn an_exec_that_waits_for_its_input_can_be_cancelled() {
-    let engine = Engine::start();
-    let mut client = engine.client();
-    client.exec(Scope::Write, "CREATE TABLE t (n BIGINT, s VARCHAR)").unwrap();
-    client.commit().unwrap();
-    let seq = client.start_exec("INSERT INTO t SELECT * FROM coldfront_input(1)", 1);
-    client.open_input(1).unwrap();
-    client.send_batch(1, &crate::support::input_batch(0, 10)).unwrap();
-    std::thread::sleep(Duration::from_millis(100));
-    assert!(cancel_and_time(&mut client, seq) < Duration::from_secs(1));
-    // What the client had under way is discarded.
-    client.send_batch(1, &crate::support::input_batch(0, 10)).unwrap();
-    client.end_input(1).unwrap();
-    client.rollback();
-    assert_eq!(client.number(Scope::Read(1), "SELECT count(*) FROM t").unwrap(), 0);
 }

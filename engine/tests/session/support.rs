@@ -178,13 +178,8 @@ impl Client {
     }
 
     pub fn exec(&mut self, scope: Scope, sql: &str) -> Result<u64, Failure> {
-        let frame = self.call(Kind::Exec, &Exec { scope, sql: sql.into(), input: None })?;
+        let frame = self.call(Kind::Exec, &Exec { scope, sql: sql.into() })?;
         Ok(frame.json::<Done>().unwrap().rows)
-    }
-
-    /// Starts an `Exec` that reads `input` while it arrives.
-    pub fn start_exec(&mut self, sql: &str, input: u64) -> u32 {
-        self.send(Kind::Exec, &Exec { scope: Scope::Write, sql: sql.into(), input: Some(input) })
     }
 
     pub fn commit(&mut self) -> Result<(), Failure> {
@@ -207,6 +202,7 @@ impl Client {
             shortcut: None,
             is_raw: true,
             tracked: Vec::new(),
+            uncommitted: Vec::new(),
             delivery: Default::default(),
             release,
         };

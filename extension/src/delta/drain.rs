@@ -1,9 +1,14 @@
-//! Moves the rows of a delta to the files: one Iceberg commit for whatever has gathered, exactly once.
+//! Moves the rows of a delta to data files, exactly once and in one Iceberg snapshot.
 //!
-//! The commit names the rows it brought in a property of the table, so that the two are never apart. Where PostgreSQL did not
-//! learn of an earlier commit, these rows are taken out of the delta and not sent again.
+//! The same commit records the numbers of the rows in a table property. If PostgreSQL failed to commit after an earlier
+//! drain, the rows listed there are removed from the delta without being sent again.
 
-use coldfront_core::{frame::Scope, ident::TableRef, quote, ranges, sqlstate};
+use coldfront_core::{
+    frame::Scope,
+    ident::TableRef,
+    quote, ranges, sqlstate,
+    write::{Action, RowIds},
+};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
@@ -11,7 +16,7 @@ use super::{OWN_COLUMNS, base_snapshots, conflicts, divergence, overlay, read, s
 use crate::{
     catalog::lake,
     convert::target::targets,
-    engine::{query, row_batches::RowBatches, session, transaction::Write},
+    engine::{query, row_batches::RowBatches, session, transaction::Write, write},
     error::{Error, Result},
     gucs,
     pg::{
@@ -25,16 +30,24 @@ use crate::{
     },
 };
 
-/// Property of an Iceberg table: the transaction of the last drain, and numbers of the rows that it brought or that an earlier
-/// one did of which PostgreSQL had not learned by then, such as `734:1-5,9`. Each server of several has one of its own, with its
-/// number behind a dot.
+/// The table property that holds the transaction ID of the last drain and the numbers of its rows, such as `734:1-5,9`.
+/// The numbers include those of interrupted earlier drains. In a mesh, each server appends a dot and its node number.
 const PROPERTY: &str = "coldfront.drained";
+
+/// The rows that a drain has sent to the engine.
+struct Sent {
+    /// The number of rows that were removed from the delta.
+    moved: u64,
+    /// The number of rows in data files that they update or delete.
+    replaced: u64,
+    actions: Vec<Action>,
+}
 
 pub(super) fn property() -> String {
     gucs::node().map_or_else(|| PROPERTY.to_owned(), |node| format!("{PROPERTY}.{}", node.number()))
 }
 
-/// Takes the locks of a drain. If an earlier drain was interrupted, returns the numbers of the rows that it brought to the lake.
+/// Takes the locks of a drain. If an earlier drain was interrupted, returns the numbers of the rows that it committed.
 fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<Option<RoaringTreemap>> {
     txn::refuse_read_only(&cold.relation);
     // DDL drains with the table locked, so it can verify that the snapshot misses nothing.
@@ -58,7 +71,7 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     Ok(known)
 }
 
-/// Numbers of the changes at which a drain in this transaction would fail.
+/// Returns the numbers of the changes on which a drain in this transaction would fail.
 pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<RoaringTreemap> {
     let cold = catalog::cold_table(foreign_table);
     let mut known = prepare(&cold, foreign_table, delta)?.unwrap_or_default();
@@ -82,21 +95,23 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     let mut known = interrupted.unwrap_or_default();
     let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
-    let moved = unsafe { move_rows(cold.clone(), delta, &mut known) }?;
+    let Sent { moved, replaced, mut actions } = unsafe { move_rows(cold.clone(), delta, &mut known) }?;
     base_snapshots::clear(&cold.table);
     if moved > 0 || must_settle {
         let value = format!("{}:{}", xact::current_id(), ranges::encode(&known));
-        let set =
-            format!("ALTER TABLE {} SET ({} = {})", cold.table, quote::literal(&property()), quote::literal(&value));
-        session::exec(&set, &cold.table, Write::Drained)?;
+        actions.push(Action::SetProperties([(property(), value)].into()));
+        let written = write::apply(&cold.table, actions, Write::Drained, xact::writing_command())?;
+        if written.deleted != replaced {
+            return Err(conflict(&cold, replaced.abs_diff(written.deleted)));
+        }
     }
     begun.has_moved = moved > 0;
     session::with(|s| s.txn.add_drain(begun));
     Ok(moved)
 }
 
-/// Before COMMIT: drains relations whose rows the transaction has changed, and that other servers write too. Without that they
-/// would change the same rows.
+/// Drains, before COMMIT, the tables in which the transaction has changed rows and that other servers also write.
+/// Those servers could otherwise change the same rows.
 pub fn drain_shared() -> Result<()> {
     let written =
         session::try_with(
@@ -119,8 +134,8 @@ pub fn drain_shared() -> Result<()> {
     })
 }
 
-/// Deletes the rows of a delta and does in the lake what those say that are not `known`, whose numbers join the others.
-unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, known: &mut RoaringTreemap) -> Result<u64> {
+/// Empties a delta. Rows whose numbers are not in `known` are sent to the engine, and their numbers are added.
+unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, known: &mut RoaringTreemap) -> Result<Sent> {
     // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
     unsafe {
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
@@ -149,35 +164,25 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, known: &mut RoaringTree
         pg_sys::table_endscan(scan);
         pg_sys::UnregisterSnapshot(snapshot);
         pg_sys::table_close(delta, pg_sys::NoLock as i32);
-        sender.finish()?;
-        if let Some(input) = gone.finish()? {
-            delete(&cold, input, replaced)?;
-        }
-        Ok(moved)
+        let mut actions = Vec::from_iter(sender.end_input()?);
+        actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
+        Ok(Sent { moved, replaced, actions })
     }
 }
 
-/// Deletes the rows of the files that an input names.
-fn delete(cold: &ColdTable, input: u64, rows: u64) -> Result<()> {
-    let sql = format!(
-        "DELETE FROM {} AS t USING coldfront_input({input}) AS g WHERE t.filename = g.c0 AND t.file_row_number = g.c1",
-        cold.table
-    );
-    let deleted = session::exec(&sql, &cold.table, Write::Rows)?;
-    if deleted == rows {
-        return Ok(());
-    }
+/// Returns the error for changes whose rows are no longer in the data files.
+fn conflict(cold: &ColdTable, rows: u64) -> Error {
     if session::with(|s| s.txn.shared_tables().contains(&cold.table)) {
-        // Nothing of this transaction stays here, so that there is nothing to mend either.
-        return Err(joint::serialization_failure("Another server did so while this one was taken for dead."));
+        // The changes roll back with this transaction, so no conflict remains to be resolved.
+        return joint::serialization_failure("Another server changed the table while this one was presumed dead.");
     }
-    Err(conflicts::error(&cold.relation, rows.abs_diff(deleted)))
+    conflicts::error(&cold.relation, rows)
 }
 
-/// Numbers of the rows that open drains have brought to the lake, in the state that this transaction will build on.
+/// Returns the numbers of the rows that interrupted drains have committed to the state that this transaction builds on.
 fn in_lake(table: &TableRef, open: &[OpenDrain]) -> Result<RoaringTreemap> {
     let mut known = RoaringTreemap::new();
-    // Otherwise the last drain that the lake took is one that PostgreSQL knows of.
+    // If the last drain in the lake is not an interrupted one, PostgreSQL has committed it too.
     if let Some((by, numbers)) = last_of(table, query::rows_for_write, &known_as())?
         && open.iter().any(|drain| drain.by == by)
     {
@@ -188,12 +193,12 @@ fn in_lake(table: &TableRef, open: &[OpenDrain]) -> Result<RoaringTreemap> {
     Ok(known)
 }
 
-/// Properties that may be this server's: one that got its number since has left the property without.
+/// Returns the properties that this server may have written, after and before it got a node number.
 pub(super) fn known_as() -> [String; 2] {
     [property(), PROPERTY.to_owned()]
 }
 
-/// The transaction of the last drain that the lake has by one of these properties, and the numbers of its rows.
+/// Returns the transaction ID and the row numbers of the last drain that one of these properties records.
 pub(super) fn last_of(
     table: &TableRef,
     ask: fn(&str) -> Result<Vec<Vec<String>>>,
@@ -215,7 +220,7 @@ fn unreadable(table: &TableRef, text: &str) -> Error {
     Error::Refused {
         sqlstate: sqlstate::INTERNAL,
         message: format!("coldfront: the property {PROPERTY} of the Iceberg table {table} cannot be read"),
-        detail: Some(format!("It is \"{text}\", and tells which rows the table has already.")),
-        hint: Some("Somebody changed it. Put back the value that an older metadata file of the table has.".into()),
+        detail: Some(format!("Its value is \"{text}\", but should list the rows of the last drain.")),
+        hint: Some("Restore the value from an older metadata file of the table.".into()),
     }
 }

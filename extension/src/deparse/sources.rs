@@ -12,7 +12,6 @@ use super::{
     template::{Piece, Template},
 };
 use crate::{
-    engine::alone,
     pg::{catalog, node},
     tier::{LOOK_AT_HOT, Tiered},
 };
@@ -121,9 +120,6 @@ impl Statement {
             return not_shippable(format!("{}, which is not in Iceberg", catalog::qualified_name(relation)));
         }
         let cold = catalog::cold_table(relation);
-        if !alone::can_push_down(&cold.table) {
-            return not_shippable(format!("this transaction's changes to {}", cold.relation));
-        }
         let sql = Template(vec![Piece::Source { table: cold.table.to_string(), alias: alias.clone() }]);
         if !self.tables.contains(&cold.table) {
             self.tables.push(cold.table);

@@ -1,6 +1,5 @@
 //! The backend's connection to the engine process, and the state of its session and transaction there.
 
-pub mod alone;
 pub mod client;
 pub mod query;
 pub mod row_batches;
@@ -10,3 +9,4 @@ pub mod table_context;
 pub mod transaction;
 pub mod undo;
 pub mod version;
+pub mod write;

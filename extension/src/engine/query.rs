@@ -3,7 +3,10 @@
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
-use coldfront_core::frame::{Kind, Query, Scope};
+use coldfront_core::{
+    frame::{Kind, Query, Scope},
+    write::is_query,
+};
 
 use super::{client::Interrupts, session};
 use crate::{
@@ -24,12 +27,6 @@ pub fn rows_now(sql: &str) -> Result<Vec<Vec<String>>> {
 fn rows_as_text(sql: &str, scope: Scope) -> Result<Vec<Vec<String>>> {
     let rows = collect(sql, scope, usize::MAX, text_rows::rows)?.unwrap_or_default();
     Ok(rows.into_iter().map(|row| row.into_iter().map(text_rows::Value::text).collect()).collect())
-}
-
-/// Whether a statement is read-only, judging by its first keyword.
-fn is_query(sql: &str) -> bool {
-    let first = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-    ["SELECT", "FROM", "VALUES", "DESCRIBE", "SHOW", "SUMMARIZE"].iter().any(|word| word.eq_ignore_ascii_case(first))
 }
 
 /// Runs a statement and collects about `limit` rows, converted by `convert`. Returns `None` if a query's result has
@@ -79,6 +76,7 @@ pub fn read_batches(
             shortcut: None,
             is_raw: true,
             tracked: Vec::new(),
+            uncommitted: Vec::new(),
             delivery: Default::default(),
             release,
         };
@@ -90,7 +88,7 @@ pub fn read_batches(
         } else if !is_query(sql) {
             // Only the engine knows which tables the statement wrote to.
             s.txn.raw_writes += 1;
-            s.wrote(None);
+            s.txn.writes += 1;
         }
         decoder.decode(&mut Buffer::from_vec(frame.payload)).map_err(unreadable)?;
         Ok(stream)

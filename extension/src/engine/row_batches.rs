@@ -1,16 +1,14 @@
-//! Rows of PostgreSQL as an input of the engine's: they leave as Arrow batches, which a statement reads as
-//! `coldfront_input(n)`.
+//! Sends PostgreSQL rows to the engine as an input: a numbered stream of Arrow batches. Write requests name the number,
+//! and queries read it as `coldfront_input(n)`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, builder::StringBuilder};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use coldfront_core::{
     frame::{BATCH_TARGET_BYTES, Kind},
-    quote,
-    repeat::Messages,
-    sqlstate,
+    quote, sqlstate,
     types::ColumnType,
 };
 use pgrx::pg_sys::{self, Datum};
@@ -21,9 +19,9 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Rows after which a batch is closed however small they are.
+/// The maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 65_536;
-/// About how many bytes a row's identity takes.
+/// The approximate size of a row's file name and position.
 const IDENTITY_BYTES: usize = 100;
 
 pub struct RowBatches {
@@ -31,21 +29,18 @@ pub struct RowBatches {
     pub input: u64,
     targets: Vec<Target>,
     columns: Vec<Column>,
-    /// Identities of the rows of the present batch, where they travel.
+    /// The row IDs of the current batch, if the input has any.
     ids: Option<Vec<u64>>,
     rows: usize,
     bytes: usize,
     last_row_bytes: usize,
     writer: Option<StreamWriter<Vec<u8>>>,
     schema: SchemaRef,
-    /// What is sent, kept for a savepoint that is rolled back to; None for rows that are only read.
-    pub sent: Option<Messages>,
-    /// Data files that the identities are of.
-    pub files: BTreeSet<String>,
 }
 
 impl RowBatches {
-    /// An input with the columns `c0`, `c1`, … for these, and in front of them `f` and `n`, file and position, if wanted.
+    /// Creates an input with the columns `c0`, `c1`, … for the targets. With `with_ids`, they follow the columns `f` and
+    /// `n`, which hold the file and position of an existing row.
     pub fn new(targets: Vec<Target>, with_ids: bool) -> Self {
         let mut fields = Vec::new();
         if with_ids {
@@ -63,8 +58,6 @@ impl RowBatches {
             last_row_bytes: 0,
             writer: None,
             schema: Arc::new(Schema::new(fields)),
-            sent: None,
-            files: BTreeSet::new(),
         }
     }
 
@@ -72,12 +65,12 @@ impl RowBatches {
         &self.targets
     }
 
-    /// Engine SQL for the values of the input under the alias `s`, as the lake stores them.
+    /// Returns engine SQL that converts each column of the input, aliased `s`, to its storage type.
     pub fn values(&self) -> Vec<String> {
         self.targets.iter().enumerate().map(|(i, c)| c.ty.from_wire(&format!("s.c{i}"))).collect()
     }
 
-    /// Says which row of the lake the next one is about.
+    /// Sets the ID of the existing row that the next row refers to.
     pub fn identify(&mut self, id: u64) {
         if let Some(ids) = &mut self.ids {
             ids.push(id);
@@ -85,10 +78,10 @@ impl RowBatches {
         }
     }
 
-    /// Takes the values of the row in `slot`.
+    /// Appends the values of the row in `slot`.
     ///
     /// # Safety
-    /// The slot has the type of the relation that the targets are of.
+    /// The slot must have the row type of the relation that the targets belong to.
     pub unsafe fn convert(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
         // SAFETY: all attributes are deformed first; each column reads its own attribute of its own type.
         unsafe {
@@ -103,10 +96,10 @@ impl RowBatches {
         }
     }
 
-    /// Takes values by the numbers of their attributes.
+    /// Appends values, which are looked up by attribute number.
     ///
     /// # Safety
-    /// They have the types of the targets.
+    /// The values must have the types of the targets.
     unsafe fn convert_values(&mut self, value: impl Fn(i16) -> Option<Datum>) -> Result<()> {
         let values = self.targets.iter().map(|target| value(target.attribute));
         // SAFETY: each column was created for the type of its target, which the value has.
@@ -115,39 +108,39 @@ impl RowBatches {
         Ok(())
     }
 
-    /// Counts a row that is complete; whether the batch should go.
+    /// Completes the current row, and returns whether the batch is full.
     pub fn complete_row(&mut self) -> bool {
         self.rows += 1;
         self.bytes >= BATCH_TARGET_BYTES || self.rows >= BATCH_ROWS_MAX
     }
 
-    /// Adds a row to an input that waits for its statement, and sends it in batches.
+    /// Adds a row, opening the input and sending full batches as needed.
     ///
     /// # Safety
-    /// As for [`Self::convert`].
+    /// The slot must have the row type of the relation that the targets belong to.
     pub unsafe fn add(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
         if !self.is_open() {
             self.open()?;
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: the row has the types of the targets.
         unsafe { self.convert(slot) }?;
         if self.complete_row() { self.send() } else { Ok(()) }
     }
 
-    /// The same for a row that is no table's.
+    /// Works like [`Self::add`], for a row that is not in a slot.
     ///
     /// # Safety
-    /// As for [`Self::convert_values`].
+    /// The values must have the types of the targets.
     pub unsafe fn add_values(&mut self, value: impl Fn(i16) -> Option<Datum>) -> Result<()> {
         if !self.is_open() {
             self.open()?;
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: the row has the types of the targets.
         unsafe { self.convert_values(value) }?;
         if self.complete_row() { self.send() } else { Ok(()) }
     }
 
-    /// Ends such an input; returns a query that has its rows, under the names of the targets.
+    /// Ends the input, and returns a query that yields its rows under the names of the targets.
     pub fn into_query(mut self) -> Result<String> {
         let names = self.targets.iter().map(|target| (quote::ident(&target.name), target.ty));
         let columns: Vec<_> = names.zip(self.values()).collect();
@@ -162,7 +155,7 @@ impl RowBatches {
         Ok(format!("SELECT {} {from}", items.join(", ")))
     }
 
-    /// Ends such an input; returns its number, or none if it has no row.
+    /// Ends the input. Returns its number, or `None` if it has no rows.
     pub fn finish(&mut self) -> Result<Option<u64>> {
         if !self.is_open() {
             return Ok(None);
@@ -188,17 +181,13 @@ impl RowBatches {
         let schema = std::mem::take(writer.get_mut());
         self.writer = Some(writer);
         session::with(|s| {
-            // Whatever runs before the statement that reads the input must not begin the session anew.
+            // The session must not be reset before the input has been read.
             s.txn.used = true;
             s.connection()?.send_input(Kind::InputOpen, self.input, &[&schema])
-        })?;
-        if let Some(sent) = &mut self.sent {
-            *sent = Messages::new(schema);
-        }
-        Ok(())
+        })
     }
 
-    /// Sends the present batch.
+    /// Sends the current batch.
     pub fn send(&mut self) -> Result<()> {
         let batch = self.take()?;
         let rows = batch.num_rows();
@@ -215,14 +204,11 @@ impl RowBatches {
             writer.write(batch).map_err(|e| unwritable(&e))?;
             let message = std::mem::take(writer.get_mut());
             session::with(|s| s.connection()?.send_input(Kind::InputData, self.input, &[&message]))?;
-            if let Some(sent) = &mut self.sent {
-                sent.push(message);
-            }
         }
         Ok(())
     }
 
-    /// Says that this was all.
+    /// Tells the engine that the input is complete.
     pub fn end(&mut self) -> Result<()> {
         session::with(|s| s.connection()?.send_input(Kind::InputEnd, self.input, &[]))
     }
@@ -233,14 +219,17 @@ impl RowBatches {
         (self.rows, self.bytes) = (0, 0);
     }
 
-    /// Takes the present batch, which then begins anew.
+    /// Returns the current batch and starts a new one.
     fn take(&mut self) -> Result<RecordBatch> {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.columns.len() + 2);
         if let Some(ids) = &mut self.ids {
-            let (names, positions): (Vec<String>, Vec<i64>) =
-                ids.drain(..).map(|id| rowid::resolve(id, |name, position| (name.to_owned(), position))).unzip();
-            self.files.extend(names.iter().filter(|name| !self.files.contains(*name)).cloned().collect::<Vec<_>>());
-            arrays.push(Arc::new(StringArray::from(names)));
+            let mut names = StringBuilder::with_capacity(ids.len(), ids.len() * IDENTITY_BYTES);
+            let mut split = |name: &str, position| {
+                names.append_value(name);
+                position
+            };
+            let positions: Vec<i64> = ids.drain(..).map(|id| rowid::resolve(id, &mut split)).collect();
+            arrays.push(Arc::new(names.finish()));
             arrays.push(Arc::new(Int64Array::from(positions)));
         }
         arrays.extend(self.columns.iter_mut().map(Column::finish));
@@ -252,7 +241,7 @@ impl RowBatches {
 fn unwritable(error: &arrow_schema::ArrowError) -> Error {
     Error::Refused {
         sqlstate: sqlstate::INTERNAL,
-        message: format!("coldfront: rows could not be encoded: {error}"),
+        message: format!("coldfront: could not encode rows: {error}"),
         detail: None,
         hint: None,
     }

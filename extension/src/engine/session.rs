@@ -6,23 +6,22 @@
 use std::cell::RefCell;
 
 use coldfront_core::{
-    frame::{self, Done, Kind, Scope},
+    frame::{self, Kind, Scope},
     ident::TableRef,
-    repeat::Statement,
     sqlstate,
 };
 
 use super::{
     client::{Connection, Interrupts, decode},
     rowid,
-    transaction::{Dirty, Doom, Transaction, Write},
+    transaction::Transaction,
     version::{Served, Version},
 };
 use crate::{
     catalog::{embedded, lake, table_uuid},
     error::{Error, Result},
     gucs,
-    pg::{planner, xact},
+    pg::xact,
 };
 
 /// The session and its counters; numbers start at 1 and are not reused.
@@ -38,9 +37,6 @@ pub struct Session {
     pub served: Vec<Served>,
     pub txn: Transaction,
 }
-
-/// SQLSTATEs of failures that leave the engine's transaction usable.
-const BENIGN: [&str; 5] = ["42601", "42703", "42883", sqlstate::UNDEFINED_TABLE, sqlstate::DUPLICATE_TABLE];
 
 thread_local! {
     static SESSION: RefCell<Session> = RefCell::new(Session::default());
@@ -58,11 +54,9 @@ pub fn try_with<T>(f: impl FnOnce(&mut Session) -> T) -> Option<T> {
     SESSION.with(|session| session.try_borrow_mut().ok().map(|mut s| f(&mut s)))
 }
 
-/// Ensures that there is a connection with the current lake configuration, and that the engine has the transaction's
-/// writes. May run SQL to read the secrets.
+/// Ensures that a connection with the current lake configuration exists. It may run SQL to read the secrets.
 pub fn ensure_connected() -> Result<()> {
-    ensure_connected_within(gucs::engine_wait_ms())?;
-    with(Session::catch_up)
+    ensure_connected_within(gucs::engine_wait_ms())
 }
 
 /// Connects if necessary, waiting at most `wait_ms` for an engine that is starting.
@@ -84,10 +78,7 @@ pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
     }
     with(|s| {
         s.drop_connection();
-        match s.txn.doomed {
-            Some(doom) => Err(doom.error()),
-            None => Ok(()),
-        }
+        s.refuse_doomed()
     })?;
     let hello = frame::Hello {
         version: frame::PROTOCOL_VERSION,
@@ -102,21 +93,6 @@ pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
     });
     lake::mark_in_use();
     Ok(())
-}
-
-/// Runs a statement to its end in the write transaction and returns the rows it changed.
-pub fn exec(sql: &str, changes: &TableRef, write: Write) -> Result<u64> {
-    ensure_connected()?;
-    with(|s| {
-        s.refuse_doomed()?;
-        s.send_context(Scope::Write, sql)?;
-        let request = frame::Exec { scope: Scope::Write, sql: sql.to_owned(), input: None };
-        let answer = s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
-        // What else it reads may have changed by the time it is repeated, unless it is a definition.
-        s.wrote((write == Write::Unseen).then(|| Statement::new(sql, "").of(changes)));
-        s.mark_dirty(changes, write, xact::writing_command());
-        Ok(decode::<Done>(&answer)?.rows)
-    })
 }
 
 /// Whether a single-table query returns any row in the catalog's latest state. The engine caches empty results per
@@ -136,6 +112,7 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
             shortcut: Some(shortcut),
             is_raw: false,
             tracked: Vec::new(),
+            uncommitted: Vec::new(),
             delivery: frame::Delivery::Streamed,
             release: s.take_released(),
         };
@@ -149,24 +126,6 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
     })
 }
 
-/// Creates a namespace. The catalog sees it only after the engine's transaction commits. An empty namespace is
-/// harmless, so it is committed immediately unless the transaction has already written and must stay open.
-pub fn create_namespace(quoted: &str) -> Result<()> {
-    ensure_connected()?;
-    with(|s| {
-        s.refuse_doomed()?;
-        let sql = format!("CREATE SCHEMA IF NOT EXISTS ice.{quoted}");
-        let request = frame::Exec { scope: Scope::Write, sql, input: None };
-        s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
-        if s.txn.writes == 0 {
-            s.write_call(|c| c.call(Kind::Commit, Kind::Done, &(), Interrupts::Hold))?;
-        } else {
-            s.wrote(Some(Statement::new(&request.sql, "")));
-        }
-        Ok(())
-    })
-}
-
 impl Session {
     /// Returns the connection. [`ensure_connected`] must have been called.
     pub fn connection(&mut self) -> Result<&mut Connection> {
@@ -175,33 +134,7 @@ impl Session {
             .ok_or_else(|| Error::EngineLost { cause: "There is no session with the engine.".into() })
     }
 
-    /// Runs a request in the write scope, and records a failure that aborts the engine's transaction.
-    pub fn write_call<T>(&mut self, f: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
-        self.txn.used = true;
-        let outcome = f(self.connection()?);
-        match &outcome {
-            // Parser, binder and catalog errors do not abort the engine's transaction.
-            Err(error) if BENIGN.contains(&error.sqlstate()) => {}
-            Err(_) => self.write_failed(),
-            Ok(_) => {}
-        }
-        outcome
-    }
-
-    /// Records a failure in the write scope.
-    pub fn write_failed(&mut self) {
-        self.txn.streaming = None;
-        let healthy = self.connection.as_ref().is_some_and(Connection::is_healthy);
-        if self.txn.writes > 0 {
-            self.txn.doomed.get_or_insert(if healthy { Doom::Failed } else { Doom::Lost });
-        } else if healthy {
-            // Nothing has been written, so restarting the engine's transaction loses only its read state. The restart
-            // happens only if the error is caught.
-            self.txn.doomed.get_or_insert(Doom::Failed);
-        }
-    }
-
-    /// At REPEATABLE READ and SERIALIZABLE, makes the engine's next transaction read each table in the same state.
+    /// Names the snapshots that were read so far explicitly, in case the engine had to abandon its transaction.
     fn keep_versions(&mut self) {
         let kept =
             self.txn.versions.iter().map(|(table, version)| {
@@ -211,37 +144,18 @@ impl Session {
     }
 
     pub fn refuse_doomed(&self) -> Result<()> {
-        match self.txn.doomed {
-            Some(doom) => Err(doom.error()),
-            None => Ok(()),
+        let cause =
+            "The engine ended while this transaction held cold rows or a snapshot in it; nothing of it is kept.";
+        if self.txn.is_doomed { Err(Error::EngineLost { cause: cause.into() }) } else { Ok(()) }
+    }
+
+    /// Returns the request that rolls the engine back to the current state.
+    pub fn undo_request(&self) -> frame::Undo {
+        frame::Undo {
+            writes: self.txn.writes,
+            streams_from: self.next_stream.wrapping_add(1),
+            inputs_from: self.next_input + 1,
         }
-    }
-
-    pub fn mark_dirty(&mut self, table: &TableRef, write: Write, command: u32) {
-        let write = if write == Write::Rows && self.txn.unseen.contains(table) { Write::Unseen } else { write };
-        // As in PostgreSQL, a change of the definition also applies to older snapshots.
-        let visible_from = if write == Write::Unseen { 0 } else { command + 1 };
-        match self.txn.dirty.iter_mut().find(|dirty| dirty.table == *table) {
-            Some(dirty) => {
-                dirty.write = write.max(dirty.write);
-                dirty.visible_from.push(visible_from);
-            }
-            None => {
-                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from: vec![visible_from] });
-                planner::forget_plans();
-            }
-        }
-    }
-
-    /// Counts a statement that wrote; None where it cannot be repeated.
-    pub fn wrote(&mut self, statement: Option<Statement>) {
-        self.txn.writes += 1;
-        self.txn.log.push(statement);
-    }
-
-    /// The next stream and the next input.
-    pub fn next_numbers(&self) -> frame::Undo {
-        frame::Undo { streams_from: self.next_stream.wrapping_add(1), inputs_from: self.next_input + 1 }
     }
 
     pub fn new_snapshot(&mut self) -> u64 {
@@ -302,7 +216,7 @@ impl Session {
 
     fn ask_stats(&mut self, table: &TableRef, fresh: bool, has: Option<i64>) -> Result<frame::TableStats> {
         // The catalog learns of a new table at COMMIT. Until then its committed state is empty, which is no estimate of its size.
-        if fresh && self.txn.log.has_made(table) {
+        if fresh && self.txn.has_created(table) {
             return Ok(frame::TableStats::default());
         }
         if embedded::is_used() {
@@ -385,9 +299,6 @@ impl Session {
         if self.txn.used {
             self.end_engine_transaction();
         }
-        if !self.txn.dirty.is_empty() {
-            planner::forget_plans();
-        }
         if self.txn.prepared {
             self.settle(committed);
         }
@@ -412,12 +323,11 @@ impl Session {
         }
     }
 
-    /// Lets the engine begin its write transaction anew, without waiting and without failing. What older statements still read
-    /// in it stays.
-    pub fn undo_engine_transaction(&mut self, later: &frame::Undo) {
+    /// Rolls the engine back to a savepoint. It does not wait and cannot fail.
+    pub fn send_undo(&mut self, request: &frame::Undo) {
         self.keep_versions();
         if let Some(connection) = &mut self.connection
-            && !connection.post_json(Kind::Undo, later)
+            && !connection.post_json(Kind::Undo, request)
         {
             self.drop_connection();
         }
@@ -427,7 +337,7 @@ impl Session {
     fn drop_connection(&mut self) {
         let held = self.txn.writes > 0 || (self.txn.used && xact::uses_transaction_snapshot());
         if self.connection.take().is_some() && held {
-            self.txn.doomed.get_or_insert(Doom::Lost);
+            self.txn.doom();
         }
     }
 }

@@ -2,55 +2,56 @@
 
 use std::collections::HashSet;
 
-use coldfront_core::{ident::TableRef, repeat::Log, sqlstate};
+use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
 use super::version::Version;
-use crate::{error::Error, gucs};
+use crate::gucs;
 
 /// What the current transaction did in the engine.
 #[derive(Default)]
 pub struct Transaction {
-    /// Anything at all, so that the engine must hear of its end.
+    /// Whether the engine must be told when the transaction ends.
     pub(super) used: bool,
-    /// Statements that changed the lake.
+    /// The number of requests that have changed the lake. The engine keeps the same count.
     pub(super) writes: u32,
-    /// Those statements, to be repeated after a savepoint was rolled back to.
-    pub(super) log: Log,
-    /// The engine's transaction lacks them.
-    pub(super) is_behind: bool,
-    /// Those that an administrator wrote, to whatever tables.
+    /// The tables that the transaction has created in the lake.
+    pub(super) created: Vec<TableRef>,
+    /// The created tables that it has dropped again.
+    pub(super) dropped: Vec<TableRef>,
+    /// Whether a request has failed or was interrupted. The engine may have completed it, so it must be undone.
+    pub(super) has_failed_request: bool,
+    /// The number of writes by raw SQL, which may have changed any table.
     pub(super) raw_writes: u32,
-    /// Tables changed so far, and how; scans of them must see uncommitted rows.
+    /// The tables changed so far. Scans of them must see uncommitted rows.
     pub(super) dirty: Vec<Dirty>,
-    /// Tables whose changed rows stand beyond the cutoff.
+    /// The tables whose changed rows lie beyond the cutoff.
     pub(super) unseen: Vec<TableRef>,
-    /// Table of a relation on the write path `wal` that a statement changes in the lake nevertheless.
-    straight: Option<TableRef>,
+    /// A table on the write path `wal` that the running statement changes directly in the lake.
+    bypassed: Option<TableRef>,
     /// Tables whose write lock is held.
     locked: Vec<TableRef>,
-    /// Tables on the write path `wal` of which rows may have been changed or locked.
+    /// The tables on the write path `wal` in which rows may have been changed or locked.
     rows_locked: Vec<TableRef>,
-    /// Those of them that other servers write too.
+    /// The tables among `rows_locked` that other servers also write.
     shared_rows: Vec<TableRef>,
-    /// Rows of deltas, by table and place, that are there only because they were locked in the files.
+    /// The delta rows, by table and TID, that exist only because their originals in data files were locked.
     lock_copies: HashSet<(u32, u64)>,
-    /// Hashes of the rows of the files that are locked in the lock manager instead.
+    /// The hashes of rows in data files that are locked in the lock manager instead.
     file_locks: HashSet<u64>,
-    /// Snapshot of each table when it was read first, in a transaction with one snapshot.
+    /// The Iceberg snapshot in which each table was first read, at REPEATABLE READ or SERIALIZABLE.
     pub(super) heads: Vec<(TableRef, Option<i64>)>,
-    /// State in which each table is read, in a transaction with one snapshot.
+    /// The version in which each table is read, at REPEATABLE READ or SERIALIZABLE.
     pub(super) versions: Vec<(TableRef, Version)>,
-    /// Why the transaction can no longer commit.
-    pub(super) doomed: Option<Doom>,
-    /// Subtransaction in which a statement began that reads its input while it arrives; nothing else may use the
-    /// write scope meanwhile.
-    pub(super) streaming: Option<u32>,
+    /// Whether the engine was lost while it held writes or the snapshot of this transaction.
+    pub(super) is_doomed: bool,
+    /// The highest number of an input that the engine was asked to write to data files while it arrives.
+    pub(super) last_staged_input: u64,
     /// The engine has written a commit to the embedded lake and waits to hear whether PostgreSQL commits too.
     pub(super) prepared: bool,
-    /// What it wrote to deltas.
-    gathered: Vec<(pg_sys::Oid, Amount)>,
-    /// Deltas that it drains.
+    /// The amount written to each delta.
+    delta_writes: Vec<(pg_sys::Oid, Amount)>,
+    /// The drains that the transaction has performed.
     drains: Vec<Drain>,
     /// Snapshots whose executor has ended.
     pub(super) released: Vec<u64>,
@@ -63,9 +64,9 @@ impl Transaction {
             self.locked.is_empty() && self.rows_locked.is_empty() && self.dirty.is_empty() && self.unseen.is_empty();
         self.used
             || self.prepared
-            || !self.gathered.is_empty()
+            || !self.delta_writes.is_empty()
             || !self.drains.is_empty()
-            || self.doomed.is_some()
+            || self.is_doomed
             || !is_clean
             || !self.heads.is_empty()
             || !self.versions.is_empty()
@@ -73,9 +74,9 @@ impl Transaction {
 
     /// Counts what a statement wrote to a delta.
     pub fn add_delta_write(&mut self, delta: pg_sys::Oid, written: Amount) {
-        match self.gathered.iter_mut().find(|(known, _)| *known == delta) {
+        match self.delta_writes.iter_mut().find(|(known, _)| *known == delta) {
             Some((_, amount)) => amount.add(written),
-            None if written != Amount::default() => self.gathered.push((delta, written)),
+            None if written != Amount::default() => self.delta_writes.push((delta, written)),
             None => {}
         }
     }
@@ -107,9 +108,9 @@ impl Transaction {
         self.prepared = true;
     }
 
-    /// Prevents the transaction from committing. The first reason is kept.
-    pub fn doom(&mut self, reason: Doom) {
-        self.doomed.get_or_insert(reason);
+    /// Prevents the transaction from committing.
+    pub fn doom(&mut self) {
+        self.is_doomed = true;
     }
 
     /// The tables that the transaction has changed in the lake.
@@ -119,22 +120,12 @@ impl Transaction {
 
     /// Whether the transaction has created the table in the lake.
     pub fn has_created(&self, table: &TableRef) -> bool {
-        self.log.has_made(table)
+        self.created.contains(table) && !self.has_dropped(table)
     }
 
     /// Whether the transaction has dropped a table that it created.
     pub fn has_dropped(&self, table: &TableRef) -> bool {
-        self.log.has_dropped(table)
-    }
-
-    /// Whether a statement is streaming its input, which reserves the write scope.
-    pub fn is_streaming(&self) -> bool {
-        self.streaming.is_some()
-    }
-
-    /// Records the subtransaction in which a statement streams its input, or that none does.
-    pub fn set_streaming(&mut self, subxact: Option<u32>) {
-        self.streaming = subxact;
+        self.dropped.contains(table)
     }
 
     /// Declares that the rows written to the table lie beyond its cutoff, where no query reads them.
@@ -144,12 +135,12 @@ impl Transaction {
 
     /// Makes changes of a table go directly to the lake, until it is called with `None`.
     pub fn bypass_delta(&mut self, table: Option<TableRef>) {
-        self.straight = table;
+        self.bypassed = table;
     }
 
     /// Whether changes of the table go directly to the lake even on the write path `wal`.
     pub fn bypasses_delta(&self, table: &TableRef) -> bool {
-        self.unseen.contains(table) || self.straight.as_ref() == Some(table)
+        self.unseen.contains(table) || self.bypassed.as_ref() == Some(table)
     }
 
     /// The tables whose write lock is held, in the order of acquisition.
@@ -213,7 +204,7 @@ impl Transaction {
 
     /// How much the transaction has written to each delta.
     pub fn delta_writes(&self) -> &[(pg_sys::Oid, Amount)] {
-        &self.gathered
+        &self.delta_writes
     }
 
     /// The drains that the transaction has performed.
@@ -228,24 +219,24 @@ impl Transaction {
     /// Forgets the drains and the delta bypass of an aborted subtransaction. Its children have higher IDs.
     pub fn abort_subxact(&mut self, id: u32) {
         self.drains.retain(|drain| drain.subxact < id);
-        self.straight = None;
+        self.bypassed = None;
     }
 
     pub fn holds_lock(&self, table: &TableRef) -> bool {
         self.locked.contains(table)
     }
 
-    /// In a transaction with one snapshot: the Iceberg snapshot in which a table was read first, if it was.
+    /// Returns the Iceberg snapshot in which a table was first read, at REPEATABLE READ or SERIALIZABLE.
     pub fn head_of(&self, table: &TableRef) -> Option<Option<i64>> {
         self.heads.iter().find(|(known, _)| known == table).map(|(_, head)| *head)
     }
 
-    /// Statements of this transaction that may have changed a table.
+    /// Returns the number of the transaction's statements that may have changed a table.
     pub fn changes_of(&self, table: &TableRef) -> u32 {
         self.changes_before(table, u32::MAX)
     }
 
-    /// Those of them that a snapshot with this command ID sees.
+    /// Returns how many changes to a table are visible to a snapshot with this command ID.
     pub fn changes_before(&self, table: &TableRef, command: u32) -> u32 {
         let changes = self.dirty.iter().filter(|dirty| dirty.table == *table).flat_map(|dirty| &dirty.visible_from);
         self.raw_writes + changes.filter(|from| **from <= command).count() as u32
@@ -264,45 +255,12 @@ pub struct Dirty {
 /// What a transaction changed in a cold table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Write {
-    /// Nothing that a reader of an older state would miss: rows that nobody reads yet, or its columns.
+    /// The definition, or rows that no query reads yet. A reader of an older state misses nothing.
     Unseen,
-    /// Rows that are read.
+    /// Rows that queries read.
     Rows,
-    /// Rows that PostgreSQL has as well until it commits.
+    /// Rows that also remain in the delta until PostgreSQL commits.
     Drained,
-}
-
-/// Why a transaction with cold writes cannot commit any more.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Doom {
-    /// What came before a savepoint that was rolled back to cannot be repeated.
-    Savepoint,
-    /// The engine, or the session with it, was lost with uncommitted writes in it.
-    Lost,
-    /// A statement failed inside the engine, which took earlier writes of the transaction with it.
-    Failed,
-}
-
-impl Doom {
-    pub fn error(self) -> Error {
-        match self {
-            Self::Savepoint => Error::refused(
-                sqlstate::FEATURE_NOT_SUPPORTED,
-                "coldfront: cold rows that were written before a savepoint are lost, because it was rolled back to after a write to a cold table",
-                "Retry the transaction without rolling back a part of it, or with the savepoint before its first cold write.",
-            ),
-            Self::Lost => Error::EngineLost {
-                cause:
-                    "The engine ended while this transaction held cold rows or a snapshot in it; nothing of it is kept."
-                        .into(),
-            },
-            Self::Failed => Error::refused(
-                sqlstate::FEATURE_NOT_SUPPORTED,
-                "coldfront: an earlier statement on a cold table failed and took this transaction's cold writes with it",
-                "Roll back the transaction; cold writes cannot continue after an error that was caught.",
-            ),
-        }
-    }
 }
 
 /// Rows of a delta, and their size.
@@ -326,12 +284,12 @@ impl Amount {
     }
 }
 
-/// A drain under way, with what it will have settled.
+/// An uncommitted drain, with the counters that its commit will reset.
 #[derive(Debug, Clone, Copy)]
 pub struct Drain {
-    /// Subtransaction that does it.
+    /// The subtransaction that performs the drain.
     pub subxact: u32,
-    /// It found rows.
+    /// Whether the delta had any rows.
     pub has_moved: bool,
     pub relation: u32,
     pub at: i64,

@@ -120,7 +120,6 @@ unsafe fn start(
     info: *mut pg_sys::ResultRelInfo,
     estate: *mut pg_sys::EState,
     mut plan: ModifyPlan,
-    is_only_target: bool,
     lock: bool,
 ) -> &'static mut Modify {
     // SAFETY: the relation is open; the state is dropped with the executor's memory context.
@@ -131,7 +130,7 @@ unsafe fn start(
         if delta.is_none() {
             lake::require_configured().or_raise();
             session::with(|s| s.refuse_doomed()).or_raise();
-            if lock {
+            if lock && !plan.kind.uploads_before_lock() {
                 txn::lock_to_change(&plan.table, &plan.relation).or_raise();
             }
         } else if plan.kind != ModifyKind::Insert {
@@ -143,7 +142,7 @@ unsafe fn start(
         let delta = delta.map(|delta| context.switch_to(|_| Writer::open(relation, delta)));
         let named = constraints::named(info, estate, &plan.relation);
         let ModifyPlan { table, relation: name, kind, columns, .. } = plan.clone();
-        let sender = RowSender::new(WritePlan { table, relation: name, kind, columns }, is_only_target);
+        let sender = RowSender::new(WritePlan { table, relation: name, kind, columns });
         let destination = match delta {
             Some(writer) => Destination::Delta { writer, checker: Box::new(sender) },
             None => {
@@ -183,11 +182,8 @@ pub unsafe extern "C-unwind" fn begin(
     unsafe {
         let plan: ModifyPlan = plan::unpack(fdw_private);
         let estate = (*mtstate).ps.state;
-        let planned = (*estate).es_plannedstmt;
-        let is_only_target =
-            planned.is_null() || PgList::<std::ffi::c_void>::from_pg((*planned).resultRelations.cast()).len() <= 1;
         let lock = !plan.lock_late && !is_gated_off((*mtstate).ps.lefttree);
-        let state = start(info, estate, plan, is_only_target, lock);
+        let state = start(info, estate, plan, lock);
         if state.plan.kind != ModifyKind::Insert {
             if let Some(other) = other_modification(info, estate) {
                 state.seen = other.seen.clone();
@@ -226,7 +222,7 @@ pub unsafe extern "C-unwind" fn begin_insert(mtstate: *mut pg_sys::ModifyTableSt
         let columns = targets(relation, |_| true).or_raise();
         let (table, relation) = (cold.table, cold.relation);
         let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merge: None };
-        start(info, (*mtstate).ps.state, plan, true, true);
+        start(info, (*mtstate).ps.state, plan, true);
     }
 }
 

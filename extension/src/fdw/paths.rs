@@ -90,7 +90,7 @@ pub unsafe fn state<'a>(rel: *mut pg_sys::RelOptInfo) -> &'a RelState {
 
 /// Returns the row count of a table's current snapshot, if the engine can provide it.
 fn table_rows(table: &TableRef) -> Option<f64> {
-    if !xact::can_use_engine() || lake::require_configured().is_err() || session::with(|s| s.txn.is_streaming()) {
+    if !xact::can_use_engine() || lake::require_configured().is_err() {
         return None;
     }
     let fetch_stats = || -> Result<TableStats> {

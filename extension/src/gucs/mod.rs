@@ -44,7 +44,8 @@ static WHOLE_QUERIES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 
 static COLD_WRITE_BATCH_SIZE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
-static ICEBERG_ASYNC_PARQUET: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+/// This is a string because earlier releases accepted any value.
+static ICEBERG_ASYNC_PARQUET: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"off"));
 static ICEBERG_BAKERY_PATCH: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 
 static NODE: GucSetting<i32> = GucSetting::<i32>::new(0);
@@ -205,6 +206,11 @@ pub fn engine_cache_size_mb() -> i32 {
 /// How long reads may use cached table metadata, in milliseconds, or `None` to query the catalog every time.
 pub fn head_refresh_ms() -> Option<i32> {
     positive(HEAD_REFRESH_MS.get())
+}
+
+pub fn async_parquet() -> bool {
+    let value = ICEBERG_ASYNC_PARQUET.get().unwrap_or_default();
+    ["on", "true", "t", "yes", "y", "1"].iter().any(|word| value.to_bytes().eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// How long a statement waits for an engine that is restarting, in milliseconds.
@@ -507,9 +513,16 @@ pub fn init() {
         GucContext::Userset,
         GucFlags::default(),
     );
+    GucRegistry::define_string_guc(
+        c"coldfront.iceberg_async_parquet",
+        c"Makes INSERT and COPY upload their files before they take the table's write lock.",
+        c"",
+        &ICEBERG_ASYNC_PARQUET,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
     for (name, setting) in [
         (c"coldfront.cold_write_batch_size", &COLD_WRITE_BATCH_SIZE),
-        (c"coldfront.iceberg_async_parquet", &ICEBERG_ASYNC_PARQUET),
         (c"coldfront.iceberg_bakery_patch", &ICEBERG_BAKERY_PATCH),
     ] {
         let short = c"Has no effect, and is accepted only for compatibility.";

@@ -127,10 +127,3 @@ pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
         }
     }
 }
-
-/// Whether a read on `fd` would not block.
-pub fn poll_readable(fd: RawFd) -> bool {
-    let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-    // SAFETY: the pointer refers to exactly one initialized pollfd.
-    unsafe { libc::poll(&raw mut poll, 1, 0) > 0 }
-}

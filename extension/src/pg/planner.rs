@@ -37,9 +37,3 @@ pub unsafe fn call_next(
     // SAFETY: the arguments are valid for the planner, and `NEXT` does not change after the preload.
     unsafe { NEXT.unwrap_or(standard_planner)(query, text, options, params) }
 }
-
-/// Makes this session plan its prepared statements again.
-pub fn forget_plans() {
-    // SAFETY: the function only marks cached plans as invalid, and cannot fail.
-    unsafe { pg_sys::ResetPlanCache() };
-}

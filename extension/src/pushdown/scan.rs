@@ -1,8 +1,5 @@
 //! The custom scan that runs a pushed-down query. It adds heap rows, retries and the fallback to PostgreSQL's own plan
 //! to what [`crate::scan`] provides.
-//!
-//! It reads only committed data. A query on a table that the transaction has changed in the lake is not pushed down
-//! ([`crate::engine::alone`]).
 
 mod callbacks;
 
@@ -47,6 +44,8 @@ struct PushdownScan {
     fallback: Option<Fallback>,
     /// The first batch has been requested since the last rescan.
     has_begun: bool,
+    /// The snapshot sees only some of the changes that the transaction had made when the statement began.
+    misses_own_changes: bool,
     /// See [`Bindings`] for these three fields.
     heaps: Vec<String>,
     is_wide: bool,
@@ -103,12 +102,19 @@ impl PushdownScan {
         !self.node.any_value_raises() && self.plan.exact_values.iter().all(is_exact)
     }
 
-    /// Whether the snapshot sees uncommitted changes in the lake, which a pushed-down query cannot read.
-    fn sees_own_changes(&self) -> Result<bool> {
+    /// Records which of the transaction's writes the statement sees. It must be called when the statement begins.
+    fn note_visible_writes(&mut self) -> Result<()> {
         // SAFETY: the snapshot stays registered while the node runs.
         let command = unsafe { (*self.node.snapshot()).curcid };
-        let changes = self.plan.tables.iter().map(|table| pending::visible_changes(table, command));
-        Ok(changes.sum::<Result<u32>>()? > 0)
+        for table in &mut self.node.tables {
+            let changes = pending::visible_changes(&table.name, command)?;
+            if changes > 0 {
+                let (all, writes) = session::with(|s| (s.txn.changes_of(&table.name), s.txn.write_count()));
+                table.visible_writes = Some(writes);
+                self.misses_own_changes |= changes != all;
+            }
+        }
+        Ok(())
     }
 
     fn fall_back(&mut self, cause: FallbackCause, reason: &str) -> Result<()> {
@@ -137,8 +143,8 @@ impl PushdownScan {
     /// Starts the query. If the engine fails, this tries the slower variants of the SQL, and then PostgreSQL's plan.
     fn start(&mut self) -> Result<()> {
         if !self.node.stream.is_open() {
-            if self.sees_own_changes()? {
-                return self.fall_back(FallbackCause::Bind, "the transaction changed a table after planning");
+            if self.misses_own_changes {
+                return self.fall_back(FallbackCause::Bind, "the transaction changed a table after the snapshot");
             }
             if !self.has_usable_values() {
                 return self.fall_back(FallbackCause::Parameter, "a parameter cannot be sent to the engine");

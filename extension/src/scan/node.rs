@@ -18,6 +18,8 @@ pub struct ScanTable {
     pub foreign_table: pg_sys::Oid,
     /// The delta, if the scan reads the table on the write path `wal`.
     pub delta: Option<pg_sys::Oid>,
+    /// If a pushed-down query sees uncommitted changes to the table, the number of the transaction's writes that it sees.
+    pub visible_writes: Option<u32>,
 }
 
 /// The state of one scan node. It is dropped with the executor's memory context.

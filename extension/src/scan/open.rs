@@ -70,7 +70,7 @@ pub fn open(scan: &mut impl Scan, access: Access) -> Result<()> {
     }
     let node = scan.node();
     for (table, choice) in node.tables.iter().zip(choices).filter(|(_, choice)| choice.is_new) {
-        shared::choose(node.executor(), &table.name, snapshot::pinned(&table.name, choice.version, access));
+        shared::choose(node.executor(), &table.name, snapshot::pinned(table, choice.version, access));
     }
     Ok(())
 }
@@ -89,11 +89,7 @@ fn confirm(node: &ScanNode, choices: &mut [Choice]) -> Result<bool> {
 }
 
 fn pinned(node: &ScanNode, choices: &[Choice], access: Access) -> Vec<Version> {
-    node.tables
-        .iter()
-        .zip(choices)
-        .map(|(table, choice)| snapshot::pinned(&table.name, choice.version, access))
-        .collect()
+    node.tables.iter().zip(choices).map(|(table, choice)| snapshot::pinned(table, choice.version, access)).collect()
 }
 
 /// At REPEATABLE READ and SERIALIZABLE, records the snapshot in which the transaction first reads each table.
@@ -123,16 +119,19 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     // A scan that computed a run-time value may have renewed the read scope, so it is looked up only now.
     let scope = if access.uses_write_scope() { Scope::Write } else { Scope::Read(shared::scope(node.executor())) };
     let check = |(table, choice): (&ScanTable, &Choice)| {
+        let scope = if table.visible_writes.is_some() { Scope::Write } else { scope };
         Some(ReadCheck::new(&table.name, table.foreign_table, table.delta?, choice.version, scope, writes))
     };
     let checks: Vec<ReadCheck> = node.tables.iter().zip(choices).filter_map(check).collect();
+    let uncommitted =
+        node.tables.iter().filter_map(|table| Some((table.name.clone(), table.visible_writes?))).collect();
     let tracked = checks.iter().filter_map(ReadCheck::tracked).collect();
     session::with(|s| s.refuse_doomed())?;
     note_heads(node, choices)?;
     let (stream, schema) = session::with(|s| {
         s.send_context(scope, &sql)?;
         let (stream, release) = (s.new_stream(), s.take_released());
-        let query = Query { stream, scope, sql, shortcut, is_raw: false, delivery, tracked, release };
+        let query = Query { stream, scope, sql, shortcut, is_raw: false, delivery, tracked, uncommitted, release };
         let call = |c: &mut Connection| c.call(Kind::Query, Kind::Schema, &query, Interrupts::Serve);
         let response = if scope == Scope::Write { s.write_call(call) } else { call(s.connection()?) };
         response.map(|frame| (stream, frame.payload))

@@ -18,7 +18,7 @@ use crate::{
 /// How a scan relates to the changes that its transaction makes in the lake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// The scan reads committed data, and never in the engine's write transaction, which a failure would abort.
+    /// The scan runs outside of the engine's write transaction. It sees [`ScanTable::visible_writes`].
     Isolated,
     /// The scan reads committed data.
     Committed,
@@ -49,8 +49,11 @@ pub struct Choice {
 pub fn choose(node: &ScanNode, table: &ScanTable, access: Access) -> Result<Choice> {
     let name = &table.name;
     let fixed = |version| Ok(Choice { version, is_new: false });
+    if table.visible_writes.is_some() {
+        require_head(node, name)?;
+        return fixed(Version::Head);
+    }
     if let Access::Uncommitted { changes } = access {
-        // Only the engine's write transaction has uncommitted changes, and it can read only its latest state.
         require_current(node, name, changes)?;
         return fixed(Version::Head);
     }
@@ -86,6 +89,11 @@ pub fn require_current(node: &ScanNode, table: &TableRef, changes: u32) -> Resul
             "Read the rows into a temporary table first, or use the write path wal.",
         ));
     }
+    require_head(node, table)
+}
+
+/// Fails if the transaction's snapshot does not see the state on which its changes are based.
+fn require_head(node: &ScanNode, table: &TableRef) -> Result<()> {
     if xact::uses_transaction_snapshot() && node.visible_version(table)? != Version::Head {
         return Err(joint::serialization_failure("This transaction can modify only the latest version of the table."));
     }
@@ -108,10 +116,12 @@ fn before_own_changes(node: &ScanNode, table: &TableRef) -> Result<Version> {
 /// Returns the version to name in the SQL. At REPEATABLE READ and SERIALIZABLE, a scan outside of the engine's write
 /// transaction must name the snapshot that the transaction read first. The embedded catalog follows PostgreSQL's
 /// snapshot anyway.
-pub fn pinned(table: &TableRef, version: Version, access: Access) -> Version {
+pub fn pinned(table: &ScanTable, version: Version, access: Access) -> Version {
     let is_needed = access == Access::Isolated && xact::uses_transaction_snapshot() && !embedded::is_used();
     match version {
-        Version::Head if is_needed => session::with(|s| s.txn.head_of(table)).map_or(version, Version::of_snapshot),
+        Version::Head if is_needed && table.visible_writes.is_none() => {
+            session::with(|s| s.txn.head_of(&table.name)).map_or(version, Version::of_snapshot)
+        }
         _ => version,
     }
 }

@@ -4,13 +4,14 @@ use coldfront_core::{
     frame::Scope,
     ident::{NO_NAMESPACE, TableRef},
     quote, sqlstate,
+    write::Action,
 };
-use pgrx::{AnyElement, iter::SetOfIterator, pg_extern, pg_sys};
+use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
 
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
     convert::text_rows,
-    engine::{query::collect, session, transaction::Write},
+    engine::{query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     pg::{catalog, io, locks, privilege, xact},
     txn::{
@@ -59,7 +60,7 @@ fn _exec_iceberg_with_claim(table_ref: &str, sql: &str) -> i64 {
     txn::refuse_read_only(table_ref);
     lake::require_configured().or_raise();
     txn::lock_table(&table);
-    let changed = session::exec(sql, &table, kind_of(sql)).map_err(|e| explain_existing(e, &table)).or_raise();
+    let changed = write::exec(sql, &table).map_err(|e| explain_existing(e, &table)).or_raise();
     i64::try_from(changed).unwrap_or(i64::MAX)
 }
 
@@ -74,10 +75,18 @@ fn _changes_are_unseen(table_ref: &str) {
     session::with(|s| s.txn.mark_unseen(table));
 }
 
-/// Classifies a statement as DML or DDL by its first keyword.
-fn kind_of(sql: &str) -> Write {
-    let first = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
-    if matches!(first.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows }
+/// Applies a JSON array of [`Action`]s to a table, and returns the number of deleted rows.
+#[pg_extern]
+fn _write_lake_table(table_ref: &str, actions: JsonB) -> i64 {
+    let table = parse_table_ref(table_ref);
+    let invalid = |cause| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid actions: {cause}"));
+    let actions: Vec<Action> = serde_json::from_value(actions.0).map_err(invalid).or_raise();
+    let kind = if actions.iter().any(Action::changes_rows) { Write::Rows } else { Write::Unseen };
+    txn::refuse_read_only(table_ref);
+    lake::require_configured().or_raise();
+    txn::lock_table(&table);
+    let written = write::apply(&table, actions, kind, xact::writing_command());
+    i64::try_from(written.map_err(|error| error.on_relation(table_ref)).or_raise().deleted).unwrap_or(i64::MAX)
 }
 
 /// Drops an Iceberg table after the transaction commits. Returns false if the table no longer exists.
@@ -86,7 +95,7 @@ fn _drop_lake_table(table_ref: &str, purge: bool) -> bool {
     let table = parse_table_ref(table_ref);
     txn::lock_table(&table);
     if session::with(|s| s.txn.has_created(&table)) {
-        session::with(|s| s.drop_own(&table)).or_raise();
+        write::drop_created(&table).or_raise();
         return true;
     }
     txn::drops::queue(&table, purge).or_raise()
@@ -124,7 +133,7 @@ fn _create_namespace(namespace: &str) {
     if embedded::is_used() {
         return embedded::create_namespace(namespace).or_raise();
     }
-    session::create_namespace(&quote::ident(namespace)).or_raise();
+    write::create_namespace(namespace).or_raise();
 }
 
 /// Fetches the ID of a table's current snapshot from the catalog. Returns NULL for an empty table.
@@ -144,8 +153,7 @@ fn _lake_obstacle(table_ref: &str) -> Option<String> {
     match table.format {
         1 => Some("has format version 1, which does not support row-level deletes".to_owned()),
         3.. => Some("has a format version above 2".to_owned()),
-        _ if table.sorted => Some("has a sort order, which writers must maintain".to_owned()),
-        _ => table.why_not_writable,
+        _ => None,
     }
 }
 

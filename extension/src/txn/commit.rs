@@ -16,21 +16,21 @@ use crate::{
     engine::{
         client::{Interrupts, decode},
         session::{self, Session},
-        transaction::{Dirty, Doom, Write},
+        transaction::{Dirty, Write},
     },
     error::{Error, Result},
     mesh,
     pg::{interrupts, privilege, xact},
 };
 
-/// Commits the engine's transaction. The last point where the transaction can still fail.
+/// Commits the engine's transaction. This is the last point at which the transaction can fail.
 pub fn pre_commit() -> Result<()> {
     if session::with(|s| s.txn.needs_commit()) {
         mesh::assert_claims()?;
         record_uuids()?;
     }
     let Committed { moved, .. } = commit_engine()?;
-    // What the engine wrote to the embedded lake counts only by what is written here.
+    // A commit to the embedded lake takes effect only through this update of the catalog table.
     if moved.is_empty() { Ok(()) } else { xact::with_snapshot(|| embedded::publish(&moved)) }
 }
 
@@ -40,21 +40,21 @@ fn commit_engine() -> Result<Committed> {
             return Ok(Committed::default());
         }
         s.refuse_doomed()?;
-        s.catch_up()?;
-        check_serializable();
+        // PostgreSQL checks only after this callback, when the lake has already committed.
+        xact::check_for_serialization_failure();
         if embedded::is_used() {
             return commit_embedded(s);
         }
         note_joint_changes(s)?;
-        // What the lake loses may be in transactions of PostgreSQL that were told to be committed before they were on disk.
+        // Rows that leave the lake may have been copied by asynchronous commits, which must be durable first.
         xact::flush_wal();
         let outcome = s.connection()?.call(Kind::Commit, Kind::Done, &(), Interrupts::Hold);
         if outcome.is_err() {
             // The engine has rolled back, or is gone; either way nothing more can be done in it.
-            s.txn.doom(Doom::Lost);
+            s.txn.doom();
         }
         outcome.map_err(|e| name_tables(e, s.txn.dirty()))?;
-        // From here on PostgreSQL has to commit too, so a cancel waits until it has, and what is told to be committed is.
+        // PostgreSQL must now commit as well, so cancellation is deferred and the commit is synchronous.
         interrupts::hold_until_commit();
         xact::force_sync_commit();
         s.txn.mark_committed();
@@ -62,16 +62,16 @@ fn commit_engine() -> Result<Committed> {
     })
 }
 
-/// Lets the engine write a commit to the embedded lake. Nothing is decided by that.
+/// Makes the engine write the files of a commit to the embedded lake, which does not yet publish them.
 fn commit_embedded(s: &mut Session) -> Result<Committed> {
     let tables: Vec<TableRef> = s.txn.dirty().iter().map(|dirty| dirty.table.clone()).collect();
     s.send_latest_context(&tables)?;
     let outcome = s.connection()?.call(Kind::Commit, Kind::Done, &(), Interrupts::Hold);
     if outcome.is_err() {
-        s.txn.doom(Doom::Lost);
+        s.txn.doom();
     }
     let answer = outcome.map_err(|error| match error {
-        // What an engine leaves half done does not count.
+        // The outcome is not in doubt, because only PostgreSQL can make the commit take effect.
         Error::EngineLost { .. } => error,
         other => name_tables(other, s.txn.dirty()),
     })?;
@@ -79,7 +79,7 @@ fn commit_embedded(s: &mut Session) -> Result<Committed> {
     decode(&answer)
 }
 
-/// Readers whose snapshots miss this transaction have to know which state of the lake is theirs.
+/// Records the previous state of each table, for readers whose snapshots do not see this transaction.
 fn note_joint_changes(s: &mut Session) -> Result<()> {
     for Dirty { table, write, .. } in s.txn.dirty().to_vec() {
         if write > Write::Unseen {
@@ -99,13 +99,7 @@ fn note_joint_changes(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A serialization failure that PostgreSQL would only find after this callback has to be found before the engine commits.
-fn check_serializable() {
-    xact::check_for_serialization_failure();
-}
-
-/// Says which tables a failed commit was for, and what to do about a conflict, or about one that may have been applied before
-/// the engine was lost.
+/// Adds the table names to the error of a commit, and a hint for a conflict or an unknown outcome.
 fn name_tables(error: Error, tables: &[Dirty]) -> Error {
     let names: Vec<String> =
         tables.iter().map(|Dirty { table, .. }| format!("{}.{}", table.namespace, table.name)).collect();
@@ -120,7 +114,7 @@ fn name_tables(error: Error, tables: &[Dirty]) -> Error {
             sqlstate: sqlstate::RESOLUTION_UNKNOWN,
             message: format!("coldfront: the engine was lost in the COMMIT of changes to {}", names.join(", ")),
             detail: Some(cause),
-            hint: Some("The lake may have them. Look for them there before you retry the transaction.".to_owned()),
+            hint: Some("The lake may have the changes. Check for them before you retry the transaction.".to_owned()),
         },
         other => other,
     }
@@ -137,7 +131,7 @@ pub fn pre_prepare() -> Result<()> {
     Ok(())
 }
 
-/// Before a commit: remembers the tables that the transaction has written to, where none is known yet.
+/// Records the UUID of each written table for which the registry has none.
 fn record_uuids() -> Result<()> {
     let written: Vec<TableRef> = session::with(|s| s.txn.dirty().iter().map(|dirty| dirty.table.clone()).collect());
     for table in written {
@@ -148,13 +142,13 @@ fn record_uuids() -> Result<()> {
     Ok(())
 }
 
-/// Asks the engine, in the transaction that writes.
+/// Reads the UUID in the write scope, because the table may not be committed yet.
 fn record_uuid(table: &TableRef) -> Result<()> {
     let changed: spi::Result<()> = privilege::as_bootstrap_superuser(|| {
         Spi::connect_mut(|client| {
             client.update(include_str!("../../sql/query/bind_table.sql"), None, &[table.to_string().into()]).map(drop)
         })
     });
-    let unchanged = |error| format!("coldfront: the registry of cold tables could not be changed: {error}");
+    let unchanged = |error| format!("coldfront: could not update the registry of cold tables: {error}");
     changed.map_err(|error| Error::value(sqlstate::INTERNAL, unchanged(error)))
 }

@@ -12,7 +12,7 @@ use coldfront_core::{ident::TableRef, sqlstate};
 
 use super::{row_sender::RowSender, subxact};
 use crate::{
-    engine::{session, transaction},
+    engine::session,
     error::{Error, Result},
     pg::xact,
 };
@@ -96,7 +96,14 @@ impl Pending {
     }
 
     fn refuse_lost(&self) -> Result<()> {
-        if self.state.get() == State::Lost { Err(transaction::Doom::Failed.error()) } else { Ok(()) }
+        if self.state.get() != State::Lost {
+            return Ok(());
+        }
+        Err(Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot continue to modify {} after a failure to write its rows", self.relation),
+            "A function has caught the original error. Retry the statement.",
+        ))
     }
 }
 

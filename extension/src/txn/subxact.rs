@@ -1,13 +1,13 @@
-//! Savepoints and EXCEPTION blocks: knows where each open one began, and lets [`crate::engine::undo`] go back there.
+//! Tracks the open savepoints and EXCEPTION blocks, for [`crate::engine::undo`].
 
 use std::cell::RefCell;
 
 use super::pending;
-use crate::engine::{session, undo::Start};
+use crate::engine::{session, undo::Savepoint};
 
 thread_local! {
     /// Open subtransactions, innermost last.
-    static OPEN: RefCell<Vec<Start>> = const { RefCell::new(Vec::new()) };
+    static OPEN: RefCell<Vec<Savepoint>> = const { RefCell::new(Vec::new()) };
 }
 
 pub fn reset() {
@@ -31,11 +31,11 @@ pub fn exclude_writes_inside(outer: u32) {
 }
 
 pub fn started(id: u32) {
-    let start = session::with(|s| Start::new(id, s));
+    let start = session::with(|s| Savepoint::new(id, s));
     OPEN.with_borrow_mut(|open| open.push(start));
 }
 
-/// Released, its writes are the parent's.
+/// Undoes the writes of an aborted subtransaction. Those of a released one now belong to its parent.
 pub fn ended(id: u32, aborted: bool) {
     let start = OPEN.with_borrow_mut(|open| {
         let at = open.iter().rposition(|start| start.id() == id)?;

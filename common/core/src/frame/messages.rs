@@ -185,6 +185,9 @@ pub struct Query {
     /// Tables for which the engine records the snapshot that this query reads as the newest; [`Stats::served`] returns it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tracked: Vec<TableRef>,
+    /// Tables that a read scope sees as the write transaction had them after the given number of writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncommitted: Vec<(TableRef, u32)>,
     /// Read snapshots that are no longer needed.
     #[serde(default)]
     pub release: Vec<u64>,
@@ -250,8 +253,6 @@ pub struct Exec {
     pub scope: Scope,
     /// May read `coldfront_input(N)` for inputs of this session.
     pub sql: String,
-    /// The input that is streamed to the statement. Inputs that are already complete need not be named.
-    pub input: Option<u64>,
 }
 
 /// Information that only PostgreSQL has about the tables of the next request.
@@ -322,12 +323,6 @@ pub struct TableStats {
     /// Version of the table's format.
     #[serde(default)]
     pub format: u32,
-    /// Whether writers have to sort its files.
-    #[serde(default)]
-    pub sorted: bool,
-    /// The reason why the engine cannot write the table correctly, as a phrase that follows the table's name.
-    #[serde(rename = "obstacle", default, skip_serializing_if = "Option::is_none")]
-    pub why_not_writable: Option<String>,
     /// The columns on which the engine would prune files that contain matching rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub misplaced: Vec<String>,
@@ -369,9 +364,11 @@ impl std::ops::AddAssign for ScanCounts {
     }
 }
 
-/// Rolls back only the write transaction. Its older streams still return the rows that they would have returned.
+/// Rolls the write transaction back to a savepoint. Older streams are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
+    /// The number of successful writes to keep: `Write`, `Exec`, and each raw `Query` that is not [`crate::write::is_query`].
+    pub writes: u32,
     /// Streams from this number on are closed.
     pub streams_from: u32,
     /// Inputs from this number on are dropped.
@@ -405,9 +402,6 @@ pub struct Delta {
 pub struct Done {
     /// Rows changed, as DuckDB counts them; zero for statements that change none.
     pub rows: u64,
-    /// The data files that the statement wrote, if known.
-    #[serde(default)]
-    pub files: Vec<String>,
 }
 
 /// The response to `Commit`. Changes to embedded tables take effect only when the client has committed them.

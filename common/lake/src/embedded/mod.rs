@@ -17,6 +17,7 @@ mod reserve;
 mod rewrite;
 
 pub use files::Files;
+pub use flatten::is_staging_property;
 pub use next::{Next, Written};
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -1,7 +1,7 @@
 //! Writes copies of manifest lists, manifests and position delete files in which data files have other paths. Snapshot IDs,
 //! sequence numbers, row positions and column statistics stay the same.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use roaring::RoaringTreemap;
 
@@ -24,12 +24,8 @@ pub struct Rewriter<'a> {
     new_path: &'a dyn Fn(&str) -> String,
     /// Gives the path at which a file can be read.
     source: &'a dyn Fn(&str) -> String,
-    /// If set, only the manifests that these snapshots added can name files that move.
-    pub only_snapshots: Option<Vec<i64>>,
     /// The copy of each file that was rewritten, by the old path.
     pub copies: HashMap<String, Rewritten>,
-    /// The old paths of the live files that get a new path and keep their content.
-    pub moved: BTreeSet<String>,
 }
 
 #[derive(Clone)]
@@ -48,27 +44,13 @@ impl<'a> Rewriter<'a> {
         new_path: &'a dyn Fn(&str) -> String,
         source: &'a dyn Fn(&str) -> String,
     ) -> Self {
-        Self {
-            files,
-            table,
-            metadata,
-            new_path,
-            source,
-            only_snapshots: None,
-            copies: HashMap::new(),
-            moved: BTreeSet::new(),
-        }
+        Self { files, table, metadata, new_path, source, copies: HashMap::new() }
     }
 
     /// Returns the path of the copy.
     pub fn manifest_list(&mut self, path: &str) -> Result<String> {
         let mut list = self.files.avro(&(self.source)(path))?;
         for record in &mut list.records {
-            if let (Some(only), Some(added_by)) = (&self.only_snapshots, record.long(field::ADDED_SNAPSHOT_ID))
-                && !only.contains(&added_by)
-            {
-                continue;
-            }
             let copy = self.manifest(&record.text(field::MANIFEST_PATH).ok_or_else(|| damaged(path))?)?;
             record.set_text(field::MANIFEST_PATH, &copy.path);
             record.set_long(field::MANIFEST_LENGTH, copy.bytes);
@@ -100,7 +82,6 @@ impl<'a> Rewriter<'a> {
         // A deletion vector, which has an offset, is tied to its data file by the manifest alone.
         if entry.long(field::CONTENT) != Some(POSITION_DELETES) || entry.long(field::CONTENT_OFFSET).is_some() {
             entry.set_text(field::FILE_PATH, &new_path);
-            self.moved.extend(is_live.then_some(file));
             return Ok(());
         }
         let new_path = format!("{}/data/{}-deletes.parquet", self.table, self.name(&file));

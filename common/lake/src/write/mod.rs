@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use iceberg::spec::{DataContentType, DataFile, TableMetadata};
+use iceberg::spec::{DataContentType, TableMetadata};
 pub use keys::{Run, ascending, sort, table_order};
 use parquet::file::metadata::ParquetMetaDataReader;
 use roaring::RoaringTreemap;
@@ -74,15 +74,16 @@ async fn delete_file(io: &Arc<dyn ObjectIo>, metadata: &TableMetadata, rows: Del
     Ok(NewFile { file, spec_id: partition.spec_id })
 }
 
-/// Returns a valid entry for a Parquet file that DuckDB wrote, by replacing the statistics in `file` with those of the
-/// file's footer.
+/// Returns a valid entry for a Parquet file that DuckDB wrote and that is now at `url`. The statistics in `new` are
+/// replaced with those of the file's footer.
 pub async fn describe_foreign(
     io: &Arc<dyn ObjectIo>,
     metadata: &TableMetadata,
-    file: &DataFile,
-    spec_id: i32,
+    url: &str,
+    new: &NewFile,
 ) -> Result<NewFile> {
-    let (url, bytes) = (file.file_path().to_owned(), file.file_size_in_bytes());
+    let NewFile { ref file, spec_id } = *new;
+    let (url, bytes) = (url.to_owned(), file.file_size_in_bytes());
     let footer = Arc::clone(Source::open_footer(io, &url, bytes).await?.metadata());
     let written = Written { url, metadata: footer, bytes, nan_counts: file.nan_value_counts().clone() };
     let mut entry = data_file::builder(&written, &Partition { spec_id, values: file.partition().clone() }, metadata);

@@ -5,6 +5,7 @@
 
 mod file_system;
 mod scan;
+pub(super) mod transaction;
 
 use std::borrow::Cow;
 use std::ffi::{CStr, c_char, c_void};

@@ -14,6 +14,7 @@ use super::error_model::error;
 use super::headers;
 use super::target::{self, Route};
 use crate::gateway::handlers::{self, ClientRequest};
+use crate::gateway::lease;
 use crate::gateway::registry::Registry;
 use crate::metrics;
 
@@ -50,6 +51,7 @@ async fn dispatch(registry: &Registry, request: Request) -> (&'static str, Respo
     let Some((id, path_and_query)) = target::split(&path_and_query) else {
         return ("none", error(StatusCode::NOT_FOUND, "NotFoundException", "this path does not belong to a lake"));
     };
+    let (id, lease) = id.split_once(lease::MARK).map_or((id, None), |(id, number)| (id, Some(number)));
     let Some(entry) = registry.authenticate(id, headers::bearer(&parts.headers)) else {
         let message = "invalid token for the ColdFront gateway";
         return ("none", error(StatusCode::UNAUTHORIZED, "NotAuthorizedException", message));
@@ -63,7 +65,13 @@ async fn dispatch(registry: &Registry, request: Request) -> (&'static str, Respo
         headers: headers::to_catalog(parts.headers),
         body,
     };
-    (label, handlers::answer(entry, route, incoming).await)
+    let response = match lease.and_then(|number| entry.leases.get(number)) {
+        Some(lease) => {
+            handlers::leased::answer(&entry, &lease, route, incoming).await.unwrap_or_else(|refusal| refusal)
+        }
+        None => handlers::answer(&entry, route, incoming).await,
+    };
+    (label, response)
 }
 
 /// Maps unknown methods to one label, so that a client cannot create new time series.

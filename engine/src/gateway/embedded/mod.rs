@@ -1,19 +1,12 @@
 //! The catalog of the embedded lake, which serves Iceberg REST requests if no external catalog is configured.
 //!
 //! Only PostgreSQL knows a table's current metadata file, which it stores in an ordinary table. A backend reads the
-//! location with its own snapshot and sends it to the engine, and the transaction sees exactly that state. A commit
-//! writes a new metadata file and returns its location. It takes effect when the backend has stored that location and
-//! committed, so this module publishes nothing and needs no connection to PostgreSQL.
-//!
-//! DuckDB's requests do not identify their transaction. Each transaction therefore has a number, which is appended to
-//! the namespace in its statements (`"ice"."lake~7"."orders"`) and so appears in its requests.
+//! location with its own snapshot and sends it to the engine, and raw SQL sees that state through its lease. This
+//! catalog therefore has no tables of its own, and needs no connection to PostgreSQL.
 
-mod commit;
-mod lease;
-mod names;
 mod routes;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
@@ -23,18 +16,10 @@ use coldfront_lake::store::Stores;
 use super::api::error_model::error;
 use super::store::upstream::UpstreamRequest;
 use super::table::TableMetadata;
-use lease::Leases;
-pub use lease::{Lease, Prepared};
-
-/// The namespace that a request names, without the transaction's number.
-pub fn plain_namespace(namespace: &str) -> &str {
-    names::split(namespace).map_or(namespace, |(plain, _)| plain)
-}
 
 /// The catalog of one DuckDB instance.
 pub struct Catalog {
     pub files: Files,
-    leases: Mutex<Leases>,
 }
 
 /// A rejected request, in the terms of the REST protocol.
@@ -80,7 +65,7 @@ impl From<Error> for Refusal {
 impl Catalog {
     /// Must be called inside the runtime that will serve the catalog.
     pub fn new(stores: &Arc<Stores>) -> Arc<Self> {
-        Arc::new(Self { files: Files::of(stores), leases: Mutex::default() })
+        Arc::new(Self { files: Files::of(stores) })
     }
 
     /// Handles a request as a remote catalog would.
@@ -91,7 +76,7 @@ impl Catalog {
         let served =
             tokio::task::spawn_blocking(move || routes::serve(&catalog, &method, &path_and_query, &body)).await;
         match served {
-            Ok(Ok(response)) => response,
+            Ok(Ok(body)) => Response::new(Body::from(body.to_string())),
             Ok(Err(refusal)) => error(refusal.status, refusal.exception, &refusal.message),
             Err(_) => {
                 error(StatusCode::INTERNAL_SERVER_ERROR, "ServiceFailureException", "the embedded catalog failed")

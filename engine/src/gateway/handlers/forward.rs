@@ -1,11 +1,12 @@
 //! Forwards requests that need no special handling.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 
 use super::ClientRequest;
 use super::deliver::deliver;
-use crate::commit_time::ANSWER_LIMIT;
 use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
@@ -13,6 +14,8 @@ use crate::gateway::store::upstream::UpstreamRequest;
 
 /// A request is far smaller than this, since even a commit lists snapshots and not files.
 const BODY_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// DuckDB gives up after 30 seconds, and its own error does not say which service failed.
+const ANSWER_LIMIT: Duration = Duration::from_secs(25);
 
 pub async fn forward(entry: &Entry, route: &Route, incoming: ClientRequest) -> Response<Body> {
     let request = match upstream_request(incoming).await {

@@ -10,7 +10,7 @@
 //! also sees old heap rows with the current columns. `AT (TIMESTAMP => …)` would always read the head. Snapshots that
 //! DuckDB commits still carry the real time.
 //!
-//! The added properties [`STATE`] and [`UUID`] let a transaction find out which state and table it is reading.
+//! The added property [`UUID`] lets a statement find out which table it is reading.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -24,11 +24,8 @@ use super::specs;
 /// The maximum number of snapshots shown to DuckDB, which parses all of them when a transaction first uses the table.
 const SNAPSHOTS_MAX: usize = 1000;
 
-/// A synthetic property that identifies the table's rows and column names, regardless of the table's name.
-pub const STATE: &str = "coldfront.state";
-
-/// A synthetic property with the table's UUID.
-const UUID: &str = "coldfront.table-uuid";
+/// A property that only DuckDB sees.
+pub const UUID: &str = "coldfront.table-uuid";
 
 pub const REWRITE: Rewrite = Rewrite { what: "table", max_bytes: 256 * 1024 * 1024, change: rewrite_history };
 
@@ -95,7 +92,6 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
         },
         properties: {
             let mut properties: BTreeMap<String, Value> = parsed(&metadata, "properties")?;
-            properties.insert(STATE.into(), state(&metadata).into());
             if let Some(uuid) = parsed::<Option<String>>(&metadata, "table-uuid")? {
                 properties.insert(UUID.into(), uuid.into());
             }
@@ -122,12 +118,6 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
         },
     };
     serde_json::to_vec(&TableResponse { metadata, rest: response }).ok()
-}
-
-/// Builds the value of [`STATE`] from the table's UUID, snapshot ID and schema ID.
-fn state(metadata: &Object) -> String {
-    let part = |name| metadata.get(name).map_or("", |value| value.get());
-    ["table-uuid", "current-snapshot-id", "current-schema-id"].map(part).join(" ")
 }
 
 /// Returns the newest snapshots, oldest first and the head last, with their positions as timestamps.
@@ -231,18 +221,18 @@ mod tests {
             "metadata": {
                 "current-snapshot-id": 8, "last-sequence-number": 3, "last-updated-ms": 1,
                 "snapshots": [past(-7, 1, 1), past(9, 2, 2), snapshot(8, 3, 3)],
-                "snapshot-log": [], "metadata-log": [], "properties": {STATE: " 8 "},
+                "snapshot-log": [], "metadata-log": [], "properties": {},
                 "refs": {"main": {"snapshot-id": 8, "type": "branch"}, "old": {"snapshot-id": -7, "type": "tag"}}},
             "config": {"a": "b"}});
         assert_eq!(response, expected);
     }
 
     #[test]
-    fn properties_name_the_state_and_the_table() {
+    fn a_property_names_the_table() {
         let metadata = json!({"table-uuid": "u", "current-snapshot-id": 8, "current-schema-id": 3,
             "snapshots": [snapshot(8, 1, 1)], "properties": {"a": "b"}});
         let response = changed(&json!({"metadata": metadata}));
-        assert_eq!(response["metadata"]["properties"], json!({"a": "b", STATE: "\"u\" 8 3", UUID: "u"}));
+        assert_eq!(response["metadata"]["properties"], json!({"a": "b", UUID: "u"}));
     }
 
     #[test]

@@ -24,8 +24,7 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
         Err(refusal) => return refusal,
     };
     let key = table::key(&namespace, &name);
-    let known_as = entry.plain(&namespace);
-    let is_other = |shown: Option<&TableVersion>| entry.is_other(&known_as, &name, shown.and_then(TableVersion::uuid));
+    let is_other = |shown: Option<&TableVersion>| entry.is_other(&namespace, &name, shown.and_then(TableVersion::uuid));
     let is_behind = |shown: Option<&TableVersion>| entry.is_behind(shown, &namespace, &name);
     if let Some(response) = entry.heads.get(&key) {
         let shown = TableVersion::read(&response);
@@ -47,7 +46,7 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
         request = match again {
             Some(again) if should_retry => again,
             _ if is_other(shown.as_ref()) => {
-                return unavailable(entry, ProblemKind::OtherTable, &entry.other_table(&known_as, &name));
+                return unavailable(entry, ProblemKind::OtherTable, &entry.other_table(&namespace, &name));
             }
             _ => {
                 if let Ok((_, response)) = &response {

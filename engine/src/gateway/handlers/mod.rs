@@ -2,31 +2,25 @@
 //!
 //! Most requests are passed on unchanged by `forward`.
 
-mod change;
-mod commit;
 mod config;
 mod deliver;
-mod drop;
 mod forward;
 mod head;
-mod list_columns;
+pub mod leased;
 mod load;
 mod namespace;
 mod refuse_token;
-mod resolve;
 mod rewrite;
 mod schema_ids;
 mod specs;
 
-use std::sync::Arc;
-
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, Response};
+use axum::http::{HeaderMap, Method, Response, StatusCode};
 
+use super::api::error_model::error;
 use super::api::target::Route;
 use super::missing;
 use super::registry::Entry;
-pub use head::STATE;
 
 /// An authenticated request.
 pub struct ClientRequest {
@@ -38,35 +32,22 @@ pub struct ClientRequest {
     pub body: Body,
 }
 
-/// Handles one request.
-pub async fn answer(entry: Arc<Entry>, route: Route, mut incoming: ClientRequest) -> Response<Body> {
+/// Handles a request that does not belong to a lease, and therefore to no transaction that could publish a change.
+pub async fn answer(entry: &Entry, route: Route, mut incoming: ClientRequest) -> Response<Body> {
     match route {
         Route::Config => {
             incoming.path_and_query = missing::of_warehouse(&incoming.path_and_query);
-            rewrite::forward(&entry, &route, incoming, config::REWRITE).await
+            rewrite::forward(entry, &route, incoming, config::REWRITE).await
         }
         Route::Tokens => refuse_token::post(),
-        Route::CommitTable { namespace, table } => commit::table(entry, namespace, table, incoming).await,
-        Route::CommitTransaction => commit::transaction(entry, incoming).await,
+        _ if !incoming.method.is_safe() => {
+            let message = "raw SQL can change a table only if the statement itself names it as ice.namespace.table";
+            error(StatusCode::BAD_REQUEST, "BadRequestException", message)
+        }
         Route::Table { namespace, table } if incoming.method == Method::GET => {
-            load::load(&entry, namespace, table, incoming).await
+            load::load(entry, namespace, table, incoming).await
         }
-        Route::Table { ref namespace, ref table } if incoming.method == Method::DELETE => {
-            drop::drop(&entry, &route, namespace, table, incoming).await
-        }
-        // The response to creating or registering a table is rewritten like that to loading one.
-        Route::Tables if incoming.method == Method::POST => {
-            rewrite::forward(&entry, &route, incoming, head::REWRITE).await
-        }
-        Route::Namespace { ref namespace } if incoming.method != Method::POST => {
-            namespace::look(&entry, &route, namespace, incoming).await
-        }
-        Route::Namespaces
-        | Route::Namespace { .. }
-        | Route::Tables
-        | Route::Table { .. }
-        | Route::BelowTable
-        | Route::Views
-        | Route::Other => forward::forward(&entry, &route, incoming).await,
+        Route::Namespace { ref namespace } => namespace::look(entry, &route, namespace, incoming).await,
+        _ => forward::forward(entry, &route, incoming).await,
     }
 }

@@ -13,6 +13,7 @@ mod rollback;
 mod stats;
 mod undo;
 mod upkeep;
+mod write;
 
 pub use close::close_stream;
 pub use commit::commit;
@@ -27,6 +28,7 @@ pub use rollback::rollback;
 pub use stats::stats;
 pub use undo::undo;
 pub use upkeep::upkeep;
+pub use write::{stage, write};
 
 use std::sync::Arc;
 
@@ -34,6 +36,7 @@ use coldfront_core::frame::{Done, Failure, Frame, Kind, Scope};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::request::Request;
+use super::scopes::Transaction;
 use super::worker::{Response, Worker};
 use crate::error;
 use crate::instance::Instance;
@@ -44,11 +47,11 @@ fn parse<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
 
 fn json<T: Serialize>(kind: Kind, value: &T) -> Result<Response, Failure> {
     let payload = serde_json::to_vec(value).map_err(|error| error::protocol(error.to_string()))?;
-    Ok(Response::Frame(kind, payload))
+    Ok(Response(kind, payload))
 }
 
 fn done(rows: u64) -> Result<Response, Failure> {
-    json(Kind::Done, &Done { rows, files: Vec::new() })
+    json(Kind::Done, &Done { rows })
 }
 
 /// Returns the session's instance, opening it if necessary.
@@ -65,19 +68,25 @@ fn instance(worker: &mut Worker) -> Result<Arc<Instance>, Failure> {
     Ok(instance)
 }
 
-/// Prepares `scope` for a statement: attaches what the SQL needs, and parks any stream that occupies the connection.
-fn make_ready(worker: &mut Worker, request: &Request, scope: Scope, texts: &[&str]) -> Result<Arc<Instance>, Failure> {
+/// Returns the transaction of `scope`, starting it if necessary, and passes it the table context of the request.
+fn transaction(worker: &mut Worker, scope: Scope) -> Result<&mut Transaction, Failure> {
     let instance = instance(worker)?;
-    for sql in texts {
-        if instance.lacks_attachment(sql) {
-            instance.attach_for(sql, request)?;
-        }
-    }
     if scope == Scope::Write
         && let Some(lake) = instance.registration()
     {
         lake.forget_heads();
     }
+    let transaction = worker.scopes.get(scope, &instance, &worker.session.inputs)?;
+    transaction.lake.set_locations(std::mem::take(&mut worker.places));
+    Ok(transaction)
+}
+
+/// Works like [`transaction`], but first parks any stream that occupies the connection.
+fn idle_transaction<'a>(
+    worker: &'a mut Worker,
+    request: &Request,
+    scope: Scope,
+) -> Result<&'a mut Transaction, Failure> {
     worker.streams.park(scope, &mut worker.scopes, request, &worker.session.engine.spill);
-    Ok(instance)
+    transaction(worker, scope)
 }

@@ -1,13 +1,13 @@
 //! `Query` opens a result stream, and `Fetch` returns its next batch.
 
 use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, Shortcut, StreamId};
-use coldfront_core::ident::TableRef;
-use coldfront_core::{lake_names, sqlstate};
+use coldfront_core::{lake_names, sqlstate, write};
 
-use super::{json, make_ready, parse};
-use crate::duckdb::ResultStream;
+use super::{idle_transaction, instance, json, parse, transaction};
 use crate::error;
+use crate::instance::Instance;
 use crate::server::request::Request;
+use crate::server::scopes::{Transaction, aborted};
 use crate::server::stream::{Stream, StreamError};
 use crate::server::worker::{Response, Worker};
 
@@ -15,13 +15,12 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     let query: Query = parse(frame)?;
     for number in &query.release {
         worker.streams.close_scope(Scope::Read(*number), &mut worker.scopes);
-        worker.scopes.release(*number);
+        worker.scopes.release(Scope::Read(*number));
     }
     if worker.streams.contains(query.stream) {
         return Err(error::protocol(format!("stream {} is already open", query.stream)));
     }
-    let is_raw = query.is_raw || query.scope == Scope::Write;
-    let instance = make_ready(worker, request, query.scope, is_raw.then_some(&*query.sql).as_slice())?;
+    let instance = instance(worker)?;
     if let Some(registration) = instance.registration().filter(|lake| lake.embedded().is_none()) {
         // The read will see at least the sequence number that is known before it starts.
         for table in lake_names::tables(&query.sql) {
@@ -29,55 +28,63 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
             worker.served.insert(table, sequence);
         }
     }
-    let places = std::mem::take(&mut worker.places);
-    let transaction = worker.scopes.get(query.scope, &instance, &worker.session.inputs)?;
-    let sql = transaction.locate(places, if is_raw { query.sql.clone() } else { String::new() });
-    if !is_raw {
-        for table in &query.tracked {
-            worker.tracked.insert(table.clone(), transaction.table_metadata(request, table)?.current_snapshot_id());
-        }
-        let inputs = &worker.session.inputs;
-        let shortcut = match &query.shortcut {
-            Some(Shortcut { table, unless, sql }) if !transaction.has_row(request, inputs, table, unless)? => Some(sql),
-            _ => None,
-        };
-        let (live, counters) = transaction.read(request, inputs, shortcut.unwrap_or(&query.sql), query.delivery)?;
-        return respond(worker, request, &query, live, |stream| {
-            stream.end.shortcut = shortcut.is_some();
-            stream.counters = counters;
-        });
-    }
-    transaction.prepare_raw(request, &query.sql)?;
-    let sql = transaction.prepare(&sql)?;
-    let located = |table| transaction.lease.as_ref().map_or_else(|| TableRef::clone(table), |lease| lease.table(table));
-    let tracked: Vec<_> = query.tracked.iter().map(|table| (table.clone(), located(table))).collect();
-    let opened = transaction.call(request, |connection| {
-        for (table, located) in tracked {
-            worker.tracked.insert(table, connection.current_snapshot(&located)?);
-        }
-        match query.scope {
-            _ if query.delivery == Delivery::Ahead => connection.stream_ahead(&sql),
-            Scope::Read(_) => connection.stream_query(&sql),
-            Scope::Write => connection.stream(&sql),
-        }
-    });
-    worker.scopes.undo_failed_write();
-    respond(worker, request, &query, opened?, |_| {})
-}
-
-/// Registers the stream and returns its schema. `note` fills in the statistics that are sent at its end.
-fn respond(
-    worker: &mut Worker,
-    request: &Request,
-    query: &Query,
-    live: ResultStream,
-    note: impl FnOnce(&mut Stream),
-) -> Result<Response, Failure> {
-    let (mut stream, schema) = Stream::new(query.scope, live).map_err(|e| stream_failure(worker, request, &e))?;
-    note(&mut stream);
+    let (mut stream, schema) = match query.is_raw {
+        true => open_raw(worker, request, &query)?,
+        false => open_scans(worker, request, &query)?,
+    };
     stream.is_buffering = query.delivery == Delivery::Buffered;
     worker.streams.add(query.stream, stream, &mut worker.scopes);
-    Ok(Response::Frame(Kind::Schema, schema))
+    Ok(Response(Kind::Schema, schema))
+}
+
+/// A stream and its schema message.
+type Opened = (Stream, Vec<u8>);
+
+fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<Opened, Failure> {
+    let inputs = worker.session.inputs.clone();
+    for (table, writes) in &query.uncommitted {
+        let writer = worker.scopes.existing(Scope::Write).filter(|writer| !writer.failed).ok_or_else(aborted)?;
+        let savepoint = writer.writes.get(*writes as usize).copied().unwrap_or(writer.lake.savepoint());
+        if let Some(metadata) = writer.lake.table_at(table, savepoint)? {
+            transaction(worker, query.scope)?.lake.pin(table, metadata);
+        }
+    }
+    for table in &query.tracked {
+        let metadata = transaction(worker, query.scope)?.table_metadata(request, table)?;
+        worker.tracked.insert(table.clone(), metadata.current_snapshot_id());
+    }
+    let transaction = idle_transaction(worker, request, query.scope)?;
+    let shortcut = match &query.shortcut {
+        Some(Shortcut { table, unless, sql }) if !transaction.has_row(request, &inputs, table, unless)? => Some(sql),
+        _ => None,
+    };
+    let (live, counters) = transaction.read(request, &inputs, shortcut.unwrap_or(&query.sql), query.delivery)?;
+    let (mut stream, schema) =
+        Stream::new(query.scope, live).map_err(|e| stream_failure(worker.instance.as_deref(), request, &e))?;
+    (stream.end.shortcut, stream.counters) = (shortcut.is_some(), counters);
+    Ok((stream, schema))
+}
+
+fn open_raw(worker: &mut Worker, request: &Request, query: &Query) -> Result<Opened, Failure> {
+    let (instance, spill) = (instance(worker)?, worker.session.engine.spill.clone());
+    let explain = |error| stream_failure(Some(&instance), request, &error);
+    let transaction = idle_transaction(worker, request, query.scope)?;
+    if query.scope != Scope::Write || write::is_query(&query.sql) {
+        let sql = transaction.attach(request, &query.sql)?;
+        let live = transaction.call(request, |connection| match query.scope {
+            Scope::Read(_) => connection.stream_query(&sql),
+            Scope::Write => connection.stream(&sql),
+        })?;
+        return Stream::new(query.scope, live).map_err(explain);
+    }
+    let run = |transaction: &mut Transaction, sql: &str| {
+        let live = transaction.call(request, |connection| connection.stream(sql))?;
+        let (mut stream, schema) = Stream::new(query.scope, live).map_err(explain)?;
+        let completed = request.call(transaction.interrupter(), || stream.complete(&spill));
+        completed.inspect_err(|_| transaction.probe()).map_err(explain)?;
+        Ok((stream, schema))
+    };
+    transaction.statement(|transaction| transaction.raw_write(request, &query.sql, run))
 }
 
 pub fn progress(worker: &Worker, frame: &Frame) -> Result<Response, Failure> {
@@ -88,19 +95,18 @@ pub fn progress(worker: &Worker, frame: &Frame) -> Result<Response, Failure> {
 pub fn fetch(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let StreamId { stream } = parse(frame)?;
     let fetched = worker.streams.fetch(stream, &mut worker.scopes, request);
-    worker.scopes.undo_failed_write();
     match fetched {
         None => Err(error::protocol(format!("stream {stream} is not open"))),
-        Some(Ok(Ok(batch))) => Ok(Response::Frame(Kind::Batch, batch)),
+        Some(Ok(Ok(batch))) => Ok(Response(Kind::Batch, batch)),
         Some(Ok(Err(end))) => json(Kind::End, &end),
-        Some(Err(error)) => Err(stream_failure(worker, request, &error)),
+        Some(Err(error)) => Err(stream_failure(worker.instance.as_deref(), request, &error)),
     }
 }
 
-fn stream_failure(worker: &Worker, request: &Request, error: &StreamError) -> Failure {
+fn stream_failure(instance: Option<&Instance>, request: &Request, error: &StreamError) -> Failure {
     match error {
         _ if request.is_cancelled() => error::failure(sqlstate::QUERY_CANCELED, "the statement was cancelled"),
-        StreamError::DuckDb(error) => match &worker.instance {
+        StreamError::DuckDb(error) => match instance {
             Some(instance) => instance.explain(error, request.began),
             None => error::failure(sqlstate::INTERNAL, &error.message),
         },

@@ -24,6 +24,13 @@ pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let files =
         || lake.embedded().map(|catalog| &catalog.files).ok_or_else(|| error::protocol("the lake is not embedded"));
     let response = match request {
+        Upkeep::CreateNamespace { name } => {
+            client::create_namespace(lake, &name).map_err(|cause| match client::check_warehouse(lake) {
+                Err(missing @ ClientError::NotFound { .. }) => error::no_warehouse(&missing),
+                _ => error::from_catalog(&cause),
+            })?;
+            Ok(Value::Null)
+        }
         Upkeep::Drop { id, table, uuid, token, purge } => {
             let table = TableRef::parse(&table).map_err(|error| error::protocol(error.to_string()))?;
             once(id, || drop_table(lake, &table, &uuid, token.as_ref(), purge))

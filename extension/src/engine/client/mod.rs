@@ -92,6 +92,8 @@ impl Connection {
 
     /// Sends part of an input. There is no response.
     pub fn send_input(&mut self, kind: Kind, input: u64, payload: &[&[u8]]) -> Result<()> {
+        // The engine accepts inputs out of turn, so a rollback that is still queued would discard this one.
+        self.await_posted()?;
         let seq = self.take_seq();
         let id = input.to_le_bytes();
         let mut parts: Vec<&[u8]> = vec![&id];
@@ -129,18 +131,6 @@ impl Connection {
             self.in_flight = None;
             return check_response(frame, expected, other);
         }
-    }
-
-    /// Returns the response to request `seq` if it has begun to arrive. Skips late responses to abandoned requests.
-    pub fn poll(&mut self, seq: u32, expected: Kind) -> Result<Option<Frame>> {
-        while self.socket.is_readable() {
-            let frame = self.socket.receive(Interrupts::Serve, seq)?;
-            if frame.seq == seq {
-                self.in_flight = None;
-                return check_response(frame, expected, expected).map(Some);
-            }
-        }
-        Ok(None)
     }
 
     /// Cancels any request in flight and sends a message, without blocking or failing. Returns whether it was sent.

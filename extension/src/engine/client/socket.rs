@@ -137,11 +137,6 @@ impl Socket {
         self.healthy = healthy;
     }
 
-    /// Whether data or end-of-file is ready to be read.
-    pub fn is_readable(&self) -> bool {
-        interrupts::poll_readable(self.stream.as_raw_fd())
-    }
-
     pub fn is_healthy(&self) -> bool {
         self.healthy
     }

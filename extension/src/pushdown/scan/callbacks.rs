@@ -79,20 +79,22 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
         let plan = custom_path::plan_of(custom);
         let tables = plan.tables.iter().zip(&plan.foreign_tables).map(|(name, oid)| {
             let foreign_table = (*oid).into();
-            ScanTable { name: name.clone(), foreign_table, delta: delta::of(foreign_table) }
+            ScanTable { name: name.clone(), foreign_table, delta: delta::of(foreign_table), visible_writes: None }
         });
         let is_parameterized = expressions::comes_from_nodes((*custom).custom_exprs.cast());
-        let state = PushdownScan {
+        let mut state = PushdownScan {
             node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect()),
             plan,
             user: pg_sys::GetUserId(),
             fallback_query: custom_path::fallback_of(custom),
             fallback: None,
             has_begun: false,
+            misses_own_changes: false,
             heaps: Vec::new(),
             is_wide: false,
             materialize: if is_parameterized { Materialize::Disabled } else { Materialize::First },
         };
+        state.note_visible_writes().map_err(|e| e.on_relation(&state.plan.relations)).or_raise();
         shared::allow_renewal(state.node.executor());
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
         (*node.cast::<Node>()).scan = context.leak_and_drop_on_delete(state);

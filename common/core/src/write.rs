@@ -1,0 +1,81 @@
+//! Requests that change a lake table in the session's write transaction.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ident::TableRef;
+
+/// One statement's change to one table. It is applied completely or not at all, and adds at most one snapshot.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Write {
+    pub table: TableRef,
+    /// Actions on rows see the table as it was before the request. Metadata is updated afterwards, in the given order.
+    pub actions: Vec<Action>,
+}
+
+/// A part of a [`Write`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Adds rows. If a [`Stage`] request has read their input, the files that it wrote are added.
+    Insert(Rows),
+    /// Replaces rows. The input begins with the two columns of [`RowIds`]. Columns that it lacks keep their values.
+    Update(Rows),
+    /// Deletes rows. Those that do not exist are ignored, and are not counted in [`Written::deleted`].
+    Delete(RowIds),
+    /// Removes all files from the table.
+    Truncate,
+    SetProperties(HashMap<String, String>),
+    /// Adds an optional column of type `list<float>` with this name, for which DuckDB has no statement.
+    AddFloatList(String),
+    /// Applies a table update of the Iceberg REST specification, such as `{"action": "add-spec", …}`.
+    Metadata(serde_json::Value),
+}
+
+impl Action {
+    pub fn changes_rows(&self) -> bool {
+        matches!(self, Self::Insert(_) | Self::Update(_) | Self::Delete(_) | Self::Truncate)
+    }
+}
+
+/// An input whose last columns hold values for the named columns of the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rows {
+    pub input: u64,
+    pub columns: Vec<String>,
+}
+
+/// A source whose first two columns are `filename` and `file_row_number` of existing rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RowIds {
+    Input(u64),
+    /// A query, which runs in the write scope.
+    Query(String),
+}
+
+/// Writes an input to data files while it arrives. Other requests can run meanwhile. The table does not change until an
+/// [`Action::Insert`] names the same input, so the client does not need the table's write lock yet.
+///
+/// The engine responds at once. A repeated request returns the writer's error, if any, and waits for the files if the
+/// input is complete.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stage {
+    pub table: TableRef,
+    pub rows: Rows,
+}
+
+/// The response to a [`Write`]. An updated row counts as both inserted and deleted, and a truncated row as neither.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    pub inserted: u64,
+    pub deleted: u64,
+}
+
+/// Returns whether raw SQL is a single query, judging by its first word. All other raw SQL counts as a write.
+pub fn is_query(sql: &str) -> bool {
+    let first = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    ["SELECT", "FROM", "VALUES", "DESCRIBE", "SHOW", "SUMMARIZE"].iter().any(|word| word.eq_ignore_ascii_case(first))
+        && !crate::lake_names::is_script(sql)
+}

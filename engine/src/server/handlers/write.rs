@@ -1,0 +1,50 @@
+//! `Write` changes a table, and `Stage` writes the files for a later `Write` while their rows arrive.
+
+use coldfront_core::frame::{Failure, Frame, Kind, Scope};
+use coldfront_core::write::{Action, RowIds, Rows, Stage, Write, Written};
+
+use super::{done, idle_transaction, json, parse, transaction};
+use crate::server::input::Input;
+use crate::server::request::Request;
+use crate::server::staged_input::StagedInput;
+use crate::server::worker::{Response, Worker};
+use crate::server::writes::needs_connection;
+
+pub fn write(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
+    let write: Write = parse(frame)?;
+    let outcome = apply(worker, request, &write);
+    for action in write.actions {
+        if let Action::Insert(Rows { input, .. })
+        | Action::Update(Rows { input, .. })
+        | Action::Delete(RowIds::Input(input)) = action
+        {
+            worker.session.inputs.remove(input);
+        }
+    }
+    json(Kind::Done, &outcome?)
+}
+
+fn apply(worker: &mut Worker, request: &Request, write: &Write) -> Result<Written, Failure> {
+    let session = worker.session.clone();
+    let mut transaction = transaction(worker, Scope::Write)?;
+    if needs_connection(write, &*transaction.lake.table(&write.table, &|| request.is_cancelled())?) {
+        transaction = idle_transaction(worker, request, Scope::Write)?;
+    }
+    transaction.statement(|transaction| transaction.write(&session, request, write))
+}
+
+pub fn stage(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
+    let Stage { table, rows: Rows { input: number, columns } } = parse(frame)?;
+    let session = worker.session.clone();
+    let transaction = transaction(worker, Scope::Write)?;
+    if let Some(staged) = transaction.staged.get_mut(&number) {
+        staged.files(request)?;
+        return done(0);
+    }
+    // The client may not hold the table's lock yet, so other writers can still commit.
+    let metadata = transaction.lake.peek(&table, &|| request.is_cancelled())?;
+    let writer = transaction.lake.writer(&table, metadata, &columns, Some(number))?;
+    let input = session.inputs.get_or_add(number, || Input::streamed(number, session.engine.spill.clone()));
+    transaction.staged.insert(number, StagedInput::start(input, writer)?);
+    done(0)
+}

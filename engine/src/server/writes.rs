@@ -1,0 +1,155 @@
+//! Runs the extension's write requests. DuckDB takes part only where rows have to be read or joined.
+
+use std::sync::Arc;
+
+use coldfront_core::frame::{Delivery, Failure};
+use coldfront_core::ident::TableRef;
+use coldfront_core::write::{Action, RowIds, Rows, Write, Written};
+use coldfront_core::{quote, sqlstate};
+use coldfront_lake::commit::NewFile;
+use coldfront_lake::deletes::positions::Positions;
+use iceberg::TableUpdate;
+use iceberg::spec::{FormatVersion, TableMetadata};
+
+use super::request::Request;
+use super::row_ids;
+use super::scopes::Transaction;
+use super::session::Session;
+use crate::error::{self, failure};
+use crate::txn::{self, RowChange};
+
+/// The request that is being executed.
+struct Context<'a> {
+    session: &'a Session,
+    request: &'a Request,
+    table: &'a TableRef,
+    metadata: Arc<TableMetadata>,
+}
+
+impl Transaction {
+    /// Executes a write request. If it [`needs_connection`], no stream may occupy the connection.
+    pub fn write(&mut self, session: &Session, request: &Request, write: &Write) -> Result<Written, Failure> {
+        let (table, is_canceled) = (&write.table, || request.is_cancelled());
+        let context = Context { session, request, table, metadata: self.lake.table(table, &is_canceled)? };
+        let (mut change, mut updates) = (RowChange::default(), Vec::new());
+        for action in &write.actions {
+            match action {
+                Action::Insert(rows) => change.added.extend(self.insert(&context, rows)?),
+                Action::Update(rows) => {
+                    row_ids::add_input(&mut change.deleted, &session.inputs, rows.input)?;
+                    change.added.extend(self.new_versions(&context, rows, &change.deleted)?);
+                }
+                Action::Delete(RowIds::Input(input)) => {
+                    row_ids::add_input(&mut change.deleted, &session.inputs, *input)?
+                }
+                Action::Delete(RowIds::Query(sql)) => {
+                    let (mut rows, _) = self.read(request, &session.inputs, sql, Delivery::Streamed)?;
+                    while let Some(batch) = self.call(request, |_| rows.next_chunk())? {
+                        row_ids::add_batch(&mut change.deleted, &batch)?;
+                    }
+                }
+                Action::Truncate => change.truncate = true,
+                Action::SetProperties(properties) => {
+                    updates.push(TableUpdate::SetProperties { updates: properties.clone() })
+                }
+                Action::AddFloatList(name) => updates.extend(txn::add_float_list(table, &context.metadata, name)?),
+                Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {
+                    failure(sqlstate::INVALID_PARAMETER, format!("invalid update of Iceberg table {table}: {cause}"))
+                })?),
+            }
+        }
+        let inserted = change.added.iter().map(|new| new.file.record_count()).sum();
+        let deleted = match context.metadata.format_version() {
+            _ if !write.actions.iter().any(Action::changes_rows) => 0,
+            FormatVersion::V3 => self.change_with_duckdb(&context, &write.actions, &change.added)?,
+            _ => self.lake.change_rows(table, change, &is_canceled)?,
+        };
+        if !updates.is_empty() {
+            self.lake.update(table, updates)?;
+        }
+        Ok(Written { inserted, deleted })
+    }
+
+    fn insert(&mut self, context: &Context<'_>, rows: &Rows) -> Result<Vec<NewFile>, Failure> {
+        let Some(mut staged) = self.staged.remove(&rows.input) else {
+            let mut reader = context.session.inputs.complete(rows.input)?;
+            let writer = self.lake.writer(context.table, context.metadata.clone(), &rows.columns, None)?;
+            return writer.write_all(|| Ok(reader.next_batch()?), &|| context.request.is_cancelled());
+        };
+        let definition = |metadata: &TableMetadata| (metadata.uuid(), metadata.current_schema_id());
+        if definition(&staged.metadata) != definition(&context.metadata) {
+            return Err(error::conflict(&format!("The definition of {} changed during the upload.", context.table)));
+        }
+        staged.files(context.request)?.ok_or_else(|| error::protocol(format!("input {} is not complete", rows.input)))
+    }
+
+    /// Writes the new versions of updated rows. The columns that the input lacks are joined from the old versions.
+    fn new_versions(&mut self, context: &Context<'_>, rows: &Rows, old: &Positions) -> Result<Vec<NewFile>, Failure> {
+        let Context { session, request, table, metadata } = context;
+        let mut writer = self.lake.writer(table, metadata.clone(), &rows.columns, None)?;
+        let names = metadata.current_schema().as_struct().fields().iter().map(|field| field.name.clone());
+        let unchanged: Vec<String> = names.filter(|name| !writer.columns.contains(name)).collect();
+        if unchanged.is_empty() || old.is_empty() {
+            return self.insert(context, rows);
+        }
+        let columns: Vec<String> = unchanged.iter().map(|name| format!("t.{}", quote::ident(name))).collect();
+        let sql = format!(
+            "SELECT s.* EXCLUDE (f, n), {} FROM {table} AS t JOIN coldfront_input({}) AS s (f, n) \
+             ON t.filename = s.f AND t.file_row_number = s.n WHERE t.filename IN ({})",
+            columns.join(", "),
+            rows.input,
+            literals(old.keys().map(String::as_str)),
+        );
+        writer.columns.extend(unchanged);
+        let (mut joined, _) = self.read(request, &session.inputs, &sql, Delivery::Streamed)?;
+        writer.write_all(|| self.call(request, |_| joined.next_chunk()), &|| request.is_cancelled())
+    }
+
+    /// Changes a table of format version 3 with raw SQL, because only DuckDB writes row lineage and deletion vectors.
+    /// Returns the number of deleted rows.
+    fn change_with_duckdb(
+        &mut self,
+        context: &Context<'_>,
+        actions: &[Action],
+        added: &[NewFile],
+    ) -> Result<u64, Failure> {
+        let Context { request, table, .. } = *context;
+        let mut deleted = 0;
+        for action in actions {
+            let source = match action {
+                Action::Update(Rows { input, .. }) | Action::Delete(RowIds::Input(input)) => {
+                    format!("coldfront_input({input})")
+                }
+                Action::Delete(RowIds::Query(sql)) => format!("({sql})"),
+                Action::Truncate => {
+                    self.raw_execute(request, &format!("DELETE FROM {table}"))?;
+                    continue;
+                }
+                _ => continue,
+            };
+            let condition = "t.filename = s.f AND t.file_row_number = s.n";
+            deleted += self.raw_execute(
+                request,
+                &format!("DELETE FROM {table} AS t USING {source} AS s (f, n) WHERE {condition}"),
+            )?;
+        }
+        if !added.is_empty() {
+            let files = literals(added.iter().map(|new| new.file.file_path()));
+            self.raw_execute(
+                request,
+                &format!("INSERT INTO {table} FROM read_parquet([{files}], hive_partitioning = false)"),
+            )?;
+        }
+        Ok(deleted)
+    }
+}
+
+/// Returns whether DuckDB may have to run a statement for this request.
+pub fn needs_connection(write: &Write, metadata: &TableMetadata) -> bool {
+    metadata.format_version() == FormatVersion::V3
+        || write.actions.iter().any(|action| matches!(action, Action::Update(_) | Action::Delete(RowIds::Query(_))))
+}
+
+fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
+    texts.map(quote::literal).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,69 @@
+//! Prepares a commit to the embedded lake: writes a new metadata file for each table and makes all files durable. The
+//! commit takes effect when PostgreSQL has stored the new locations and committed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use coldfront_core::frame::{Failure, Moved};
+use coldfront_lake::embedded::Error;
+use iceberg::spec::TableMetadata;
+
+use super::raw::parse;
+use super::{Change, LakeTransaction};
+use crate::error;
+use crate::gateway::embedded::Catalog;
+
+/// A commit whose outcome PostgreSQL has yet to report. If it never does, all files are kept.
+pub struct Prepared {
+    catalog: Arc<Catalog>,
+    pub moved: Vec<Moved>,
+    files: BTreeSet<String>,
+}
+
+impl LakeTransaction {
+    pub(super) fn prepare(&self, catalog: &Arc<Catalog>) -> Result<Prepared, Failure> {
+        let (mut moved, mut files) = (Vec::new(), BTreeSet::new());
+        for change in self.changes.all() {
+            if let Change::Drop { table, purge, is_new: false } = change {
+                let from = self.locations.get(table).cloned().ok_or_else(|| error::no_table(table))?;
+                moved.push(Moved { table: table.clone(), from: Some(from), to: None, purge: *purge });
+            }
+        }
+        for (table, change) in self.changes.changed_tables() {
+            let staged = change.creation.as_ref().map(|_| TableMetadata::clone(&change.base));
+            let from = self.locations.get(table).filter(|_| staged.is_none()).cloned();
+            let updates = parse(table, change.dated_updates().into())?;
+            let next = catalog.files.write_next(&table.name, from.as_deref(), staged, &change.requirements(), updates);
+            let to = next.map_err(failure)?.location;
+            self.staging.adopt(&to);
+            files.extend(change.files.iter().chain([&to]).cloned());
+            moved.push(Moved { table: table.clone(), from, to: Some(to), purge: false });
+        }
+        catalog.files.sync(&files).map_err(failure)?;
+        // The mark protects the files even if the journal cannot be removed.
+        self.staging.committing();
+        self.staging.committed();
+        Ok(Prepared { catalog: catalog.clone(), moved, files })
+    }
+}
+
+impl Prepared {
+    /// Removes the files that PostgreSQL's commit or rollback has made obsolete.
+    pub fn settle(self, committed: bool) {
+        if !committed {
+            return self.files.iter().for_each(|file| self.catalog.files.forget(file));
+        }
+        for metadata in self.moved.iter().filter(|moved| moved.purge).filter_map(|moved| moved.from.as_ref()) {
+            if let Err(error) = self.catalog.files.purge(metadata) {
+                tracing::warn!(%error, "could not remove the files of a dropped table");
+            }
+        }
+    }
+}
+
+fn failure(cause: Error) -> Failure {
+    match cause {
+        Error::Conflict(message) => error::conflict(&message),
+        other => error::from_embedded(&other.into()),
+    }
+}

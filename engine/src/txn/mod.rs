@@ -1,0 +1,143 @@
+//! Lake transactions. A transaction is the state in which it first saw each table, plus a list of changes.
+//!
+//! Each statement that changes rows adds a real Iceberg snapshot whose manifests are held in memory, so a scan reads
+//! uncommitted rows like any others. Rolling back to a savepoint shortens the list, and COMMIT publishes all snapshots
+//! together. Nothing in this module runs SQL.
+
+mod changes;
+mod commit;
+mod embedded;
+mod raw;
+mod rows;
+mod table;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use coldfront_core::frame::{Failure, MetadataLocation};
+use coldfront_core::ident::TableRef;
+use coldfront_lake::catalog::TableId;
+use iceberg::TableUpdate;
+use iceberg::spec::TableMetadata;
+
+use crate::error;
+use crate::instance::Instance;
+use crate::staging::Staging;
+use changes::{Change, ChangeList};
+pub use embedded::Prepared;
+pub use rows::{DataWriter, RowChange};
+pub use table::add_float_list;
+
+/// Tells whether the client has canceled the running request.
+pub type IsCanceled<'a> = &'a dyn Fn() -> bool;
+
+/// Dropping a transaction rolls it back.
+pub struct LakeTransaction {
+    instance: Arc<Instance>,
+    /// The metadata file of each table of the embedded lake, as the client last reported it.
+    locations: HashMap<TableRef, String>,
+    changes: ChangeList,
+    pub staging: Arc<Staging>,
+    /// The tables whose creation was staged in the catalog, with their locations.
+    new_tables: Vec<(TableRef, String)>,
+}
+
+impl LakeTransaction {
+    pub fn new(instance: Arc<Instance>) -> Self {
+        let staging = Staging::new(instance.clone());
+        Self { instance, locations: HashMap::new(), changes: ChangeList::default(), staging, new_tables: Vec::new() }
+    }
+
+    /// Records metadata locations. Tables that the transaction has already seen keep their state.
+    pub fn set_locations(&mut self, locations: Vec<MetadataLocation>) {
+        self.locations.extend(locations.into_iter().map(|location| (location.table, location.metadata)));
+    }
+
+    /// Returns a table with the transaction's changes. The first call fixes the state on which they are based.
+    pub fn table(&mut self, table: &TableRef, is_canceled: IsCanceled<'_>) -> Result<Arc<TableMetadata>, Failure> {
+        let metadata = self.peek(table, is_canceled)?;
+        if self.changes.state(table).is_none() {
+            self.changes.pin(table, metadata.clone());
+        }
+        Ok(metadata)
+    }
+
+    /// Works like [`Self::table`], but does not fix the table's state.
+    pub fn peek(&self, table: &TableRef, is_canceled: IsCanceled<'_>) -> Result<Arc<TableMetadata>, Failure> {
+        match self.changes.state(table) {
+            Some(state) => state.ok_or_else(|| error::no_table(table)),
+            None => self.instance.table_metadata(table, self.locations.get(table).map(String::as_str), is_canceled),
+        }
+    }
+
+    /// Returns the state that a table had at a savepoint, or `None` if the transaction has not seen the table.
+    pub fn table_at(&self, table: &TableRef, savepoint: usize) -> Result<Option<Arc<TableMetadata>>, Failure> {
+        let count = |change: &Change| match change {
+            Change::Update { table: changed, updates, .. } if changed == table => updates.len(),
+            _ => 0,
+        };
+        let later: usize = self.changes.all().iter().skip(savepoint).map(count).sum();
+        match self.changes.change_of(table) {
+            Some(change) if later > 0 => {
+                let earlier = &change.updates[..change.updates.len().saturating_sub(later)];
+                Ok(Some(table::apply(table, &change.base, earlier.to_vec())?.0))
+            }
+            _ => self.changes.state(table).map(|state| state.ok_or_else(|| error::no_table(table))).transpose(),
+        }
+    }
+
+    /// Makes a read-only transaction see a table in the given state.
+    pub fn pin(&mut self, table: &TableRef, metadata: Arc<TableMetadata>) {
+        self.changes.pin(table, metadata);
+    }
+
+    /// Changes a table's schema, partitioning, sort order or properties.
+    pub fn update(&mut self, table: &TableRef, updates: Vec<TableUpdate>) -> Result<(), Failure> {
+        let metadata = self.changes.state(table).flatten().ok_or_else(|| error::no_table(table))?;
+        let (current, updates) = table::apply(table, &metadata, updates)?;
+        self.changes.push(Change::Update { table: table.clone(), updates, files: Vec::new() }, Some(current));
+        Ok(())
+    }
+
+    /// Returns the current position in the list of changes.
+    pub fn savepoint(&self) -> usize {
+        self.changes.all().len()
+    }
+
+    /// Forgets the changes after a savepoint. Their files remain until [`Self::remove_garbage`].
+    pub fn roll_back_to(&mut self, savepoint: usize) -> Result<(), Failure> {
+        self.changes.truncate(savepoint)
+    }
+
+    /// Removes the files and staged tables that no change needs, except for the files of these staged inputs.
+    pub fn remove_garbage(&mut self, inputs: &[u64]) {
+        let needed: HashSet<&str> = self.changes.all().iter().flat_map(Change::files).map(String::as_str).collect();
+        self.staging.retain(|url, input| needed.contains(url) || input.is_some_and(|input| inputs.contains(&input)));
+        let creates = |change: &Change, location: &str| matches!(change, Change::Create { metadata, .. } if metadata.location() == location);
+        for (table, location) in std::mem::take(&mut self.new_tables) {
+            match self.changes.all().iter().any(|change| creates(change, &location)) {
+                true => self.new_tables.push((table, location)),
+                false => self.abandon_creation(&table, &location),
+            }
+        }
+    }
+
+    fn abandon_creation(&self, table: &TableRef, location: &str) {
+        let Some(lake) = self.instance.registration() else { return };
+        match lake.embedded() {
+            Some(catalog) => catalog.files.remove_empty_table(location),
+            None => lake.block_on(lake.catalog().abandon_creation(&id(table))),
+        }
+    }
+}
+
+impl Drop for LakeTransaction {
+    fn drop(&mut self) {
+        self.staging.roll_back();
+        self.new_tables.iter().for_each(|(table, location)| self.abandon_creation(table, location));
+    }
+}
+
+fn id(table: &TableRef) -> TableId {
+    TableId::new(&table.namespace, &table.name)
+}

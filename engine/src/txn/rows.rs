@@ -1,0 +1,173 @@
+//! Writes data files and delete files, and adds them to a transaction as a snapshot.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow_array::RecordBatch;
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
+use coldfront_lake::catalog::Loaded;
+use coldfront_lake::commit::{self, NewFile, writable};
+use coldfront_lake::deletes::positions::Positions;
+use coldfront_lake::read::Reader;
+use coldfront_lake::write::{self, DeletedRows, Options, TableWriter};
+use iceberg::TableUpdate;
+use iceberg::spec::{FormatVersion, Snapshot, TableMetadata};
+
+use super::{Change, IsCanceled, LakeTransaction, id, table};
+use crate::error::{self, failure};
+use crate::scan::Scan;
+use crate::storage::Objects;
+
+const NOT_NULL_VIOLATION: &str = "23502";
+const UNDEFINED_COLUMN: &str = "42703";
+/// A writer queues rows in at most this fraction of the engine's memory limit.
+const MEMORY_FRACTION: usize = 8;
+
+/// What one statement does to the rows of a table.
+#[derive(Default)]
+pub struct RowChange {
+    pub added: Vec<NewFile>,
+    pub deleted: Positions,
+    /// The paths of files that are removed as a whole.
+    pub removed: HashSet<String>,
+    pub truncate: bool,
+}
+
+/// Writes rows to new data files. It does not borrow the transaction, so it can run on another thread.
+pub struct DataWriter {
+    objects: Arc<Objects>,
+    pub metadata: Arc<TableMetadata>,
+    /// The names of the written columns, as the table spells them.
+    pub columns: Vec<String>,
+    writer: TableWriter,
+}
+
+impl DataWriter {
+    /// Writes the last columns of each batch that `next` returns.
+    pub fn write_all(
+        mut self,
+        mut next: impl FnMut() -> Result<Option<RecordBatch>, Failure>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Vec<NewFile>, Failure> {
+        while let Some(batch) = next()? {
+            if is_canceled() {
+                return Err(error::canceled());
+            }
+            let batch = self.named(&batch)?;
+            self.objects.wait(is_canceled, self.writer.write(&batch))?;
+        }
+        self.objects.wait(is_canceled, self.writer.finish())
+    }
+
+    fn named(&self, batch: &RecordBatch) -> Result<RecordBatch, Failure> {
+        let first = batch.num_columns().checked_sub(self.columns.len());
+        let values = &batch.columns()[first.ok_or_else(|| error::protocol("an input has too few columns"))?..];
+        let columns = self.columns.iter().zip(values).map(|(name, values)| (name, values.clone(), true));
+        let batch = RecordBatch::try_from_iter_with_nullable(columns).map_err(|e| error::protocol(e.to_string()))?;
+        let mut required = self.metadata.current_schema().as_struct().fields().iter().filter(|field| field.required);
+        match required.find(|field| batch.column_by_name(&field.name).is_none_or(|values| values.null_count() > 0)) {
+            Some(field) => Err(failure(
+                NOT_NULL_VIOLATION,
+                format!("null value in required column \"{}\" of the Iceberg table", field.name),
+            )),
+            None => Ok(batch),
+        }
+    }
+}
+
+impl LakeTransaction {
+    /// Returns a writer for these columns of a table. `input` is set if the files are written ahead of their statement.
+    pub fn writer(
+        &self,
+        table: &TableRef,
+        metadata: Arc<TableMetadata>,
+        columns: &[String],
+        input: Option<u64>,
+    ) -> Result<DataWriter, Failure> {
+        self.require_writable(table, &metadata)?;
+        let fields = metadata.current_schema().as_struct().fields();
+        let spelling = |name: &String| {
+            let names = || fields.iter().map(|field| &field.name);
+            let found = names().find(|own| *own == name).or_else(|| names().find(|own| own.eq_ignore_ascii_case(name)));
+            found.cloned().ok_or_else(|| {
+                failure(UNDEFINED_COLUMN, format!("column \"{name}\" of Iceberg table {table} does not exist"))
+            })
+        };
+        let columns = columns.iter().map(spelling).collect::<Result<_, _>>()?;
+        let (objects, limits) = (self.instance.objects.clone(), &self.instance.limits);
+        let mut options = Options { spill_directory: Some(limits.spill_dir.clone()), ..Options::default() };
+        options.memory_bytes = options.memory_bytes.min((limits.memory_limit_mb << 20) as usize / MEMORY_FRACTION);
+        let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), options);
+        Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
+    }
+
+    /// Fails if the table's format cannot be written, or if the commit could not be atomic.
+    pub(super) fn require_writable(&self, table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
+        // DuckDB builds the snapshots of format version 3.
+        if metadata.format_version() != FormatVersion::V3 {
+            writable::check(&id(table).to_string(), metadata).map_err(|error| self.instance.objects.failure(&error))?;
+        }
+        let changed = self.changes.changed_tables();
+        if let Some((other, _)) = changed.iter().find(|(other, change)| *other != table && change.changes_rows())
+            && let Some(lake) = self.instance.registration().filter(|lake| lake.embedded().is_none())
+            && !lake.block_on(lake.catalog().commits_together()).map_err(|error| error::from_catalog(&error))?
+        {
+            return Err(error::no_multi_table_commit(other, table));
+        }
+        Ok(())
+    }
+
+    /// Adds a snapshot, unless nothing changes. Returns how many of the rows to delete existed.
+    pub fn change_rows(
+        &mut self,
+        table: &TableRef,
+        rows: RowChange,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<u64, Failure> {
+        let (metadata, objects) = (self.table(table, is_canceled)?, self.instance.objects.clone());
+        self.require_writable(table, &metadata)?;
+        let RowChange { mut added, mut deleted, mut removed, truncate } = rows;
+        let io = self.staging.io(table, &metadata, None);
+        let (mut count, mut partial) = (0, Vec::new());
+        if !deleted.is_empty() && !truncate {
+            let scan = Scan::open(&objects, metadata.clone(), None, is_canceled)?;
+            for (path, partition, live) in objects.wait(is_canceled, scan.live_rows_of(&deleted))? {
+                let positions = deleted.remove(&path).unwrap_or_default() & &live;
+                count += positions.len();
+                match positions.len() == live.len() {
+                    true => drop(removed.insert(path)),
+                    false => partial.push(DeletedRows { path, partition, positions }),
+                }
+            }
+            added.extend(objects.wait(is_canceled, write::position_deletes(&io, &metadata, partial))?);
+        }
+        let truncate = truncate && metadata.current_snapshot().is_some();
+        if added.is_empty() && removed.is_empty() && !truncate {
+            return Ok(count);
+        }
+        let mut files: Vec<String> = added.iter().map(|new| new.file.file_path().to_owned()).collect();
+        let head = Loaded { metadata, refs: HashMap::new(), metadata_location: None };
+        let change = commit::Change { added, removed, truncate, ..commit::Change::default() };
+        let built = objects.wait(is_canceled, commit::build(&Reader::uncached(io), &id(table), &head, change))?;
+        files.extend(built.written);
+        let Some(TableUpdate::AddSnapshot { snapshot }) = built.updates.into_iter().next() else {
+            return Err(failure(sqlstate::INTERNAL, "a commit does not begin with its snapshot"));
+        };
+        self.add_snapshot(table, &head.metadata, snapshot, files)?;
+        Ok(count)
+    }
+
+    pub(super) fn add_snapshot(
+        &mut self,
+        table: &TableRef,
+        metadata: &TableMetadata,
+        snapshot: Snapshot,
+        files: Vec<String>,
+    ) -> Result<(), Failure> {
+        let (current, updates) = table::advance(table, metadata, snapshot)?;
+        self.changes.push(Change::Update { table: table.clone(), updates, files }, Some(current));
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! Sends the requests that change the lake, and records them in the transaction's state.
+
+use coldfront_core::{
+    frame::{Done, Exec, Kind, Scope},
+    ident::TableRef,
+    upkeep::Upkeep,
+    write::{self, Action, Rows, Stage, Written},
+};
+
+use super::{
+    client::{Connection, Interrupts, decode},
+    session::{self, Session},
+    transaction::{Dirty, Write},
+};
+use crate::{error::Result, pg::xact};
+
+/// Changes a table on behalf of the command with the ID `command`. The caller holds the table's write lock.
+pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) -> Result<Written> {
+    session::ensure_connected()?;
+    session::with(|s| {
+        s.refuse_doomed()?;
+        s.send_context(Scope::Write, &table.to_string())?;
+        let request = write::Write { table: table.clone(), actions };
+        let response = s.write_call(|c| c.call(Kind::Write, Kind::Done, &request, Interrupts::Serve))?;
+        s.txn.writes += 1;
+        s.mark_dirty(table, kind, command);
+        decode(&response)
+    })
+}
+
+/// Sends a [`Stage`] request.
+pub fn stage(table: &TableRef, rows: Rows) -> Result<()> {
+    session::with(|s| {
+        s.refuse_doomed()?;
+        s.send_context(Scope::Write, &table.to_string())?;
+        s.txn.last_staged_input = s.txn.last_staged_input.max(rows.input);
+        let request = Stage { table: table.clone(), rows };
+        s.write_call(|c| c.call(Kind::Stage, Kind::Done, &request, Interrupts::Serve)).map(drop)
+    })
+}
+
+/// Runs raw SQL that changes `table`, and returns the number of changed rows.
+pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
+    let verb = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
+    let kind = if matches!(verb.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows };
+    session::ensure_connected()?;
+    session::with(|s| {
+        s.refuse_doomed()?;
+        s.send_context(Scope::Write, sql)?;
+        let request = Exec { scope: Scope::Write, sql: sql.to_owned() };
+        let response = s.write_call(|c| c.call(Kind::Exec, Kind::Done, &request, Interrupts::Serve))?;
+        s.txn.writes += 1;
+        s.mark_dirty(table, kind, xact::writing_command());
+        if sql.starts_with(&format!("CREATE TABLE {table}")) {
+            s.txn.created.push(table.clone());
+        }
+        Ok(decode::<Done>(&response)?.rows)
+    })
+}
+
+/// Drops a table that this transaction has created. The catalog never learns of it.
+pub fn drop_created(table: &TableRef) -> Result<()> {
+    exec(&format!("DROP TABLE {table}"), table)?;
+    session::with(|s| {
+        s.txn.dirty.retain(|dirty| dirty.table != *table);
+        s.txn.dropped.push(table.clone());
+    });
+    Ok(())
+}
+
+/// Creates a namespace in a REST catalog. This is not transactional: a table can only be staged in a namespace that
+/// exists, and an empty namespace does no harm.
+pub fn create_namespace(name: &str) -> Result<()> {
+    session::ensure_connected()?;
+    let request = Upkeep::CreateNamespace { name: name.to_owned() };
+    session::with(|s| s.write_call(|c| c.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Serve))).map(drop)
+}
+
+impl Session {
+    /// Runs a request in the write scope.
+    pub fn write_call<T>(&mut self, call: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        self.txn.used = true;
+        // The flag is set first because an interrupt does not return here.
+        let had_failed = std::mem::replace(&mut self.txn.has_failed_request, true);
+        let outcome = call(self.connection()?);
+        if outcome.is_ok() {
+            self.txn.has_failed_request = had_failed;
+        } else if self.txn.writes > 0 && !self.connection()?.is_healthy() {
+            self.txn.doom();
+        }
+        outcome
+    }
+
+    fn mark_dirty(&mut self, table: &TableRef, write: Write, command: u32) {
+        let write = if write == Write::Rows && self.txn.unseen.contains(table) { Write::Unseen } else { write };
+        // As in PostgreSQL, a change of the definition also applies to older snapshots.
+        let visible_from = if write == Write::Unseen { 0 } else { command + 1 };
+        match self.txn.dirty.iter_mut().find(|dirty| dirty.table == *table) {
+            Some(dirty) => {
+                dirty.write = write.max(dirty.write);
+                dirty.visible_from.push(visible_from);
+            }
+            None => {
+                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from: vec![visible_from] });
+            }
+        }
+    }
+}
