@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
+import json
 import os
+import shutil
+import stat
+import struct
+from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -10,9 +16,10 @@ import pytest
 from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
+from deletion_vector import write_deletion_vector
 from probe import fails
 from pyiceberg.catalog.sql import SqlCatalog
-from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, write_manifest_list
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.transforms import IdentityTransform
@@ -109,3 +116,74 @@ def test_changes_that_were_recorded_without_the_scheme(bare, catalog):
         fails(db, "TABLE released", "55000")
         assert db.execute("SELECT coldfront.set_aside_conflicts('released')").fetchone() == (None,)
         assert_rows(db, "released", [(2, "a"), (3, "a")])
+
+
+def test_gzipped_metadata_outside_the_metadata_directory(bare, catalog, tmp_path):
+    table = catalog.create_table("public.gzipped", ROWS.schema)
+    plain = Path(table.metadata_location)
+    packed = Path(table.location()) / plain.name.replace(".metadata.json", ".gz.metadata.json")
+    packed.write_bytes(gzip.compress(plain.read_bytes()))
+    catalog.drop_table("public.gzipped")
+    shutil.rmtree(plain.parent)
+    table = catalog.register_table("public.gzipped", str(packed))
+    with bare.connect() as db:
+        # The orphan task reads the metadata of all other tables.
+        Compactor(bare, tmp_path).orphans_now("public.creates_the_namespace")
+        adopt(db, "gzipped", "lake")
+        db.execute("INSERT INTO gzipped VALUES (1, 'a')")
+        assert_rows(db, "gzipped", [(1, "a")])
+    assert table.refresh().scan().to_arrow().num_rows == 1
+
+
+def test_new_metadata_files_follow_the_table_property(bare, catalog):
+    elsewhere = f"{bare.warehouse}/elsewhere"
+    table = catalog.create_table("public.apart", ROWS.schema, properties={"write.metadata.path": elsewhere})
+    with bare.connect() as db:
+        adopt(db, "apart", "lake")
+        db.execute("INSERT INTO apart VALUES (1, 'a')")
+    assert table.refresh().scan().to_arrow().num_rows == 1
+    assert table.metadata_location.startswith(elsewhere) and table.current_snapshot().manifest_list.startswith(elsewhere)
+
+
+def test_table_that_was_upgraded_from_format_version_1(bare, catalog, tmp_path):
+    table = catalog.create_table("public.upgraded", ROWS.schema, properties={"format-version": "1"})
+    table.append(ROWS)
+    table.transaction().upgrade_table_version(2).commit_transaction()
+    with bare.connect() as db:
+        adopt(db, "upgraded", "lake")
+        assert_rows(db, "upgraded", [(1, "a"), (2, "a"), (3, "a")])
+        db.execute("UPDATE upgraded SET s = 'b' WHERE id = 2")
+        assert sorted(table.refresh().scan().to_arrow()["s"].to_pylist()) == ["a", "a", "b"]
+        Compactor(bare, tmp_path).compact("public.upgraded", "--min-input-files", "2")
+        assert_rows(db, "upgraded", [(1, "a"), (2, "b"), (3, "a")])
+
+
+def test_a_default_acl_shares_new_files_with_a_group(bare, catalog):
+    location = bare.warehouse / "public/shared"
+    location.mkdir(parents=True)
+    # This is `setfacl -d -m u::rwx,g::rwx,o::rwx`: a version, and a tag, permissions and an unused ID for each class.
+    os.setxattr(location, "system.posix_acl_default", struct.pack("<I" + "HHi" * 3, 2, 0x01, 7, -1, 0x04, 7, -1, 0x20, 7, -1))
+    catalog.create_table("public.shared", ROWS.schema, location=str(location))
+    with bare.connect() as db:
+        adopt(db, "shared", "lake")
+        db.execute("INSERT INTO shared VALUES (1, 'a')")
+    assert any(location.rglob("*.parquet")) and [path for path in location.rglob("*") if not path.stat().st_mode & stat.S_IRGRP] == []
+
+
+def test_deletion_vectors(bare, catalog):
+    """PyIceberg cannot commit to format version 3, so the test edits the metadata file. PyIceberg still judges the result."""
+    table = catalog.create_table("public.vectors", ROWS.schema)
+    table.append(ROWS)
+    (task,) = table.scan().plan_files()
+    manifest = write_deletion_vector(table, task.file.file_path, [0, 2])
+    snapshot = table.current_snapshot()
+    manifests = [*snapshot.manifests(table.io), manifest]
+    with write_manifest_list(2, table.io.new_output(snapshot.manifest_list), snapshot.snapshot_id, None, 1, "deflate") as writer:
+        writer.add_manifests(manifests)
+    path = Path(table.metadata_location)
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"format-version": 3, "next-row-id": 0}))
+    assert table.refresh().scan().to_arrow()["id"].to_pylist() == [2]
+    with bare.connect() as db:
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', 'vectors')")
+        assert_rows(db, "vectors", [(2, "a")])
+        assert db.execute("SELECT count(*), min(id), max(id) FROM vectors").fetchall() == [(1, 2, 2)]

@@ -77,6 +77,13 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
         None | Some(-1) => Vec::new(),
         Some(head) => in_order(&metadata, head)?,
     };
+    // DuckDB decodes a manifest list by the version of the table, and fails on one from before an upgrade. Only snapshots
+    // of format version 1 have the sequence number 0.
+    let is_upgraded =
+        number(&metadata, "format-version") > Some(1) && number(&metadata, "last-sequence-number") == Some(0);
+    if is_upgraded && !snapshots.is_empty() {
+        metadata.insert("format-version".into(), serde_json::from_str("1").ok()?);
+    }
     let metadata = Metadata {
         refs: match metadata.contains_key("refs") {
             true => Some(refs_to(&snapshots, &metadata)?),
