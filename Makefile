@@ -57,6 +57,9 @@ fuzz: install ## compare random statements and queries on cold tables with a hea
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|remote|scan|point|compact|archive|turns|tpch|tpcds|clickbench
 	@PROFILE=release $(MAKE) install && $(BENCH)
+.PHONY: interop
+interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)
+	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_trino.py
 model: deps ## model-check the multi-server write lock protocol (takes minutes)
 	@source ops/dev/env.sh && cargo test --locked --release -p coldfront-bakery --test model -- --ignored --nocapture
 .PHONY: smoke
