@@ -9,5 +9,6 @@ mod passing;
 mod real;
 mod replicas;
 mod scripted;
+#[allow(dead_code, reason = "the lake tests use the rest")]
 mod seaweed;
 mod throttled;
