@@ -93,12 +93,14 @@ impl Transaction {
             return self.insert(context, rows);
         }
         let columns: Vec<String> = unchanged.iter().map(|name| format!("t.{}", quote::ident(name))).collect();
+        // As an enum, a file name takes a few bytes for each row of the hash table.
+        let files = literals(old.keys().map(String::as_str));
         let sql = format!(
             "SELECT s.* EXCLUDE (f, n), {} FROM {table} AS t JOIN coldfront_input({}) AS s (f, n) \
-             ON t.filename = s.f AND t.file_row_number = s.n WHERE t.filename IN ({})",
+             ON TRY_CAST(t.filename AS ENUM ({files})) = CAST(s.f AS ENUM ({files})) AND t.file_row_number = s.n \
+             WHERE t.filename IN ({files})",
             columns.join(", "),
             rows.input,
-            literals(old.keys().map(String::as_str)),
         );
         writer.columns.extend(unchanged);
         let (mut joined, _) = self.read(request, &session.inputs, &sql, Delivery::Streamed)?;
