@@ -419,8 +419,8 @@ def cold(stack, db):
 
 
 @pytest.mark.parametrize("change", ["added", "removed", "replaced"])
-def test_rows_of_a_table_that_was_partitioned_anew_are_not_changed(db, env, cold, change):
-    """The engine's deletes would not be found by others, or not by itself: they are refused, and all else works."""
+def test_rows_of_a_table_that_was_partitioned_anew_are_changed(db, env, cold, change):
+    """Each delete file has the partition spec of its data file, so that other programs apply it."""
     cold("id bigint, v text, d date", None if change == "added" else ["d"])
     insert = "INSERT INTO anew.t SELECT g, 'v' || g, date '2026-01-01' + g % 2 FROM generate_series(1, 10) AS g"
     db.execute(insert)
@@ -430,12 +430,13 @@ def test_rows_of_a_table_that_was_partitioned_anew_are_not_changed(db, env, cold
             update.remove_field(table.spec().fields[0].name)
         if change != "removed":
             update.add_field("v", IdentityTransform(), "by_v")
-    for statement in ("DELETE FROM anew.t WHERE id = 1", "UPDATE anew.t SET v = '' WHERE id = 1"):
-        with pytest.raises(psycopg.errors.FeatureNotSupported, match="changed the partitioning of .*anew"):
-            db.execute(statement)
     db.execute(insert)
-    assert db.execute("SELECT count(*) FROM anew.t WHERE id = 1").fetchone() == (2,)
-    assert table.refresh().scan().to_arrow().num_rows == 20
+    for statement in ("DELETE FROM anew.t WHERE id = 1", "UPDATE anew.t SET v = '' WHERE id = 2"):
+        assert db.execute(statement).rowcount == 2
+    db.execute("SELECT duckdb.raw_query('DELETE FROM ice.anew.t WHERE id = 3')")
+    expected = sorted([(2, ""), *((n, f"v{n}") for n in range(4, 11))] * 2)
+    assert db.execute("SELECT id, v FROM anew.t ORDER BY id").fetchall() == expected
+    assert sorted((row["id"], row["v"]) for row in table.refresh().scan().to_arrow().to_pylist()) == expected
 
 
 def test_a_column_that_old_files_are_partitioned_by_is_dropped(db, env, cold):

@@ -753,9 +753,10 @@ def test_columns_that_become_what_they_were(db, events):
     for _ in range(2):
         both(db, "ALTER TABLE {t} RENAME COLUMN k TO l")
         both(db, "ALTER TABLE {t} RENAME COLUMN l TO k")
-    with pytest.raises(psycopg.errors.FeatureNotSupported), db.transaction():
+    with db.transaction():
         for change in ("ADD COLUMN e text", "DROP COLUMN e", "ADD COLUMN e int"):
-            db.execute(f"ALTER TABLE s.events {change}")
+            both(db, f"ALTER TABLE {{t}} {change}")
+    both(db, "ALTER TABLE {t} DROP COLUMN e")
     with db.transaction():
         both(db, "ALTER TABLE {t} ADD COLUMN e text")
         both(db, "ALTER TABLE {t} DROP COLUMN e")

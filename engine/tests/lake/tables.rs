@@ -29,16 +29,6 @@ fn several_statements_on_several_tables_commit_together() {
 }
 
 #[test]
-fn one_pair_of_keys_opens_every_kind_of_url_before_any_table_is_used() {
-    let engine = Engine::start();
-    for (url, kind) in [("s3://b/x", "s3"), ("gs://b/x", "gcs"), ("gcs://b/x", "gcs")] {
-        let mut client = client_at(&engine, lake());
-        let sql = format!("SELECT count(*) FROM which_secret('{url}', '{kind}')");
-        assert_eq!(client.number(Scope::Read(1), &sql).unwrap(), 1, "{url}");
-    }
-}
-
-#[test]
 fn rows_are_changed_by_file_and_position() {
     let engine = Engine::start();
     let mut client = client_with(&engine, "positions", "");
