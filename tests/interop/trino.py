@@ -21,8 +21,8 @@ from type_matrix import BY_NAME, COLUMNS, TRANSFORMS, WIDTH, Column
 HOME = LOCAL / "trino"
 JVM = "-Xmx2G -XX:+UseG1GC -XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256M -Dfile.encoding=UTF-8 -Djdk.attach.allowAttachSelf=true"
 HEADERS = {"X-Trino-User": "test", "X-Trino-Time-Zone": "UTC", "X-Trino-Client-Capabilities": "PARAMETRIC_DATETIME"}
-# Trino 434 cannot write to tables with these partition fields.
-UNWRITABLE = {"bucket": ["bin"]}
+# Trino 434 fails on these transforms of binary values, and turns an infinite partition value into zero.
+UNWRITABLE = {"identity": ["f4", "f8"], "bucket": ["bin"], "truncate": ["bin"]}
 
 
 def _configuration(lakes: dict[str, Lake], port: int) -> dict[str, dict[str, object]]:

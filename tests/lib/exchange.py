@@ -170,7 +170,8 @@ class PyIceberg:
 
 def compare(engine, keys: set[int], filters: list[Filter]) -> None:
     rows = [type_matrix.row(key) for key in sorted(keys)]
-    assert sorted(engine.rows(), key=lambda row: row[0]) == rows, type(engine).__name__
+    actual = sorted(engine.rows(), key=lambda row: row[0])
+    assert actual == rows, f"{type(engine).__name__} has {set(actual) - set(rows)} and lacks {set(rows) - set(actual)}"
     wrong = []
     for (name, test, value), found in zip(filters, engine.keys(filters), strict=True):
         cells = [(row[0], row[NAMES.index(name)]) for row in rows]
