@@ -258,7 +258,7 @@ def test_a_part_that_breaks_hides_no_other(setup: Setup) -> None:
     found = {part: problem for _, part, problem, _ in setup.findings()}
     setup.run("ALTER TABLE coldfront.aside RENAME TO maintenance_run", "DROP PUBLICATION hot_again")
     assert found.keys() == {"tables", "clock", "publications"}
-    assert found["clock"].startswith("this part could not be examined") and "maintenance_run" in found["clock"]
+    assert found["clock"].startswith("could not run this check") and "maintenance_run" in found["clock"]
 
 
 def test_objects_of_another_version(setup: Setup) -> None:

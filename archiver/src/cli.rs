@@ -11,7 +11,7 @@ Examples:
   coldfront-archiver register --table app.events --period monthly --hot-period '3 months' --retention-period '5 years'
   coldfront-archiver run --dry-run
   coldfront-archiver run --table app.events
-  coldfront-archiver --config /etc/coldfront.toml serve
+  coldfront-archiver --config /etc/coldfront/coldfront.toml serve
   coldfront-archiver restore --table app.events --from 2026-01-01
 
 Exit codes:

@@ -9,7 +9,7 @@ use sqlx::postgres::{PgConnection, PgRow};
 use crate::cli;
 use crate::db::During;
 use crate::error::Result;
-use crate::{period, words};
+use crate::{keywords, period};
 
 /// One row of `coldfront.partition_config`; also an entry of the YAML file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ use crate::{period, words};
 pub struct Lifecycle {
     pub schema: String,
     pub table: String,
-    #[serde(deserialize_with = "words::one_of::<_, cli::Period>")]
+    #[serde(deserialize_with = "keywords::one_of::<_, cli::Period>")]
     pub period: String,
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "period::from_file")]
     pub hot_period: Option<String>,
@@ -25,19 +25,19 @@ pub struct Lifecycle {
     pub retention_period: Option<String>,
     #[serde(default = "default_premake")]
     pub premake: i32,
-    #[serde(default = "default_part_mode", deserialize_with = "words::one_of::<_, cli::PartMode>")]
+    #[serde(default = "default_part_mode", deserialize_with = "keywords::one_of::<_, cli::PartMode>")]
     pub part_mode: String,
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "words::one_of_or_none::<_, cli::IdScheme>"
+        deserialize_with = "keywords::one_of_or_none::<_, cli::IdScheme>"
     )]
     pub id_scheme: Option<String>,
     #[serde(default = "default_id_epoch")]
     pub id_epoch: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sub_partition_source: Option<String>,
-    #[serde(default = "default_expiration", deserialize_with = "words::one_of::<_, cli::Expiration>")]
+    #[serde(default = "default_expiration", deserialize_with = "keywords::one_of::<_, cli::Expiration>")]
     pub expiration: String,
     #[serde(default = "default_enabled")]
     pub enabled: bool,

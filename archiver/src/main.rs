@@ -7,13 +7,13 @@ mod copy;
 mod db;
 mod error;
 mod failpoint;
+mod keywords;
 mod lifecycle;
 mod metrics;
 mod pass;
 mod period;
 mod serve;
 mod settings;
-mod words;
 mod work;
 
 use std::process::ExitCode;

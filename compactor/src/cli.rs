@@ -11,7 +11,7 @@ Examples:
   coldfront-compactor run --table app.events --task compact --dry-run
   coldfront-compactor run --all --task expire --older-than-hours 24 --retain-last 10
   coldfront-compactor run --table app.events --task orphans --orphan-age-hours 96
-  coldfront-compactor --config /etc/coldfront.toml serve
+  coldfront-compactor --config /etc/coldfront/coldfront.toml serve
   coldfront-compactor status
 
 Exit codes:
@@ -125,13 +125,13 @@ pub struct PolicyArgs {
     /// Rewrite a file when it has this many delete files [default: 5]
     #[arg(long)]
     pub delete_files: Option<usize>,
-    /// Sort rewritten files by this column; may be given more than once [default: rows keep their order]
+    /// Sort rewritten files by this column; may be given more than once [default: the table's sort order]
     #[arg(long = "sort-by")]
     pub sort_by: Vec<String>,
     /// Rewrite manifests when more than this many are small [default: 20]
     #[arg(long)]
     pub manifests_max: Option<usize>,
-    /// Expire snapshots older than this [default: 120]
+    /// Expire snapshots that were superseded more than this many hours ago [default: 120]
     #[arg(long)]
     pub older_than_hours: Option<f64>,
     /// Keep at least this many snapshots [default: 1]

@@ -83,7 +83,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             (
                 0,
                 format!(
-                    "{expired} snapshots expired, {left} files left to the orphan task, as process {reader} may still read them"
+                    "{expired} snapshots expired, {left} files left to the orphan task because process {reader} may still read them"
                 ),
             )
         }

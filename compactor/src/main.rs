@@ -9,7 +9,7 @@ mod expire;
 mod failpoint;
 mod manifests;
 mod metrics;
-mod neighbours;
+mod neighbors;
 mod old_metadata;
 mod orphans;
 mod policy;

@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use crate::error::Result;
 use crate::failpoint;
 use crate::metrics;
-use crate::neighbours;
+use crate::neighbors;
 use crate::policy::Policy;
 use crate::work::{Outcome, Work};
 
@@ -35,15 +35,15 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
         return Ok(Outcome::nothing("the catalog does not report the metadata location"));
     }
     if metadata.properties().get(DELETE_PROPERTY).is_none_or(|value| value != "true") {
-        return Ok(Outcome::nothing(format!("left alone: the table property {DELETE_PROPERTY} is not true")));
+        return Ok(Outcome::nothing(format!("skipped because the table property {DELETE_PROPERTY} is not true")));
     }
     if let Some(why) = writable::keeps_files(metadata) {
         return Ok(Outcome::nothing(why));
     }
     // Look only in the metadata directory, and only if no other table shares it.
     let directory = writable::metadata_dir(metadata).trim_end_matches('/').to_owned();
-    neighbours::refuse_shared(work, metadata.location()).await?;
-    neighbours::refuse_shared(work, &directory).await?;
+    neighbors::refuse_shared(work, metadata.location()).await?;
+    neighbors::refuse_shared(work, &directory).await?;
     let found = list(work, &directory).await?;
     let mut old = replaced(&found, &head);
     let age = policy.orphan_age.min(AGE_MIN);

@@ -22,7 +22,7 @@ use crate::claim::block_exports;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::metrics;
-use crate::neighbours::{self, is_below};
+use crate::neighbors::{self, is_below};
 use crate::policy::Policy;
 use crate::readers;
 use crate::work::{Outcome, Work};
@@ -77,10 +77,10 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     }
     let mut connection = work.claims().await?;
     if !block_exports(&mut connection, work.relation).await? {
-        return Ok(Outcome::nothing("left to the next pass, as an export of the archiver is under way"));
+        return Ok(Outcome::nothing("postponed to the next pass because an export of the archiver is in progress"));
     }
-    neighbours::refuse_shared(work, head.metadata.location()).await?;
-    let others = neighbours::below(work, head.metadata.location()).await?;
+    neighbors::refuse_shared(work, head.metadata.location()).await?;
+    let others = neighbors::below(work, head.metadata.location()).await?;
     // List before collecting references, so that files committed in between count as referenced.
     let candidates = list(work, policy, &head.metadata, &others).await?;
     let mut referenced = Referenced::default();
@@ -106,7 +106,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     orphans.retain(|orphan| !referenced.names.has(&orphan.url));
     if let Some(reader) = readers::wait(&mut connection, &horizon, work.settings.reader_wait).await? {
         return Ok(Outcome::nothing(format!(
-            "{} objects left to the next pass, as process {reader} may still read them",
+            "{} objects left to the next pass because process {reader} may still read them",
             orphans.len()
         )));
     }

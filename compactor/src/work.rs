@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use crate::compact;
 use crate::db::Relation;
 use crate::error::Result;
-use crate::neighbours::TableDirectory;
+use crate::neighbors::TableDirectory;
 use crate::settings::Settings;
 
 /// A commit first tries a head up to this age without reloading it. The catalog rejects it if it is outdated.

@@ -22,7 +22,7 @@ BEGIN
                                                     'uuid', coalesce(v_entry.table_uuid, '')));
     IF v_found = 'null' THEN
         RAISE EXCEPTION 'coldfront: could not find an intact state of % in the warehouse directory', v_name USING ERRCODE = '58P01',
-            HINT = format('Restore its files, or give up its cold rows with coldfront.drop_iceberg_table(%L, %L, true).', p_schema, p_table);
+            HINT = format('Restore its files, or discard its cold rows with coldfront.drop_iceberg_table(%L, %L, true).', p_schema, p_table);
     END IF;
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
       WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);

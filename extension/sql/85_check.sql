@@ -42,7 +42,7 @@ BEGIN
             END IF;
         EXCEPTION WHEN OTHERS THEN
             GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
-            RETURN QUERY SELECT 'error', v_part, format('this part could not be examined: %s', SQLERRM), v_hint;
+            RETURN QUERY SELECT 'error', v_part, format('could not run this check: %s', SQLERRM), v_hint;
         END;
     END LOOP;
 END

@@ -19,13 +19,13 @@ SELECT x.g, y.g, x.a FROM (SELECT g, avg(r) AS a FROM t GROUP BY g) AS x JOIN (S
 SELECT round(d, 3), d::integer, sum(d) OVER () FROM (SELECT g, stddev(p) AS d FROM t GROUP BY g) AS x WHERE d IS NOT NULL ORDER BY g;
 SELECT sum(d), max(d), count(d), count(DISTINCT d) FROM (SELECT stddev(p) AS d FROM t WHERE g < 7 GROUP BY g) AS x;
 SELECT coalesce(d, 0), CASE WHEN g = 8 THEN NULL WHEN g > 5 THEN 1.50 ELSE d END FROM (SELECT g, stddev(p) AS d FROM t GROUP BY g) AS x ORDER BY g;
--- Deviations with more digits than the engine's numbers.
+-- These deviations exceed the precision of the engine's decimals.
 SELECT g FROM (SELECT g, stddev(r) AS d FROM t GROUP BY g) AS x WHERE d = (SELECT stddev(r) FROM t AS i WHERE i.g = 10) ORDER BY g;
 SELECT g FROM (SELECT g, stddev(r) AS d FROM t GROUP BY g) AS x WHERE d IN (SELECT stddev(r) FROM t AS i GROUP BY i.g) ORDER BY g;
 SELECT g, count(*) OVER (PARTITION BY d) FROM (SELECT g, stddev(r) AS d FROM t GROUP BY g) AS x ORDER BY g;
 SELECT d, d + coalesce(p, 0) FROM (SELECT g, stddev(r) AS d, max(p) AS p FROM t GROUP BY g) AS x ORDER BY g;
 SELECT k, v FROM (SELECT 1 AS k, stddev(r) AS v FROM t UNION ALL SELECT 2, coalesce(p, 0) FROM t WHERE id = 5) AS u ORDER BY k;
--- Decimals that differ from row to row, seen from outside of the query that has them.
+-- An outer query reads values whose scale varies by row.
 SELECT id, v, v * 2, v + 1.5, v IS NULL FROM (SELECT id, coalesce(p, 0) AS v FROM t WHERE id > 2995) AS x ORDER BY id;
 SELECT g, sum(v), sum(v * 1.0), count(v) FROM (SELECT g, coalesce(p, 0) AS v FROM t) AS x GROUP BY g ORDER BY g;
 WITH c AS (SELECT g, CASE WHEN id % 2 = 0 THEN p ELSE r END AS v FROM t) SELECT g, sum(v), sum(v) FILTER (WHERE v > 5) FROM c WHERE g < 3 GROUP BY ROLLUP (g) ORDER BY g;
@@ -37,7 +37,7 @@ SELECT id, (SELECT coalesce(max(p), 0) FROM t AS i WHERE i.g = t.g) FROM t WHERE
 SELECT g, concat('group ', g::text, ' of ', 'all') FROM t WHERE id > 3000 ORDER BY id;
 SELECT a, b, a - b, abs(a - b) / a FROM (SELECT g, sum(p) AS a, avg(sum(p)) OVER () AS b FROM t WHERE g < 7 GROUP BY g) AS x ORDER BY g;
 SELECT g FROM (SELECT g, sum(p) AS a, avg(sum(p)) OVER () AS b FROM t WHERE g < 7 GROUP BY g) AS x WHERE CASE WHEN b > 0 THEN abs(a - b) / b ELSE NULL END > 0.001 ORDER BY g;
--- Quotients have more decimals the smaller they are.
+-- Smaller quotients have a larger scale.
 SELECT id, p / 2, p / 5, p / 8, p / 10000, p / 1000, r / 4, r / 1 FROM t WHERE id % 50 = 0 OR id > 3000 ORDER BY id;
 SELECT g, sum(p / 2), sum((p - r) / 4), sum(p / 10000), sum(r / 5), max(id) FROM t GROUP BY g ORDER BY g;
 SELECT id, h, h / 4 FROM (SELECT id, p / 2 AS h FROM t) AS x WHERE id > 2990 ORDER BY id;

@@ -1,7 +1,7 @@
 -- columns: id bigint, ts timestamptz, a integer, s text
 -- load: INSERT INTO t SELECT i, '2025-01-01'::timestamptz + (i || ' days')::interval, i % 4, 'x' || i FROM generate_series(1, 600) AS i
 -- also: u: id bigint, k integer
--- What a statement computes once is computed once, also where its rows are in both tiers.
+-- An expression that PostgreSQL evaluates once is still evaluated once if the statement affects both tiers.
 INSERT INTO u SELECT i, i % 3 FROM generate_series(1, 700) AS i;
 CREATE TEMPORARY SEQUENCE q;
 DELETE FROM t WHERE id = (SELECT id FROM t ORDER BY random() * 0, id LIMIT 1);
@@ -56,7 +56,7 @@ UPDATE t SET a = (SELECT nextval('q') WHERE t.id > 0) WHERE id % 59 = 0;
 SELECT count(DISTINCT a) = count(*) FROM t WHERE id % 59 = 0;
 UPDATE t SET a = nextval('q') WHERE id % 53 = 0;
 SELECT count(DISTINCT a) = count(*), count(*) FROM t WHERE id % 53 = 0;
--- Rows that are moved: values are computed once, for the rows of the statement alone, and returned as they are stored.
+-- If rows move between tiers, their new values are computed once, only for matching rows, and returned as stored.
 WITH w AS (UPDATE t SET ts = ts + interval '400 days', a = nextval('q') WHERE id < 40 AND id % 6 = 1 RETURNING id, ts, a) SELECT count(*), count(DISTINCT w.a) FROM w;
 SELECT count(*), count(DISTINCT a) FROM t WHERE id < 40 AND id % 6 = 1;
 WITH w AS (UPDATE t SET ts = ts - interval '400 days', a = nextval('q') WHERE id > 560 AND id % 6 = 1 RETURNING id AS x, a AS y, a AS z, id) INSERT INTO u SELECT x, y - z FROM w;
@@ -70,10 +70,10 @@ UPDATE t SET ts = ts + 200 / a * interval '1 day' FROM good WHERE good.id = t.id
 UPDATE t SET ts = ts - 300 / a * interval '1 day' WHERE id IN (SELECT id FROM good) AND id % 31 = 0;
 UPDATE t SET ts = ts - 300 / a * interval '1 day' WHERE EXISTS (SELECT FROM good WHERE good.id = t.id) AND id % 29 = 0;
 UPDATE t SET ts = ts + 1 / a * interval '1 day' WHERE id % 43 = 0;
--- A row that is met twice is changed once.
+-- A row that a join matches twice is changed once.
 UPDATE t SET ts = v.at FROM (VALUES ('2025-02-01'::timestamptz), ('2025-02-01')) AS v (at) WHERE t.id BETWEEN 300 AND 304;
 WITH w AS (UPDATE t SET a = 77 WHERE id = 60 RETURNING id) SELECT count(*) FROM w;
--- Sub-selects in what is assigned and in what is returned.
+-- Subqueries work in SET and RETURNING.
 -- unordered
 UPDATE t SET ts = ts + interval '500 days', a = (SELECT max(u.k) FROM u WHERE u.k <= t.id) WHERE id BETWEEN 50 AND 55 RETURNING id, (SELECT count(*) FROM u WHERE u.k = t.a), (SELECT t.a + 1);
 PREPARE again AS SELECT s, count(*) FROM t GROUP BY s HAVING count(*) > 1 ORDER BY s;

@@ -22,7 +22,7 @@ EXECUTE p(NULL);
 DO $do$ BEGIN EXECUTE 'UPDATE t SET s = ' || quote_literal($q$do 'it' $a$ $$ $q$) || ' WHERE id = 4'; END $do$;
 DELETE FROM t WHERE s = $q$do 'it' $a$ $$ $q$ RETURNING id;
 SELECT id, s FROM t ORDER BY id;
--- the splitter reads standard strings only, so no quote is escaped here
+-- The statement splitter supports only standard strings, so no quote is escaped here.
 SET standard_conforming_strings = off;
 SET escape_string_warning = off;
 INSERT INTO t VALUES (20, '2025-01-01', 'a\x\\c');

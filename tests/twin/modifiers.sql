@@ -1,6 +1,6 @@
 -- columns: id bigint, ts timestamptz, c char(5), v varchar(7), n numeric(9,3), p timestamp(2)
 -- load: INSERT INTO t SELECT i, '2025-01-01'::timestamptz + (i || ' days')::interval, 'c' || i % 3, 'v' || i % 5, (i % 4) / 8.0, '2020-01-01'::timestamp + (i % 3) * interval '0.123 s' FROM generate_series(1, 600) AS i
--- Lengths, scales and precisions of columns stay with what is grouped by them.
+-- Grouping keys keep the length, precision and scale of their columns.
 PREPARE a AS SELECT c, count(*) FROM t GROUP BY c ORDER BY c;
 EXECUTE a;
 PREPARE b AS SELECT DISTINCT v, n FROM t ORDER BY v, n;

@@ -1,4 +1,4 @@
--- Partitions go by the month or day that a moment is in, also before 1970, where rounding towards that year would miss it.
+-- The month and day transforms round down. Rounding toward zero would misplace timestamps before 1970.
 -- columns: id bigint, ts timestamptz, p timestamp, z timestamptz
 -- partition: month(p), day(z)
 -- load: INSERT INTO t SELECT i, '2025-06-01'::timestamptz + i * interval '5 days', '1970-01-02'::timestamp - i * i * interval '31 hours', '1970-01-02 00:00+00'::timestamptz - i * interval '13 hours' FROM generate_series(1, 60) i

@@ -1,4 +1,4 @@
--- A transaction finds what it has written itself, whatever the files' partitions are called: 10 comes after 9.
+-- A transaction sees its own writes, even if partition values such as 9 and 10 sort differently as strings.
 -- columns: id bigint, ts timestamptz, i integer, d date, z timestamptz, f double precision
 -- partition: i, year(d), hour(z)
 -- load: INSERT INTO t SELECT g, '2025-06-01', g, date '2001-01-01' + g * 400, '2001-09-08 20:00+00'::timestamptz + g * interval '1 hour', g % 2 FROM generate_series(8, 11) g

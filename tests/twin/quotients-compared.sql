@@ -18,7 +18,7 @@ SELECT a / 3, a / 2, b / 4 FROM t WHERE id < 20 ORDER BY id;
 SELECT n, sum(a / 2), max(b / 5) FROM t GROUP BY n ORDER BY n;
 SELECT (a / 3)::integer FROM t WHERE (a / 3)::integer = 11 ORDER BY id;
 SELECT round(a / 3), round(a), count(*) FROM t WHERE round(a / 50) >= 0 GROUP BY 1, 2 ORDER BY 1, 2;
--- Of equal numbers with other decimals, either may be left.
+-- If equal numbers have different scales, either one may be returned.
 SELECT round(x, 6), count(*) FROM (SELECT a / 2 AS x FROM t UNION ALL SELECT b / 2 FROM t) AS u WHERE x > 0 GROUP BY x ORDER BY x;
 SELECT sum(x) > 1, count(*) FROM (SELECT a / 2 AS x FROM t UNION ALL SELECT a FROM t) AS u WHERE x < 7.5;
 SELECT round(x, 6) FROM (SELECT a / 2 AS x FROM t UNION SELECT a FROM t) AS u WHERE x > 20 ORDER BY x;

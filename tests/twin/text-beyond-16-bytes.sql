@@ -5,7 +5,7 @@
 -- load: INSERT INTO t SELECT g, '2026-01-01', repeat('aaa€é😀', 5) || g FROM generate_series(41, 60) AS g
 -- load: INSERT INTO t SELECT g, '2026-01-01', 'plain text with more than sixteen bytes ' || g FROM generate_series(61, 80) AS g
 -- load: INSERT INTO u SELECT id, ts, c FROM t WHERE id % 2 = 0
--- What the writer keeps as bounds of a file ends after 16 bytes, inside a character or not.
+-- DuckDB truncates the string bounds of a file to 16 bytes, even in the middle of a character.
 SELECT count(*) FROM t WHERE c = repeat('a€é😀', 5) || '7';
 SELECT id FROM t WHERE c = repeat('aa€é😀', 5) || '27';
 SELECT count(*), min(c COLLATE "C"), max(c COLLATE "C") FROM t WHERE c LIKE 'aa%';

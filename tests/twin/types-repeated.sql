@@ -1,6 +1,6 @@
 -- columns: id bigint, ts timestamptz, b boolean, i2 smallint, i4 integer, i8 bigint, f double precision, n numeric(9,2), w numeric(30,3), t text, v varchar(20), c char(6), u uuid, y bytea, d date, tm time, p timestamp, z timestamptz
 -- load: INSERT INTO t SELECT i, '2025-01-01'::timestamptz + (i || ' days')::interval, i % 2 = 0, -(i % 3), -(i % 5) * 100000, (i % 5)::bigint << 40, -(i % 4) / 4.0, -(i % 4) / 4.0, (i % 4) * 1e24 + 0.125, (ARRAY['', 'ä', E'a\\b', E'\x01'])[i % 4 + 1], (ARRAY['x', 'ÿ', 'x ', 'a''b'])[i % 4 + 1], (ARRAY['x', 'ß', '', 'a\b'])[i % 4 + 1], md5((i % 4)::text)::uuid, (ARRAY['\x00ff', '\x5c', '\x', '\x80', '\x61', '\x275c78'])[i % 6 + 1]::bytea, DATE '1969-12-30' + i % 4, TIME '00:00' + (i % 4) * interval '1 microsecond', TIMESTAMP '1969-12-31 23:59:59.999999' + (i % 4) * interval '1 microsecond', TIMESTAMPTZ '1969-12-31 23:59:59.999999Z' + (i % 4) * interval '1 microsecond' FROM generate_series(0, 599) AS i
--- Values that repeat, which files keep in dictionaries and Bloom filters: each is found by =, IN, and by a join.
+-- Repeated values are stored in dictionaries and Bloom filters. Each must be found by =, by IN and by a join.
 SELECT b, count(*) FROM t GROUP BY b ORDER BY b;
 SELECT count(*) FROM t WHERE b = true;
 SELECT count(*) FROM t WHERE NOT b;

@@ -2,7 +2,7 @@
 -- columns: id bigint, k integer, v text, n numeric(9,2), at timestamp
 -- load: INSERT INTO t SELECT i, i % 50, 'v' || i % 13, i / 4.0, timestamp '2026-01-01' + i * interval '1 hour' FROM generate_series(1, 2000) AS i
 -- load: INSERT INTO t VALUES (2001, NULL, NULL, NULL, NULL)
--- Small heap tables whose rows travel to the engine.
+-- The rows of small heap tables are sent to the engine.
 CREATE TABLE h (k integer, name text, c char(5), b bytea, u uuid, f boolean, w numeric(9,2), d date, g integer GENERATED ALWAYS AS (k * 2) STORED);
 INSERT INTO h SELECT i, 'name ' || i, chr(65 + i % 26), decode(lpad(to_hex(i), 4, '0'), 'hex'), ('00000000-0000-0000-0000-' || lpad(i::text, 12, '0'))::uuid, i % 2 = 0, i / 3.0, date '2026-01-01' + i FROM generate_series(1, 60) AS i;
 INSERT INTO h VALUES (NULL, NULL, NULL, NULL, NULL, NULL, 'NaN', 'infinity'), (7, 'äöü€😀 again, and longer than sixteen bytes', 'é', '\x00ff', NULL, NULL, 1, '2026-01-01');

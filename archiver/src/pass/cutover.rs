@@ -18,9 +18,9 @@ const OPEN_TRIES: usize = 3;
 /// Changes are not replayed under the lock if the last replay took longer than this.
 const LOCKED_REPLAY_MAX: Duration = Duration::from_secs(10);
 
-/// How a try ended.
-enum Try {
-    Flipped,
+/// The outcome of one cutover transaction.
+enum Outcome {
+    Committed,
     /// Another session holds a conflicting lock.
     Locked(sqlx::Error),
     /// New changes have been captured.
@@ -40,13 +40,13 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
             continue;
         }
         match once(work, attempt, &tries, behind >= OPEN_TRIES && took < LOCKED_REPLAY_MAX).await? {
-            Try::Flipped => break,
-            Try::Locked(source) => {
+            Outcome::Committed => break,
+            Outcome::Locked(source) => {
                 tries.pause("cutting over", &source).await?;
                 // The replay under the lock failed, so do the next one without it.
                 behind = behind.min(OPEN_TRIES - 1);
             }
-            Try::Behind => {
+            Outcome::Behind => {
                 if behind >= OPEN_TRIES {
                     tries.skip("cutting over", "changes arrive faster than they can be replayed".to_owned()).await?;
                 }
@@ -64,7 +64,7 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
 }
 
 /// LockRetries the cutover once.
-async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool) -> Result<Try> {
+async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool) -> Result<Outcome> {
     let what = "cutting over";
     let mut transaction = work.connection.begin().await.during(what)?;
     tries.limit(&mut transaction).await.during(what)?;
@@ -72,16 +72,16 @@ async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool
         Ok(true) => {
             failpoint::reach(failpoint::FLIPPED).await;
             transaction.commit().await.during(what)?;
-            Ok(Try::Flipped)
+            Ok(Outcome::Committed)
         }
         Ok(false) => {
             transaction.rollback().await.during(what)?;
-            Ok(Try::Behind)
+            Ok(Outcome::Behind)
         }
         // Another session holds the relation, its registry row or its write lock.
         Err(Error::Database(error)) if is_retryable(error.cause()) => {
             transaction.rollback().await.during(what)?;
-            Ok(Try::Locked(error.into_cause()))
+            Ok(Outcome::Locked(error.into_cause()))
         }
         Err(error) => Err(error),
     }

@@ -78,7 +78,7 @@ async fn premake(work: &mut Work<'_>) -> Result<()> {
     )
     .await?;
     for partition in &made {
-        tracing::info!(table = %work.table, partition, "made a partition");
+        tracing::info!(table = %work.table, partition, "created a partition");
     }
     work.partitions("made", made.len());
     work.record_phase("premake", began);

@@ -17,7 +17,7 @@ pub struct Waiting<'a> {
 
 /// Whether a transaction that waits for a claim is deadlocked and must abort. The victim is the youngest of those that
 /// wait for a claim, because a transaction blocked on a local lock cannot run this check.
-pub fn must_give_way(claims: &[Waiting], transaction: Ticket) -> bool {
+pub fn is_deadlock_victim(claims: &[Waiting], transaction: Ticket) -> bool {
     let waits_for = |waiting: Ticket| -> BTreeSet<Ticket> {
         let locally: BTreeSet<Ticket> =
             claims.iter().filter(|claim| claim.holds_up.contains(&waiting)).map(|claim| claim.transaction).collect();
@@ -62,14 +62,14 @@ mod tests {
     fn the_youngest_of_a_cycle_gives_way() {
         // 1 has a and wants b, 2 has b and wants a.
         let claims = [claim("a", 1, 1, &[]), claim("b", 2, 2, &[]), claim("b", 3, 1, &[]), claim("a", 4, 2, &[])];
-        assert!(must_give_way(&claims, t(2)));
-        assert!(!must_give_way(&claims, t(1)));
+        assert!(is_deadlock_victim(&claims, t(2)));
+        assert!(!is_deadlock_victim(&claims, t(1)));
     }
 
     #[test]
     fn a_queue_is_no_cycle() {
         let claims = [claim("a", 1, 1, &[]), claim("a", 2, 2, &[]), claim("a", 3, 3, &[]), claim("b", 4, 1, &[])];
-        assert!([1, 2, 3].into_iter().all(|one| !must_give_way(&claims, t(one))));
+        assert!([1, 2, 3].into_iter().all(|one| !is_deadlock_victim(&claims, t(one))));
     }
 
     #[test]
@@ -77,8 +77,8 @@ mod tests {
         // 5 has a and waits for a lock of 2, which wants b; 3 has b and wants a.
         let locked = [t(5)];
         let claims = [claim("a", 5, 5, &[]), claim("b", 3, 3, &[]), claim("b", 6, 2, &locked), claim("a", 7, 3, &[])];
-        assert!(must_give_way(&claims, t(3)));
-        assert!(!must_give_way(&claims, t(2)));
+        assert!(is_deadlock_victim(&claims, t(3)));
+        assert!(!is_deadlock_victim(&claims, t(2)));
     }
 
     #[test]
@@ -90,6 +90,6 @@ mod tests {
             claim("a", 4, 2, &[]),
             claim("a", 9, 9, &[]),
         ];
-        assert!(!must_give_way(&claims, t(9)));
+        assert!(!is_deadlock_victim(&claims, t(9)));
     }
 }

@@ -11,8 +11,8 @@ mod ledger;
 mod rules;
 mod ticket;
 
-pub use deadlock::{Waiting, must_give_way};
+pub use deadlock::{Waiting, is_deadlock_victim};
 pub use failure_detector::FailureDetector;
 pub use ledger::{Change, Ledger};
-pub use rules::{Turn, answer, claim, has_turn, release, turn};
+pub use rules::{LockStatus, claim, is_claim_valid, lock_status, release, respond};
 pub use ticket::{Node, Ticket};

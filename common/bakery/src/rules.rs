@@ -16,7 +16,7 @@ pub fn claim(me: Node, ledger: &Ledger, ticket: Ticket) -> Vec<Change> {
 }
 
 /// Responds to a new or repeated remote claim. `has_owner` says whether a session holds the table's local lock.
-pub fn answer(me: Node, ledger: &Ledger, ticket: Ticket, has_owner: bool) -> Vec<Change> {
+pub fn respond(me: Node, ledger: &Ledger, ticket: Ticket, has_owner: bool) -> Vec<Change> {
     // A repeated claim means that the peer missed our response, so send it again.
     if ledger.taken_back.contains(&(ticket, me)) {
         return vec![Change::Revoke(ticket)];
@@ -53,9 +53,9 @@ fn withdraw(me: Node, ledger: &Ledger, gone: BTreeSet<Ticket>) -> Vec<Change> {
 
 /// The status of a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Turn {
+pub enum LockStatus {
     /// The writer may commit, once these changes are made.
-    Yours(Vec<Change>),
+    Granted(Vec<Change>),
     /// These peers have not acknowledged the claim yet.
     Wait(BTreeSet<Node>),
     /// Peers considered this server dead and overtook it. A waiting writer claims again, and one that has written
@@ -65,25 +65,31 @@ pub enum Turn {
 
 /// Returns the status of a claim. `peers` are the servers that receive this server's claims, and `silent` are those
 /// without a recent heartbeat.
-pub fn turn(me: Node, ledger: &Ledger, ticket: Ticket, peers: &BTreeSet<Node>, silent: &BTreeSet<Node>) -> Turn {
-    if !has_turn(ledger, ticket) {
-        return Turn::Lost;
+pub fn lock_status(
+    me: Node,
+    ledger: &Ledger,
+    ticket: Ticket,
+    peers: &BTreeSet<Node>,
+    silent: &BTreeSet<Node>,
+) -> LockStatus {
+    if !is_claim_valid(ledger, ticket) {
+        return LockStatus::Lost;
     }
     let owing: BTreeSet<Node> = peers.iter().copied().filter(|peer| !ledger.acks.contains(&(ticket, *peer))).collect();
     if !owing.is_subset(silent) {
-        return Turn::Wait(owing.difference(silent).copied().collect());
+        return LockStatus::Wait(owing.difference(silent).copied().collect());
     }
     if owing.is_empty() {
-        return Turn::Yours(Vec::new());
+        return LockStatus::Granted(Vec::new());
     }
     let is_passed = |other: Ticket| other.node().is_some_and(|node| owing.contains(&node));
     let void = ledger.acks.difference(&ledger.taken_back).filter(|(other, by)| *by == me && is_passed(*other));
     let take_back = void.map(|(other, _)| Change::Revoke(*other));
-    Turn::Yours(std::iter::once(Change::Overtake(ticket)).chain(take_back).collect())
+    LockStatus::Granted(std::iter::once(Change::Overtake(ticket)).chain(take_back).collect())
 }
 
 /// Whether a claim exists and, as far as this server knows, has not been overtaken.
-pub fn has_turn(ledger: &Ledger, ticket: Ticket) -> bool {
+pub fn is_claim_valid(ledger: &Ledger, ticket: Ticket) -> bool {
     ledger.claims.contains(&ticket) && !ledger.taken_back.iter().any(|(of, _)| *of == ticket)
 }
 
@@ -111,18 +117,18 @@ mod tests {
     fn a_claim_is_acked_unless_an_own_one_comes_first() {
         let (me, early, own, late) = (node(1), t(1, 2), t(2, 1), t(3, 2));
         let tables = ledger(&[early, late], &[Change::Claim(own)]);
-        assert_eq!(answer(me, &tables, early, true), [Change::Ack(early)]);
-        assert_eq!(answer(me, &tables, late, true), [Change::Defer(late)]);
+        assert_eq!(respond(me, &tables, early, true), [Change::Ack(early)]);
+        assert_eq!(respond(me, &tables, late, true), [Change::Defer(late)]);
     }
 
     #[test]
-    fn whoever_asks_again_is_told_again() {
+    fn a_repeated_claim_is_acknowledged_again() {
         let (own, late, other) = (t(2, 1), t(3, 2), t(1, 3));
         let tables = ledger(&[late, other], &[Change::Claim(own), Change::Defer(late), Change::Ack(other)]);
-        assert_eq!(answer(node(1), &tables, late, true), []);
-        assert_eq!(answer(node(1), &tables, other, true), [Change::Ack(other)]);
+        assert_eq!(respond(node(1), &tables, late, true), []);
+        assert_eq!(respond(node(1), &tables, other, true), [Change::Ack(other)]);
         let tables = ledger(&[other], &[Change::Ack(other), Change::Revoke(other)]);
-        assert_eq!(answer(node(1), &tables, other, true), [Change::Revoke(other)]);
+        assert_eq!(respond(node(1), &tables, other, true), [Change::Revoke(other)]);
     }
 
     #[test]
@@ -142,7 +148,7 @@ mod tests {
         let (orphan, waiting, new) = (t(1, 1), t(2, 2), t(3, 1));
         let tables = ledger(&[waiting], &[Change::Claim(orphan), Change::Defer(waiting)]);
         let reaped = [Change::Withdraw(orphan), Change::Ack(waiting)];
-        assert_eq!(answer(node(1), &tables, waiting, false), reaped);
+        assert_eq!(respond(node(1), &tables, waiting, false), reaped);
         assert_eq!(claim(node(1), &tables, new), [&reaped[..], &[Change::Claim(new)]].concat());
     }
 
@@ -150,12 +156,15 @@ mod tests {
     fn a_turn_needs_the_ack_of_all_who_live() {
         let (me, own, peers) = (node(1), t(5, 1), BTreeSet::from([node(2), node(3)]));
         let mut tables = ledger(&[], &[Change::Claim(own)]);
-        assert_eq!(turn(me, &tables, own, &peers, &BTreeSet::new()), Turn::Wait(peers.clone()));
+        assert_eq!(lock_status(me, &tables, own, &peers, &BTreeSet::new()), LockStatus::Wait(peers.clone()));
         tables.acks.insert((own, node(2)));
-        assert_eq!(turn(me, &tables, own, &peers, &BTreeSet::new()), Turn::Wait(BTreeSet::from([node(3)])));
+        assert_eq!(
+            lock_status(me, &tables, own, &peers, &BTreeSet::new()),
+            LockStatus::Wait(BTreeSet::from([node(3)]))
+        );
         tables.acks.insert((own, node(3)));
-        assert_eq!(turn(me, &tables, own, &peers, &BTreeSet::new()), Turn::Yours(vec![]));
-        assert_eq!(turn(me, &tables, own, &BTreeSet::new(), &BTreeSet::new()), Turn::Yours(vec![]));
+        assert_eq!(lock_status(me, &tables, own, &peers, &BTreeSet::new()), LockStatus::Granted(vec![]));
+        assert_eq!(lock_status(me, &tables, own, &BTreeSet::new(), &BTreeSet::new()), LockStatus::Granted(vec![]));
     }
 
     #[test]
@@ -163,12 +172,12 @@ mod tests {
         let (me, silent, theirs, own) = (node(1), BTreeSet::from([node(2)]), t(1, 2), t(2, 1));
         let mut tables = ledger(&[theirs], &[Change::Ack(theirs), Change::Claim(own)]);
         let changes = vec![Change::Overtake(own), Change::Revoke(theirs)];
-        assert_eq!(turn(me, &tables, own, &silent, &silent), Turn::Yours(changes.clone()));
+        assert_eq!(lock_status(me, &tables, own, &silent, &silent), LockStatus::Granted(changes.clone()));
         changes.iter().for_each(|change| tables.apply(me, *change));
-        assert!(!has_turn(&tables, theirs) && has_turn(&tables, own));
+        assert!(!is_claim_valid(&tables, theirs) && is_claim_valid(&tables, own));
         // It may not know of this claim yet, so its next one can have a smaller ticket.
         let ignorant = Ticket::of_number(own.number() - 1);
-        assert_eq!(answer(me, &tables, ignorant, true), [Change::Defer(ignorant)]);
+        assert_eq!(respond(me, &tables, ignorant, true), [Change::Defer(ignorant)]);
     }
 
     #[test]
@@ -178,7 +187,7 @@ mod tests {
         tables.acks.insert((own, node(2)));
         tables.taken_back.insert((own, node(2)));
         let peers = BTreeSet::from([node(2)]);
-        assert_eq!(turn(node(1), &tables, own, &peers, &peers), Turn::Lost);
-        assert_eq!(turn(node(1), &Ledger::default(), own, &peers, &peers), Turn::Lost);
+        assert_eq!(lock_status(node(1), &tables, own, &peers, &peers), LockStatus::Lost);
+        assert_eq!(lock_status(node(1), &Ledger::default(), own, &peers, &peers), LockStatus::Lost);
     }
 }

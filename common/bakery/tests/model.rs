@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use coldfront_bakery::{Change, Ledger, Node, Ticket, Turn, answer, claim, has_turn, release, turn};
+use coldfront_bakery::{
+    Change, Ledger, LockStatus, Node, Ticket, claim, is_claim_valid, lock_status, release, respond,
+};
 use stateright::{Checker, Model, Property, UniformChooser};
 
 /// The configuration of a run, including how often each fault may occur.
@@ -142,7 +144,7 @@ impl State {
                 let highest = &mut self.servers[server].highest;
                 *highest = ticket.max(*highest);
                 let has_owner = self.has_owner(server) || !mesh.reaper;
-                let changes = answer(node(server), &self.servers[server].tables, ticket, has_owner);
+                let changes = respond(node(server), &self.servers[server].tables, ticket, has_owner);
                 self.change(server, &changes);
             }
             Row::Withdrawn(ticket) => tables.forget(ticket),
@@ -153,9 +155,9 @@ impl State {
 
     fn enter(&mut self, server: usize, writer: usize, ticket: Ticket, silent: &BTreeSet<Node>) -> Option<()> {
         let peers = (0..self.servers.len()).filter(|other| *other != server).map(node).collect();
-        match turn(node(server), &self.servers[server].tables, ticket, &peers, silent) {
-            Turn::Wait(_) => return None,
-            Turn::Yours(changes) => {
+        match lock_status(node(server), &self.servers[server].tables, ticket, &peers, silent) {
+            LockStatus::Wait(_) => return None,
+            LockStatus::Granted(changes) => {
                 if !changes.is_empty() {
                     self.pass(server, silent);
                 }
@@ -163,7 +165,7 @@ impl State {
                 self.servers[server].writers[writer] = Writer::Writes(ticket, self.commits);
             }
             // It begins again with another ticket.
-            Turn::Lost => {
+            LockStatus::Lost => {
                 let changes = release(node(server), &self.servers[server].tables, ticket);
                 self.change(server, &changes);
                 self.servers[server].writers[writer] = Writer::Idle;
@@ -354,7 +356,7 @@ impl Model for Mesh {
             }
             Action::Commit(at, writer) => {
                 let Writer::Writes(ticket, base) = state.servers[at].writers[writer] else { return None };
-                let is_accepted = has_turn(&state.servers[at].tables, ticket) && base == state.commits;
+                let is_accepted = is_claim_valid(&state.servers[at].tables, ticket) && base == state.commits;
                 state.commits += u8::from(is_accepted);
                 state.end(at, writer, if is_accepted { Writer::Committed } else { Writer::Refused });
             }
@@ -400,9 +402,11 @@ impl Model for Mesh {
             Property::always("nobody waits for ever", |mesh: &Mesh, state: &State| !mesh.is_stuck(state)),
             Property::always("an overtaken writer is notified", |_, state: &State| {
                 let is_told = |server: usize| state.queues.iter().all(|from| from[server].is_empty());
-                let has_turn = |server: usize, t| has_turn(&state.servers[server].tables, t);
+                let is_claim_valid = |server: usize, t| is_claim_valid(&state.servers[server].tables, t);
                 let is_passed = |writer: &Writer| ticket_of(writer).filter(|t| state.recalled.contains(t));
-                state.writers().all(|(at, writer)| is_passed(writer).is_none_or(|t| !(is_told(at) && has_turn(at, t))))
+                state
+                    .writers()
+                    .all(|(at, writer)| is_passed(writer).is_none_or(|t| !(is_told(at) && is_claim_valid(at, t))))
             }),
             Property::always("nobody is refused unless a server was stopped", |mesh: &Mesh, state: &State| {
                 mesh.faults.pauses > 0 || state.writers().all(|(_, writer)| *writer != Writer::Refused)

@@ -29,7 +29,7 @@ pub struct Loaded {
 
 /// The fields that determine where a table keeps its files. They can be read even if the table is not supported.
 #[derive(Debug, Clone, Deserialize)]
-pub struct TablePlace {
+pub struct TableLocation {
     pub location: String,
     #[serde(default)]
     pub properties: HashMap<String, String>,
@@ -134,12 +134,12 @@ impl Catalog {
     }
 
     /// Returns where a table keeps its files.
-    pub async fn place(&self, table: &TableId) -> Result<TablePlace> {
+    pub async fn place(&self, table: &TableId) -> Result<TableLocation> {
         let response = match &self.embedded {
             Some(embedded) => embedded.load_location(table).await?.into(),
             None => self.client.load(table).await?,
         };
-        Ok(self.client.parse::<LoadResponse<TablePlace>>(&table.to_string(), &response)?.metadata)
+        Ok(self.client.parse::<LoadResponse<TableLocation>>(&table.to_string(), &response)?.metadata)
     }
 
     /// Returns true if the catalog can commit several tables atomically.
@@ -217,7 +217,7 @@ mod tests {
     fn the_location_of_an_unsupported_table_can_be_read() {
         let response = r#"{"metadata-location": "s3://b/t/metadata/1.json", "metadata": {"format-version": 9, "location": "s3://b/t",
             "schemas": [{"type": "struct", "fields": [{"id": 1, "name": "a", "required": false, "type": "hologram"}]}]}}"#;
-        let place = serde_json::from_str::<LoadResponse<TablePlace>>(response).unwrap().metadata;
+        let place = serde_json::from_str::<LoadResponse<TableLocation>>(response).unwrap().metadata;
         assert!(place.location == "s3://b/t" && place.properties.is_empty());
     }
 }

@@ -35,7 +35,7 @@ pub enum ProgramError {
     )]
     NoExtension(String),
     #[error(
-        "{database} has the extension coldfront in version {version}, and this program is {}: \
+        "{database} has version {version} of the extension coldfront, but this program has version {}: \
          ALTER EXTENSION coldfront UPDATE there, or run the program of that version", env!("CARGO_PKG_VERSION")
     )]
     OtherVersion { database: String, version: String },

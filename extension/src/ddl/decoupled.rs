@@ -141,7 +141,7 @@ pub unsafe fn before_truncate(plan: &mut Plan) {
             if catalog::relation_kind(relation) != b'v' || entry.hot_table.is_some() {
                 Error::refused(
                     sqlstate::FEATURE_NOT_SUPPORTED,
-                    format!("coldfront: cannot truncate {}, because its rows live in Iceberg", entry.relation()),
+                    format!("coldfront: cannot truncate {}, because its rows are stored in Iceberg", entry.relation()),
                     "Use DELETE to remove rows, or coldfront.drop_iceberg_table() to remove the table.",
                 )
                 .raise();

@@ -62,7 +62,7 @@ fn refuse_drop(relation: pg_sys::Oid) {
     if let Some(entry) = registry::find(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: cannot drop {}, because its rows live in Iceberg", entry.relation()),
+            format!("coldfront: cannot drop {}, because its rows are stored in Iceberg", entry.relation()),
             format!(
                 "Use SELECT coldfront.drop_iceberg_table('{}', '{}', p_purge), where p_purge specifies whether to delete the files too.",
                 entry.schema, entry.table

@@ -21,7 +21,7 @@ use crate::{
 ///
 /// # Safety
 /// `snapshot` is an MVCC snapshot.
-pub unsafe fn refuse_ahead(
+pub unsafe fn refuse_diverged(
     table: &TableRef,
     foreign_table: pg_sys::Oid,
     delta: pg_sys::Oid,

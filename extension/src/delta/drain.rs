@@ -54,12 +54,12 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     if xact::uses_transaction_snapshot() && !stale_snapshot::is_locked_exclusively(foreign_table) {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
-            format!("coldfront: {} cannot be drained in a transaction with one snapshot", cold.relation),
+            format!("coldfront: cannot drain {} at isolation level REPEATABLE READ or SERIALIZABLE", cold.relation),
             "Use READ COMMITTED.",
         ));
     }
     lake::require_configured()?;
-    // Nobody may be about to change a row that moves.
+    // The drain moves rows, so it excludes transactions that update or delete them.
     locks::rows_xact(&cold.table.to_string(), true);
     txn::lock_table(&cold.table);
     session::ensure_connected()?;

@@ -77,7 +77,7 @@ impl ReadCheck {
         // SAFETY: the snapshot is a registered MVCC snapshot.
         unsafe {
             if self.version == Version::Head {
-                divergence::refuse_ahead(&self.table, self.foreign_table, self.delta, snapshot)?;
+                divergence::refuse_diverged(&self.table, self.foreign_table, self.delta, snapshot)?;
             }
             if self.may_have_changes
                 && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?

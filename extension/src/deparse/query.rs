@@ -211,7 +211,7 @@ impl Statement {
                 if (*entry).resjunk {
                     continue;
                 }
-                let value = self.as_it_is((*entry).expr.cast(), at)?.with_storage_type();
+                let value = self.unconverted((*entry).expr.cast(), at)?.with_storage_type();
                 let is_uniform = functions::is_uniform(&value);
                 let is_comparable =
                     is_uniform && functions::is_groupable(value.ty, pg_sys::exprCollation((*entry).expr.cast()));

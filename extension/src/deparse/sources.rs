@@ -133,7 +133,7 @@ impl Statement {
     ///
     /// # Safety
     /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn sub_select(&mut self, link: *mut pg_sys::SubLink, at: usize) -> Shippable<Expr> {
+    pub unsafe fn sublink(&mut self, link: *mut pg_sys::SubLink, at: usize) -> Shippable<Expr> {
         // SAFETY: `link` is a valid SubLink. Each cast follows a check of the node tag.
         unsafe {
             let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query) else {

@@ -180,7 +180,7 @@ impl Statement {
     ///
     /// # Safety
     /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn as_it_is(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
+    pub unsafe fn unconverted(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
         // SAFETY: `expression` is a valid expression of the query at level `at`.
         unsafe {
             self.allows_stored_text = (*expression).type_ == pg_sys::NodeTag::T_Var;

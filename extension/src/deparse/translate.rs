@@ -50,7 +50,7 @@ impl Statement {
                 Tag::T_CoalesceExpr => self.coalesce(expression.cast(), at),
                 Tag::T_MinMaxExpr => self.min_max(expression.cast(), at),
                 Tag::T_Aggref => self.aggregate(expression.cast(), at),
-                Tag::T_SubLink => self.sub_select(expression.cast(), at),
+                Tag::T_SubLink => self.sublink(expression.cast(), at),
                 Tag::T_WindowFunc => self.window_function(expression.cast(), at),
                 Tag::T_GroupingFunc => self.grouping(expression.cast(), at),
                 tag => not_shippable(format!("an expression of kind {}", format!("{tag:?}").trim_start_matches("T_"))),
@@ -191,7 +191,7 @@ impl Statement {
             if (*test).argisrow {
                 return not_shippable("IS NULL of a row");
             }
-            let tested = self.as_it_is((*test).arg.cast(), at)?.with_safe_pruning();
+            let tested = self.unconverted((*test).arg.cast(), at)?.with_safe_pruning();
             let word = if (*test).nulltesttype == pg_sys::NullTestType::IS_NULL { "IS NULL" } else { "IS NOT NULL" };
             Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[&tested.sql])))
         }

@@ -6,7 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use coldfront_bakery::{self as bakery, Ledger, Node, Ticket, Turn, Waiting};
+use coldfront_bakery::{self as bakery, Ledger, LockStatus, Node, Ticket, Waiting};
 use pgrx::{Spi, pg_extern, spi};
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +96,7 @@ fn answer_claim(table: &str, ticket: Ticket) -> Result<()> {
     raise_highest(ticket)?;
     let ledger = ledger::read(table)?;
     let has_owner = ledger.claims_of(me).next().is_some() && !locks::try_advisory_xact(locks::key_of(table));
-    ledger::write(me, table, &bakery::answer(me, &ledger, ticket, has_owner), &Owner { transaction: None, pid: 0 })
+    ledger::write(me, table, &bakery::respond(me, &ledger, ticket, has_owner), &Owner { transaction: None, pid: 0 })
 }
 
 /// Handles a new or resent claim from another server.
@@ -141,20 +141,20 @@ fn claim_status(table: &str, ticket: Ticket, silent: &[i32]) -> Result<ClaimStat
     let gone = known.iter().filter(|(node, _, is_gone)| *is_gone || silent.contains(&node.number()));
     let gone: BTreeSet<Node> = gone.map(|(node, ..)| *node).collect();
     let mut ledger = ledger::read_snapshot(table)?;
-    let mut turn = bakery::turn(me, &ledger, ticket, &peers, &gone);
-    if matches!(&turn, Turn::Yours(changes) if !changes.is_empty()) {
+    let mut status = bakery::lock_status(me, &ledger, ticket, &peers, &gone);
+    if matches!(&status, LockStatus::Granted(changes) if !changes.is_empty()) {
         lock_decisions();
         ledger = ledger::read(table)?;
-        turn = bakery::turn(me, &ledger, ticket, &peers, &gone);
-        if let Turn::Yours(changes) = &turn {
+        status = bakery::lock_status(me, &ledger, ticket, &peers, &gone);
+        if let LockStatus::Granted(changes) = &status {
             ledger::write(me, table, changes, &Owner { transaction: None, pid: 0 })?;
             remember_silent(known.iter().filter(|(node, ..)| silent.contains(&node.number())))?;
         }
     }
-    let (state, owing) = match turn {
-        Turn::Yours(_) => (ClaimState::Granted, BTreeSet::new()),
-        Turn::Wait(owing) => (ClaimState::Waiting, owing),
-        Turn::Lost => (ClaimState::Lost, BTreeSet::new()),
+    let (state, owing) = match status {
+        LockStatus::Granted(_) => (ClaimState::Granted, BTreeSet::new()),
+        LockStatus::Wait(owing) => (ClaimState::Waiting, owing),
+        LockStatus::Lost => (ClaimState::Lost, BTreeSet::new()),
     };
     let heartbeats =
         known.iter().filter(|(node, ..)| owing.contains(node)).map(|(node, heartbeat, _)| (node.number(), *heartbeat));
@@ -220,7 +220,7 @@ fn resend_claim(ticket: Ticket) -> Result<bool> {
             holds_up,
         })
         .collect();
-    Ok(own.is_some_and(|own| bakery::must_give_way(&claims, own)))
+    Ok(own.is_some_and(|own| bakery::is_deadlock_victim(&claims, own)))
 }
 
 /// Resends a waiting writer's claim, along with the transactions that it blocks. Returns whether the writer is the
@@ -233,7 +233,7 @@ fn _ask_again(ticket: i64) -> bool {
 /// Whether a granted claim is still valid, meaning that no other claim has overtaken it.
 #[pg_extern]
 fn _has_turn(table_ref: &str, ticket: i64) -> bool {
-    bakery::has_turn(&ledger::read_snapshot(table_ref).or_raise(), Ticket::of_number(ticket))
+    bakery::is_claim_valid(&ledger::read_snapshot(table_ref).or_raise(), Ticket::of_number(ticket))
 }
 
 /// Returns the node that issued a ticket.

@@ -312,7 +312,9 @@ impl Targets<'_> {
             let may_fail = !matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref);
             let direct = match self.is_conditional && may_fail {
                 true => not_shippable("a part of a conditional expression"),
-                false => self.statement.as_it_is(expression, self.at).and_then(|value| self.column(expression, value)),
+                false => {
+                    self.statement.unconverted(expression, self.at).and_then(|value| self.column(expression, value))
+                }
             };
             let why = match direct {
                 Ok(column) => return Ok(column),
@@ -358,7 +360,7 @@ impl Targets<'_> {
         unsafe {
             let typmod = pg_sys::exprTypmod(expression);
             if value.ty == ColumnType::Bpchar && typmod < 0 {
-                return not_shippable("a char without a length");
+                return not_shippable("the type char without a length");
             }
             let (value, scale) = match &value.decimals {
                 Decimals::Fixed => (value, None),

@@ -59,7 +59,7 @@ impl NewRow {
             .collect()
     }
 
-    /// Whether several columns get their values from one sub-select.
+    /// Whether several columns get their values from one subquery.
     pub fn has_multi_assignment(&self) -> bool {
         // SAFETY: the walker only reads.
         self.values.iter().filter_map(|(_, value)| *value).any(|value| unsafe { has_multi_assignment(value) })

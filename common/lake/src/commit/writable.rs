@@ -32,7 +32,7 @@ pub fn check(what: &str, metadata: &TableMetadata) -> Result<()> {
 /// Returns the reason if no file of the table may be deleted. `gc.enabled = false` means that another table shares them.
 pub fn keeps_files(metadata: &TableMetadata) -> Option<&'static str> {
     let disabled = metadata.properties().get("gc.enabled").is_some_and(|value| value.eq_ignore_ascii_case("false"));
-    disabled.then_some("left alone: the table property gc.enabled is false")
+    disabled.then_some("skipped because the table property gc.enabled is false")
 }
 
 /// Returns the directory for new metadata files.

@@ -1,7 +1,7 @@
 //! Finds other tables of the catalog whose files are in or under this table's location.
 
 use coldfront_lake::LakeError;
-use coldfront_lake::catalog::{TableId, TablePlace};
+use coldfront_lake::catalog::{TableId, TableLocation};
 use coldfront_lake::commit::writable;
 use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
@@ -69,7 +69,7 @@ async fn locations(work: &Work<'_>) -> Result<Vec<TableDirectory>> {
         .buffer_unordered(CONCURRENCY);
     let mut out = Vec::new();
     while let Some(found) = loads.try_next().await? {
-        let Some((table, TablePlace { location, properties })) = found else { continue };
+        let Some((table, TableLocation { location, properties })) = found else { continue };
         let mut add = |directory: &str, is_recursive| {
             out.push(TableDirectory { table: table.clone(), directory: directory.to_owned(), is_recursive })
         };
