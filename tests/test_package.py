@@ -124,6 +124,14 @@ def test_systemd_accepts_the_units(root: Path) -> None:
         assert rated.returncode == 0, rated.stdout + rated.stderr
 
 
+@pytest.mark.parametrize("unit", UNITS)
+def test_a_unit_may_write_to_the_packaged_warehouse(unit: str) -> None:
+    warehouse = re.search(r"coldfront.warehouse = '(.*)/%c'", (REPO / "ops/package/coldfront.conf").read_text())[1]
+    lines = (REPO / f"ops/systemd/{unit}.service").read_text().splitlines()
+    assert f"ReadWritePaths=-{warehouse}" in lines
+    assert "RemoveIPC=yes" not in lines, "the unit may run as the server's user"
+
+
 def test_the_example_explains_every_key(root: Path) -> None:
     """Each is there, with a comment above it or above its group."""
     source = (REPO / "common/core/src/config.rs").read_text()
