@@ -85,6 +85,7 @@ DECLARE
     v_types      text[];
     v_required   boolean[];
     v_obstacle   text;
+    v_format     text;
     v_unknown    text;
     v_definition text;
     v_select     text;
@@ -109,6 +110,12 @@ BEGIN
         RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown USING ERRCODE = '42703';
     END IF;
     PERFORM coldfront._check_column_names(v_names);
+    SELECT upper(r ->> 'value') INTO v_format
+      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''write.format.default''', v_ref)) AS r;
+    IF v_format <> 'PARQUET' THEN
+        RAISE EXCEPTION 'coldfront: cannot adopt % because its file format is %', v_ref, v_format
+            USING ERRCODE = '0A000', HINT = 'Set the table property write.format.default to parquet and rewrite the files with the program that created them.';
+    END IF;
     IF p_writable THEN
         v_obstacle := coalesce(coldfront._lake_obstacle(v_ref), 'has lists, structs or maps: ' || nullif(array_to_string(v_nested, ', '), ''));
         IF v_obstacle IS NOT NULL THEN

@@ -212,7 +212,12 @@ impl ColumnType {
     pub fn to_wire(self, expression: &str) -> String {
         match self {
             Self::Uuid => format!("CAST({expression} AS VARCHAR)"),
-            Self::Nested => format!("CAST(to_json({expression}) AS VARCHAR)"),
+            // DuckDB leaves NaN and the infinities unquoted, which is not valid JSON. The pattern also matches whole
+            // strings, so that the same words inside them stay unchanged.
+            Self::Nested => {
+                let token = r#""((?:[^"\\]|\\.)*)"|(NaN|-?Infinity)"#;
+                format!(r#"regexp_replace(CAST(to_json({expression}) AS VARCHAR), '{token}', '"\1\2"', 'g')"#)
+            }
             _ => expression.to_owned(),
         }
     }
