@@ -19,10 +19,10 @@ type Result<T> = std::result::Result<T, InvalidTerm>;
 
 /// A parsed term.
 #[derive(Debug, PartialEq, Eq)]
-struct Term {
-    transform: Option<String>,
-    argument: Option<u32>,
-    column: String,
+pub struct Term {
+    pub transform: Option<String>,
+    pub argument: Option<u32>,
+    pub column: String,
 }
 
 impl Term {
@@ -154,7 +154,8 @@ fn malformed(text: &str) -> InvalidTerm {
     )
 }
 
-fn parse(text: &str) -> Option<Term> {
+/// Parses a term without validating its transform.
+pub fn parse(text: &str) -> Option<Term> {
     let text = text.trim();
     if let Some(column) = name(text) {
         return Some(Term { transform: None, argument: None, column });

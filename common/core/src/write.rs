@@ -29,6 +29,10 @@ pub enum Action {
     SetProperties(HashMap<String, String>),
     /// Adds an optional column of type `list<float>` with this name, for which DuckDB has no statement.
     AddFloatList(String),
+    /// Sets the partition spec of new files to these terms, such as `month(ts)`.
+    PartitionBy(Vec<String>),
+    /// Sets the sort order of new files to these keys, such as `id DESC NULLS LAST`.
+    SortBy(Vec<String>),
     /// Applies a table update of the Iceberg REST specification, such as `{"action": "add-spec", …}`.
     Metadata(serde_json::Value),
 }

@@ -53,6 +53,8 @@ impl Transaction {
                     updates.push(TableUpdate::SetProperties { updates: properties.clone() })
                 }
                 Action::AddFloatList(name) => updates.extend(txn::add_float_list(table, &context.metadata, name)?),
+                Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &context.metadata, terms)?),
+                Action::SortBy(keys) => updates.extend(txn::sort_by(table, &context.metadata, keys)?),
                 Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {
                     failure(sqlstate::INVALID_PARAMETER, format!("invalid update of Iceberg table {table}: {cause}"))
                 })?),

@@ -7,6 +7,7 @@
 mod changes;
 mod commit;
 mod embedded;
+mod layout;
 mod raw;
 mod rows;
 mod table;
@@ -25,6 +26,7 @@ use crate::instance::Instance;
 use crate::staging::Staging;
 use changes::{Change, ChangeList};
 pub use embedded::Prepared;
+pub use layout::{partition_by, sort_by};
 pub use rows::{DataWriter, RowChange};
 pub use table::add_float_list;
 

@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, guard, late_locks, like, rename,
-    table_only, triggers, types, using_iceberg,
+    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, guard, late_locks, layout::Layout,
+    like, rename, table_only, triggers, types, using_iceberg,
 };
 use crate::{
     engine::session,
@@ -33,6 +33,8 @@ pub struct Plan {
     pub mirror: Option<columns::Mirror>,
     /// Changes to apply to a decoupled table afterwards.
     pub shape: Option<decoupled::Pending>,
+    /// The new partitioning and sort order of that table.
+    layout: Layout,
     /// The statement itself must not be run, because the handlers do all of its work.
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
@@ -98,6 +100,9 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         }
         if let Some(shape) = &(*plan).shape {
             shape.propagate();
+            if let decoupled::Pending::Columns { entry, .. } = shape {
+                (*plan).layout.apply(&entry.schema, &entry.table);
+            }
         }
         if let Some(renamed) = &(*plan).renamed {
             rename::propagate(renamed);
@@ -127,6 +132,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         rows: None,
         mirror: None,
         shape: None,
+        layout: Layout::default(),
         is_done: false,
         renamed: None,
         becomes_iceberg: None,
@@ -176,6 +182,9 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {
             guard::refuse_alter(node.cast());
             columns::before_alter(&mut plan);
+            if plan.shape.is_some() {
+                plan.layout.take_from_alter((*plan.statement).utilityStmt.cast());
+            }
             table_only::redirect(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_IndexStmt)
             || is_a(node, pg_sys::NodeTag::T_CreateStatsStmt)

@@ -13,6 +13,7 @@ pub mod dispatch;
 pub mod guard;
 pub mod identity;
 mod late_locks;
+mod layout;
 mod like;
 mod rename;
 mod table_only;

@@ -5,7 +5,7 @@
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{analyze, dispatch::Plan, guard};
+use super::{analyze, dispatch::Plan, guard, layout::Layout};
 use crate::{
     catalog::registry,
     error::{Error, OrRaise},
@@ -16,14 +16,13 @@ use crate::{
     },
 };
 
-/// Name of the access method, and of its option.
+/// Name of the access method.
 const ICEBERG: &str = "iceberg";
-const PARTITION_BY: &str = "partition_by";
 
 /// A table to convert after it has been created.
 pub struct Pending {
     relation: *mut pg_sys::RangeVar,
-    partition_by: Option<String>,
+    layout: Layout,
 }
 
 /// Relations that a statement drops.
@@ -64,7 +63,8 @@ pub unsafe fn handle(plan: &mut Plan) {
                     ((*into).rel, &mut (*into).options, (*create).if_not_exists, is_plain)
                 }
             };
-        let partition_by = take_option(options);
+        let mut layout = Layout::default();
+        *options = layout.take(*options, false);
         let schema = pg_sys::RangeVarGetCreationNamespace(relation);
         let is_convertible =
             is_plain && (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
@@ -96,7 +96,7 @@ pub unsafe fn handle(plan: &mut Plan) {
             )
             .raise();
         }
-        plan.becomes_iceberg = Some(Pending { relation, partition_by });
+        plan.becomes_iceberg = Some(Pending { relation, layout });
     }
 }
 
@@ -130,18 +130,6 @@ unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_c
         } else {
             &mut (*(*statement.cast::<pg_sys::CreateTableAsStmt>()).into).accessMethod
         }
-    }
-}
-
-/// Takes `partition_by` out of a list of options.
-unsafe fn take_option(options: &mut *mut pg_sys::List) -> Option<String> {
-    // SAFETY: the list holds DefElem nodes.
-    unsafe {
-        let (ours, others): (Vec<_>, Vec<_>) = node::members::<pg_sys::DefElem>(*options)
-            .into_iter()
-            .partition(|option| catalog::text((**option).defname) == PARTITION_BY);
-        *options = node::list(others);
-        ours.first().map(|option| catalog::text(pg_sys::defGetString(*option)))
     }
 }
 
@@ -206,7 +194,8 @@ pub fn drop(drops: &Drops) {
 pub fn convert(pending: &Pending) {
     // SAFETY: the RangeVar belongs to the statement's memory context, which still exists.
     let relation = unsafe { catalog::resolve(pending.relation) };
-    let terms = pending.partition_by.as_deref().map(terms);
+    let terms = pending.layout.partition_by.clone();
+    let (schema, table) = catalog::schema_and_name(relation);
     let run = || {
         let prepare = "SELECT coldfront._refuse_for_iceberg(made, made::pg_catalog.text) FROM (SELECT $1::pg_catalog.regclass) AS r (made)";
         Spi::run_with_args(prepare, &[relation.into()])?;
@@ -216,28 +205,10 @@ pub fn convert(pending: &Pending) {
             true => run(),
             false => guard::while_suspended(|| privilege::as_bootstrap_superuser(run)),
         }?;
+        Layout { partition_by: None, sort_by: pending.layout.sort_by.clone() }.apply(&schema, &table);
         remaining.into_iter().flatten().try_for_each(|statement| Spi::run(&statement))
     };
     run()
         .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not create the Iceberg table: {e}")))
         .or_raise();
-}
-
-/// Splits a list such as `month(ts), bucket(16, "A,b")` at its top-level commas.
-fn terms(text: &str) -> Vec<String> {
-    let (mut depth, mut quoted, mut found) = (0, false, vec![String::new()]);
-    for c in text.chars() {
-        match c {
-            '"' => quoted = !quoted,
-            '(' if !quoted => depth += 1,
-            ')' if !quoted => depth -= 1,
-            ',' if !quoted && depth == 0 => {
-                found.push(String::new());
-                continue;
-            }
-            _ => {}
-        }
-        found.last_mut().expect("the list is never empty").push(c);
-    }
-    found.iter().map(|term| term.trim().to_owned()).filter(|term| !term.is_empty()).collect()
 }

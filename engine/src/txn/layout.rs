@@ -1,0 +1,94 @@
+//! Builds the updates that change a table's partition spec and sort order. Existing files keep theirs.
+
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::{partition, sqlstate};
+use iceberg::TableUpdate;
+use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Transform};
+use serde_json::{Value, json};
+
+use super::table::invalid;
+use crate::error::failure;
+
+type Updates = Result<Vec<TableUpdate>, Failure>;
+
+pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]) -> Updates {
+    let earlier = || metadata.partition_specs_iter().flat_map(|spec| spec.fields());
+    let (mut fields, mut last_id) = (Vec::new(), metadata.last_partition_id().max(999));
+    for text in terms {
+        let term =
+            partition::parse(text).ok_or_else(|| invalid(table, format!("invalid partition term \"{text}\"")))?;
+        let source = column(table, metadata, &term.column)?;
+        let kind = term.transform.as_deref().unwrap_or("identity");
+        let transform = term.argument.map_or(kind.to_owned(), |argument| format!("{kind}[{argument}]"));
+        let transform = transform.parse::<Transform>().map_err(|cause| invalid(table, cause))?;
+        // DuckDB prunes uuid buckets incorrectly. Truncated integers need the CHECK constraint that CREATE TABLE adds.
+        if let (Transform::Bucket(_), Some(PrimitiveType::Uuid))
+        | (Transform::Truncate(_), Some(PrimitiveType::Int | PrimitiveType::Long)) =
+            (transform, source.field_type.as_primitive_type())
+        {
+            let message = format!("cannot partition existing table {table} by {text} of type {}", source.field_type);
+            return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
+        }
+        // Iceberg requires that a field of an earlier spec keep its ID.
+        let (id, name) = match earlier().find(|field| field.source_id == source.id && field.transform == transform) {
+            Some(field) => (field.field_id, field.name.clone()),
+            None => {
+                last_id += 1;
+                let is_plain = transform == Transform::Identity && earlier().all(|field| field.name != source.name);
+                (last_id, if is_plain { source.name.clone() } else { format!("{}_{kind}_{last_id}", source.name) })
+            }
+        };
+        fields.push(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}));
+    }
+    if let Some(spec) = metadata.partition_specs_iter().find(|spec| json!(spec.fields()) == json!(fields)) {
+        return Ok(vec![TableUpdate::SetDefaultSpec { spec_id: spec.spec_id() }]);
+    }
+    let add = update(table, json!({"action": "add-spec", "spec": {"fields": fields}}))?;
+    Ok(vec![add, TableUpdate::SetDefaultSpec { spec_id: -1 }])
+}
+
+pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {
+    let mut fields = Vec::new();
+    for text in keys {
+        let (rest, place) = strip_keyword(text, &["first", "last"]);
+        let (rest, nulls) = match strip_keyword(rest, &["nulls"]) {
+            (rest, Some(_)) if place.is_some() => (rest, place),
+            _ => (text.as_str(), None),
+        };
+        let (rest, direction) = strip_keyword(rest, &["asc", "desc"]);
+        let term = partition::parse(rest).filter(|term| term.transform.is_none()).ok_or_else(|| {
+            invalid(table, format!("sort key \"{text}\" is not of the form column [ASC | DESC] [NULLS FIRST | LAST]"))
+        })?;
+        let nulls = nulls.unwrap_or(if direction == Some("desc") { "first" } else { "last" });
+        fields.push(json!({
+            "source-id": column(table, metadata, &term.column)?.id, "transform": "identity",
+            "direction": direction.unwrap_or("asc"), "null-order": format!("nulls-{nulls}"),
+        }));
+    }
+    if let Some(order) = metadata.sort_orders_iter().find(|order| json!(order.fields) == json!(fields)) {
+        return Ok(vec![TableUpdate::SetDefaultSortOrder { sort_order_id: order.order_id }]);
+    }
+    // The ID 0 is reserved for the empty order. Any other is reassigned when the update is applied.
+    let order = json!({"order-id": i32::from(!fields.is_empty()), "fields": fields});
+    let add = update(table, json!({"action": "add-sort-order", "sort-order": order}))?;
+    Ok(vec![add, TableUpdate::SetDefaultSortOrder { sort_order_id: -1 }])
+}
+
+/// Splits off the last of several words if it is one of the keywords.
+fn strip_keyword<'a>(text: &'a str, keywords: &[&'static str]) -> (&'a str, Option<&'static str>) {
+    let Some((rest, word)) = text.trim().rsplit_once(char::is_whitespace) else { return (text, None) };
+    keywords
+        .iter()
+        .find(|keyword| keyword.eq_ignore_ascii_case(word))
+        .map_or((text, None), |found| (rest, Some(*found)))
+}
+
+fn column<'a>(table: &TableRef, metadata: &'a TableMetadata, name: &str) -> Result<&'a NestedFieldRef, Failure> {
+    let field = metadata.current_schema().as_struct().field_by_name(name);
+    field.ok_or_else(|| failure("42703", format!("column \"{name}\" of Iceberg table {table} does not exist")))
+}
+
+fn update(table: &TableRef, value: Value) -> Result<TableUpdate, Failure> {
+    serde_json::from_value(value).map_err(|cause| invalid(table, cause))
+}

@@ -1,0 +1,87 @@
+//! The options `partition_by` and `sort_by` of CREATE TABLE and ALTER TABLE.
+
+use coldfront_core::sqlstate;
+use pgrx::{Spi, pg_sys};
+
+use crate::{
+    error::{Error, OrRaise},
+    pg::{catalog, node, privilege},
+};
+
+/// The terms of each option that a statement names. RESET gives an empty list.
+#[derive(Default)]
+pub struct Layout {
+    pub partition_by: Option<Vec<String>>,
+    pub sort_by: Option<Vec<String>>,
+}
+
+impl Layout {
+    /// Takes the two options out of a list, and returns the rest.
+    ///
+    /// # Safety
+    /// The list holds DefElem nodes.
+    pub unsafe fn take(&mut self, options: *mut pg_sys::List, is_reset: bool) -> *mut pg_sys::List {
+        // SAFETY: the name of a DefElem is a C string.
+        unsafe {
+            let mut others = Vec::new();
+            for option in node::members::<pg_sys::DefElem>(options) {
+                let value = || if is_reset { Vec::new() } else { terms(&catalog::text(pg_sys::defGetString(option))) };
+                let is_plain = (*option).defnamespace.is_null() && (!is_reset || (*option).arg.is_null());
+                match catalog::text((*option).defname).as_str() {
+                    "partition_by" if is_plain => self.partition_by = Some(value()),
+                    "sort_by" if is_plain => self.sort_by = Some(value()),
+                    _ => others.push(option),
+                }
+            }
+            node::list(others)
+        }
+    }
+
+    /// Takes the two options out of the SET and RESET commands of a statement.
+    ///
+    /// # Safety
+    /// The statement is a copy that may be changed.
+    pub unsafe fn take_from_alter(&mut self, alter: *mut pg_sys::AlterTableStmt) {
+        // SAFETY: the definition of SET (…) and RESET (…) is a list of DefElems.
+        unsafe {
+            for command in node::members::<pg_sys::AlterTableCmd>((*alter).cmds) {
+                let is_reset = (*command).subtype == pg_sys::AlterTableType::AT_ResetRelOptions;
+                if is_reset || (*command).subtype == pg_sys::AlterTableType::AT_SetRelOptions {
+                    (*command).def = self.take((*command).def.cast(), is_reset).cast();
+                }
+            }
+        }
+    }
+
+    /// Changes the Iceberg table. The caller has checked that the user owns the relation.
+    pub fn apply(&self, schema: &str, table: &str) {
+        if self.partition_by.is_none() && self.sort_by.is_none() {
+            return;
+        }
+        let arguments = [schema.into(), table.into(), self.partition_by.clone().into(), self.sort_by.clone().into()];
+        privilege::as_bootstrap_superuser(|| {
+            Spi::run_with_args("SELECT coldfront._set_layout($1, $2, $3, $4)", &arguments)
+        })
+        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not alter table {table}: {e}")))
+        .or_raise();
+    }
+}
+
+/// Splits a list such as `month(ts), bucket(16, "A,b")` at its top-level commas.
+fn terms(text: &str) -> Vec<String> {
+    let (mut depth, mut quoted, mut found) = (0, false, vec![String::new()]);
+    for c in text.chars() {
+        match c {
+            '"' => quoted = !quoted,
+            '(' if !quoted => depth += 1,
+            ')' if !quoted => depth -= 1,
+            ',' if !quoted && depth == 0 => {
+                found.push(String::new());
+                continue;
+            }
+            _ => {}
+        }
+        found.last_mut().expect("the list is never empty").push(c);
+    }
+    found.iter().map(|term| term.trim().to_owned()).filter(|term| !term.is_empty()).collect()
+}

@@ -1,0 +1,63 @@
+"""The options partition_by and sort_by on both kinds of catalog. PyIceberg reads the result."""
+
+import pytest
+import test_lake_writes
+from probe import fails
+
+pytestmark = pytest.mark.coldfront
+server, t = test_lake_writes.server, test_lake_writes.t
+
+
+def layout(t) -> tuple[list, list]:
+    table = t.iceberg()
+    return [(field.source_id, str(field.transform)) for field in table.spec().fields], [str(field) for field in table.sort_order().fields]
+
+
+@pytest.mark.parametrize("path", ["lake", "wal"])
+def test_the_owner_changes_the_layout(t, path):
+    t.create(partition="bucket(2, id)", path=path)
+    role, alter = t.schema, "ALTER TABLE t SET (partition_by = 'v', sort_by = 'ID desc')"
+    t.db.execute(f"INSERT INTO t VALUES (1, 'a'), (2, 'b'); CREATE ROLE {role}; GRANT ALL ON SCHEMA {role} TO {role}; SET ROLE {role}")
+    fails(t.db, alter, "42501")
+    t.db.execute(f"RESET ROLE; ALTER TABLE t OWNER TO {role}")
+    t.db.execute(f"BEGIN; SAVEPOINT s; {alter}; ROLLBACK TO s; COMMIT")
+    assert layout(t) == ([(1, "bucket[2]")], [])
+    t.db.execute(f"SET ROLE {role}; {alter}; INSERT INTO t VALUES (4, 'c'), (3, 'c'), (5, 'c'); DELETE FROM t WHERE id = 1; RESET ROLE")
+    t.db.execute(f"SELECT coldfront.set_write_path('{t.schema}', 't', 'lake')")
+    assert layout(t) == ([(2, "identity")], ["1 DESC NULLS FIRST"])
+    assert t.iceberg().scan("v = 'c'").to_arrow()["id"].to_pylist() == [5, 4, 3]
+    for _ in range(2):
+        t.db.execute("ALTER TABLE t RESET (partition_by, sort_by)")
+        assert layout(t) == ([], [])
+    t.db.execute("ALTER TABLE t SET (partition_by = 'bucket(2, id)')")
+    assert t.iceberg().spec().spec_id == 0
+    t.check([(2, "b"), (3, "c"), (4, "c"), (5, "c")])
+
+
+def test_create_table_as_sorts_its_rows(t):
+    t.db.execute("CREATE TABLE t USING iceberg WITH (sort_by = 'id NULLS FIRST') AS SELECT unnest('{2,NULL,1}'::int[]) AS id")
+    t.db.execute(f"SELECT coldfront.set_write_path('{t.schema}', 't', 'lake')")
+    assert t.iceberg().scan().to_arrow()["id"].to_pylist() == [None, 1, 2]
+
+
+def test_invalid_options_change_nothing(t):
+    t.create("id int, u uuid, f real[]")
+    for state, options in {
+        "42703": ["sort_by = 'x'", "partition_by = 'x'", "partition_by = 'id', sort_by = 'x'"],
+        "22023": ["sort_by = 'id first'", "sort_by = 'f'", "partition_by = 'month(id)'", "partition_by = 'id, id'"],
+        "0A000": ["partition_by = 'bucket(2, u)'", "partition_by = 'truncate(9, id)'"],
+    }.items():
+        for option in options:
+            fails(t.db, f"ALTER TABLE t SET ({option})", state)
+    assert layout(t) == ([], [])
+
+
+@pytest.mark.parametrize("option", ["partition_by", "sort_by"])
+def test_dropping_a_column_of_the_layout(t, option):
+    t.create("id int, v text, k int")
+    t.db.execute(f"ALTER TABLE t SET ({option} = 'k'); INSERT INTO t VALUES (1, 'a', 1)")
+    fails(t.db, "ALTER TABLE t DROP k", "0A000", "22023")
+    t.db.execute(f"ALTER TABLE t RESET ({option})")
+    t.db.execute("ALTER TABLE t DROP k")
+    t.db.execute("INSERT INTO t VALUES (2, 'b'); UPDATE t SET v = 'c'")
+    t.check([(1, "c"), (2, "c")])
