@@ -22,7 +22,7 @@ pytestmark = pytest.mark.coldfront
 
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), REPO / "docs/reference/pushdown.md"]
-WITH_OWN_TEST = {"README.md", "catalogs.md", "migrating.md", "multi-node.md"}
+WITH_OWN_TEST = {"README.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md"}
 SELF_CONTAINED = [
     example
     for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
@@ -109,6 +109,15 @@ def test_catalogs(terminal, bare, mesh):
     with bare.connect(dbname=terminal.database) as db:
         assert db.execute("SELECT coldfront._lake_is_embedded()").fetchone() == (False,)
     terminal.run(readme_examples())
+
+
+def test_cloud_services(terminal, bare):
+    """The recipes name real hosts, so they are rolled back before anything can use them. See also test_cloud_services.py."""
+    with bare.connect(dbname=terminal.database) as db:
+        for example in examples(GUIDES / "cloud-services.md"):
+            with db.transaction(force_rollback=True):
+                db.execute(example.text.replace("DATABASE app", f"DATABASE {terminal.database}"))
+                assert db.execute("TABLE coldfront.storage_secret").fetchall()
 
 
 def test_multi_node(mesh):

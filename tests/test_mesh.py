@@ -362,6 +362,10 @@ def test_credentials_reach_all(mesh, db):
     assert [session.execute(region).fetchone() for session in db] == [("elsewhere",)] * 3
     db[0].execute("SELECT coldfront.set_storage_secret(%s, %s, %s, region => %s)", [weed.access_key, weed.secret_key, weed.s3_endpoint, weed.region])
     assert [session.execute(region).fetchone() for session in db] == [(weed.region,)] * 3
+    properties = "SELECT payload::text FROM coldfront.storage_secret WHERE purpose = 'properties'"
+    for value in ('{"header.x-team": "a"}', "{}"):
+        db[2].execute("SELECT coldfront.set_catalog_properties(%s)", [value])
+        assert [session.execute(properties).fetchone() for session in db] == [(value,)] * 3
 
 
 def test_half_a_configuration_is_refused(mesh, db, table):

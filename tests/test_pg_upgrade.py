@@ -25,6 +25,7 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
             db.execute("INSERT INTO t VALUES (5000)")
             db.execute("SELECT coldfront.set_storage_secret('key', %s, %s)", [f"{SECRET}='\\", f"http://127.0.0.1:{free_port()}"])
             db.execute(f"""INSERT INTO coldfront.storage_secret VALUES ('catalog', '{{"Bearer": {{"token": "{SECRET}"}}}}')""")
+            db.execute("SELECT coldfront.set_catalog_properties(jsonb_build_object('header.x-api-key', %s::text))", [SECRET])
             before = db.execute(secrets).fetchall()
         old.pg.stop()
         old.pg.settings["coldfront.drain_ms"] = "100"
