@@ -19,7 +19,7 @@ const PATH_PROPERTIES: [&str; 4] =
 pub fn is_below(url: &str, location: &str) -> bool {
     let ((scheme, bucket, key), of) = (ObjectUrl::parse(url).identity(), ObjectUrl::parse(location).identity());
     let is_inside = |rest: &str| rest.starts_with('/') || (of.2.is_empty() && !rest.is_empty());
-    (scheme, bucket) == (of.0, of.1) && key.strip_prefix(of.2).is_some_and(is_inside)
+    (scheme, bucket) == (of.0, of.1) && key.strip_prefix(&*of.2).is_some_and(is_inside)
 }
 
 /// A directory that a table uses.

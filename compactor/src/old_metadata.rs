@@ -77,7 +77,7 @@ async fn list(work: &Work<'_>, directory: &str) -> Result<Vec<Candidate>> {
     let (here, mut found) = (ObjectUrl::parse(directory).identity(), Vec::new());
     while let Some((url, object)) = listed.try_next().await? {
         let beside = url.rsplit_once('/').map(|(parent, _)| ObjectUrl::parse(parent).identity());
-        if beside == Some(here) && url.ends_with(".metadata.json") {
+        if beside.as_ref() == Some(&here) && url.ends_with(".metadata.json") {
             found.push(Candidate { bytes: object.size, written: object.last_modified, url });
         }
     }
@@ -92,7 +92,7 @@ fn replaced<'a>(found: &'a [Candidate], head: &Loaded) -> Vec<&'a Candidate> {
     let log = metadata.metadata_log();
     let kept = log.iter().rev().take(versions).map(|entry| entry.metadata_file.as_str());
     let current = ObjectUrl::parse(head.metadata_location.as_deref().unwrap_or_default()).identity();
-    let kept: HashSet<_> = kept.map(|url| ObjectUrl::parse(url).identity()).chain([current]).collect();
+    let kept: HashSet<_> = kept.map(|url| ObjectUrl::parse(url).identity()).chain([current.clone()]).collect();
     let is_current = |file: &&Candidate| ObjectUrl::parse(&file.url).identity() == current;
     let Some(since) = found.iter().find(is_current).map(|file| file.written) else { return Vec::new() };
     found

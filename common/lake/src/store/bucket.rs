@@ -24,6 +24,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::endpoint::{Endpoint, Protocol};
 use super::error::{ErrorKind, classify_response, from_response, generic, summarize};
+use super::object_url::EMPTY_SEGMENT_ENCODED;
 use crate::net::Profile;
 use crate::net::credential::{Credential, NoCredential};
 
@@ -137,6 +138,12 @@ impl Bucket {
 impl HttpService for Bucket {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (source, mut renewals) = (&self.endpoint.source, 0);
+        if request.uri().path().contains(EMPTY_SEGMENT_ENCODED) {
+            let uri = http::Uri::try_from(request.uri().to_string().replace(EMPTY_SEGMENT_ENCODED, ""));
+            *request.uri_mut() = uri.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            let credential = source.get(None).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            self.authorize(&mut request, &credential);
+        }
         loop {
             let response = self.send(request.clone()).await?;
             let status = response.status().as_u16();

@@ -3,9 +3,16 @@
 //! As in Iceberg's Java library, the key is literal: it is not percent-decoded, and `+`, `?` and `#` are ordinary
 //! characters.
 
+use std::borrow::Cow;
+
 use object_store::path::Path;
 
 use crate::store::StoreError;
+
+/// Represents an empty segment in a [`Path`], which cannot have one, and is removed from the request. Some writers
+/// produce keys such as `table//data/file` if a table's location ends with a slash.
+pub(super) const EMPTY_SEGMENT: &str = "\u{10FFFD}";
+pub(super) const EMPTY_SEGMENT_ENCODED: &str = "%F4%8F%BF%BD";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ObjectUrl<'a> {
@@ -29,6 +36,15 @@ impl<'a> ObjectUrl<'a> {
 
     pub fn path(&self) -> Result<Path, StoreError> {
         let key = self.key.trim_matches('/');
+        let key = match self.scheme != "file" && key.contains("//") {
+            true => key
+                .split('/')
+                .map(|part| if part.is_empty() { EMPTY_SEGMENT } else { part })
+                .collect::<Vec<_>>()
+                .join("/")
+                .into(),
+            false => self.collapsed_key(),
+        };
         Path::parse(key).map_err(|source| StoreError::Name { path: self.key.to_owned(), source })
     }
 
@@ -38,15 +54,23 @@ impl<'a> ObjectUrl<'a> {
         self.bucket.ends_with("--table-s3")
     }
 
-    /// Returns a value that is equal for all spellings of one object's URL, such as `s3://` and `s3a://`.
-    pub fn identity(&self) -> (&'a str, &'a str, &'a str) {
+    /// Returns a value that is equal for all spellings of one object's URL, such as `s3://` and `s3a://`. Repeated
+    /// slashes count as one, because file systems and some stores list such an object with a single slash.
+    pub fn identity(&self) -> (&'a str, &'a str, Cow<'a, str>) {
         let family = match self.scheme {
             "s3a" | "s3n" => "s3",
             "gcs" => "gs",
             "abfs" | "abfss" | "wasb" | "wasbs" | "azure" => "az",
             other => other,
         };
-        (family, self.bucket.split('@').next().unwrap_or(self.bucket), self.key.trim_matches('/'))
+        (family, self.bucket.split('@').next().unwrap_or(self.bucket), self.collapsed_key())
+    }
+
+    fn collapsed_key(&self) -> Cow<'a, str> {
+        match self.key.contains("//") {
+            true => self.key.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/").into(),
+            false => self.key.trim_matches('/').into(),
+        }
     }
 }
 
@@ -63,13 +87,14 @@ mod tests {
     fn urls_are_split() {
         let url = ObjectUrl::parse("s3://lake/n/t/data/p=2024-01/x.parquet");
         assert_eq!((url.scheme, url.bucket, url.key), ("s3", "lake", "n/t/data/p=2024-01/x.parquet"));
-        for local in ["file:///tmp/x/y", "/tmp/x/y", "file:/tmp/x/y"] {
+        for local in ["file:///tmp/x/y", "/tmp/x/y", "file:/tmp/x/y", "/tmp//x/y"] {
             assert_eq!(ObjectUrl::parse(local).path().unwrap().as_ref(), "tmp/x/y");
         }
     }
 
     #[test]
     fn spellings_of_one_object_are_one() {
+        assert_eq!(ObjectUrl::parse("s3://b/t//k").identity(), ObjectUrl::parse("s3://b/t/k").identity());
         assert_eq!(ObjectUrl::parse("s3a://b/k").identity(), ObjectUrl::parse("s3://b/k").identity());
         assert_eq!(
             ObjectUrl::parse("abfss://c@a.dfs.core.windows.net/k").identity(),

@@ -8,6 +8,7 @@ use http::Method;
 use object_store::ObjectStoreExt;
 
 use super::client::failed;
+use super::object_url::EMPTY_SEGMENT;
 use super::{ErrorKind, ObjectUrl, Stores, classify};
 use crate::error::{LakeError, Result};
 
@@ -64,6 +65,10 @@ impl Stores {
     async fn remove_batch(&self, urls: &[&str]) -> Result<Vec<Failure>> {
         let (store, _) = self.locate(urls[0])?;
         let paths = urls.iter().map(|url| ObjectUrl::parse(url).path()).collect::<Result<Vec<_>, _>>()?;
+        // The placeholder is removed only from URLs, not from the body of a bulk request.
+        if paths.iter().any(|path| path.as_ref().contains(EMPTY_SEGMENT)) {
+            return Ok(self.remove_individually(urls).await);
+        }
         self.requests.fetch_add(1, Relaxed);
         let results: Vec<_> = store.delete_stream(stream::iter(paths).map(Ok).boxed()).collect().await;
         // Even a 404 is checked object by object, since it may refer to the bulk operation itself.
@@ -72,9 +77,13 @@ impl Stores {
             return Ok(vec![(urls.len(), failed("remove", urls[0], error))]);
         }
         tracing::debug!(%error, "bulk delete failed; deleting the objects individually");
+        Ok(self.remove_individually(urls).await)
+    }
+
+    async fn remove_individually(&self, urls: &[&str]) -> Vec<Failure> {
         let removals: Vec<_> = urls.iter().map(|url| self.remove_one(url).boxed()).collect();
         let results: Vec<_> = stream::iter(removals).buffer_unordered(CONCURRENT_SINGLE_DELETES).collect().await;
-        Ok(results.into_iter().filter_map(|result| Some((1, result.err()?))).collect())
+        results.into_iter().filter_map(|result| Some((1, result.err()?))).collect()
     }
 
     /// Sends a plain DELETE. `object_store` would use a bulk request even for one object, and Google Cloud Storage and
