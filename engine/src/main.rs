@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Parser;
 use coldfront_engine::cache::{Cache, CacheSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
-use coldfront_engine::duckdb::{REQUIRED_VERSION, library_version};
+use coldfront_engine::duckdb::{REQUIRED_VERSION, exempt_gateway_from_proxy, library_version};
 use coldfront_engine::engine::Engine;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::instance::Instances;
@@ -49,16 +49,6 @@ fn main() -> ExitCode {
             tracing::error!("{error:#}");
             ExitCode::from(exit_code(&error))
         }
-    }
-}
-
-/// DuckDB's HTTP client would otherwise send its requests for the gateway, including their token, to a configured proxy.
-fn exempt_gateway_from_proxy() {
-    let hosts =
-        ["no_proxy", "NO_PROXY"].iter().find_map(|name| std::env::var(name).ok().filter(|hosts| !hosts.is_empty()));
-    if hosts.as_deref() != Some("*") {
-        // SAFETY: this is the first call in `main`, so no other thread is reading the environment.
-        unsafe { std::env::set_var("no_proxy", format!("127.0.0.1,{}", hosts.unwrap_or_default())) };
     }
 }
 

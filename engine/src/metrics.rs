@@ -10,11 +10,11 @@ pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";
 /// Labels: `method`, `route`.
 pub const GATEWAY_REQUEST_SECONDS: &str = "coldfront_gateway_request_seconds";
 /// Label: `cause` (`connect`, `lost`, `status`, `token`).
-pub const GATEWAY_UPSTREAM_RETRIES_TOTAL: &str = "coldfront_gateway_upstream_retries_total";
+pub const GATEWAY_UPSTREAM_RETRIES_TOTAL: &str = coldfront_lake::rest::metric::RETRIES_TOTAL;
 /// Label: `outcome` (`ok`, `failed`).
-pub const GATEWAY_TOKEN_REQUESTS_TOTAL: &str = "coldfront_gateway_token_requests_total";
+pub const GATEWAY_TOKEN_REQUESTS_TOTAL: &str = coldfront_lake::rest::metric::TOKEN_REQUESTS_TOTAL;
 /// Label: `outcome` (`committed`, `refused`, `not_sent`, `unknown`).
-pub const GATEWAY_COMMITS_TOTAL: &str = "coldfront_gateway_commits_total";
+pub const GATEWAY_COMMITS_TOTAL: &str = coldfront_lake::rest::metric::COMMITS_TOTAL;
 pub const GATEWAY_REGISTRATIONS: &str = "coldfront_gateway_registrations";
 
 pub const SESSIONS: &str = "coldfront_engine_sessions";

@@ -13,7 +13,7 @@ source "$(dirname "$0")/env.sh"
 
 HERE=$ROOT/ops/dev
 SERVICE_USER=coldfront
-DUCKDB_EXTENSIONS=(iceberg avro httpfs postgres_scanner icu json azure)
+DUCKDB_EXTENSIONS=(iceberg avro httpfs postgres_scanner icu json)
 
 # shellcheck source=ops/dev/packages.sh
 source "$HERE/packages.sh"

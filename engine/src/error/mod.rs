@@ -9,11 +9,11 @@ mod rules;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
+use coldfront_lake::LakeError;
 
 pub use duckdb::{ErrorContext, from_duckdb};
 pub use lake::{embed, extract, from_lake};
 
-use crate::gateway::client::ClientError;
 use crate::gateway::embedded::Refusal;
 use crate::spill::SpillError;
 
@@ -74,24 +74,24 @@ const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated t
                                 SELECT coldfront.take_over(schema, table) binds the relation to it.";
 
 /// Translates the failure of a catalog request that the engine itself sent.
-pub fn from_catalog(error: &ClientError) -> Failure {
+pub fn from_catalog(error: &LakeError) -> Failure {
     let state = match error {
-        ClientError::Unreachable { .. } => sqlstate::UNABLE_TO_CONNECT,
-        ClientError::Unauthorized { .. } | ClientError::Anonymous { .. } => sqlstate::INVALID_AUTHORIZATION,
-        ClientError::NotFound { .. } => sqlstate::UNDEFINED_TABLE,
-        ClientError::OtherTable { .. } => sqlstate::NOT_IN_PREREQUISITE_STATE,
-        ClientError::Forbidden { .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
-        ClientError::Conflict { .. } => sqlstate::SERIALIZATION_FAILURE,
-        ClientError::InDoubt { .. } | ClientError::PartlyCommitted { .. } => sqlstate::RESOLUTION_UNKNOWN,
+        LakeError::Unreachable { .. } => sqlstate::UNABLE_TO_CONNECT,
+        LakeError::Unauthorized { .. } | LakeError::Anonymous { .. } => sqlstate::INVALID_AUTHORIZATION,
+        LakeError::NotFound { .. } => sqlstate::UNDEFINED_TABLE,
+        LakeError::OtherTable { .. } => sqlstate::NOT_IN_PREREQUISITE_STATE,
+        LakeError::Forbidden { .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
+        LakeError::Conflict { .. } => sqlstate::SERIALIZATION_FAILURE,
+        LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. } => sqlstate::RESOLUTION_UNKNOWN,
         _ => sqlstate::IO_ERROR,
     };
     let hint = match error {
-        ClientError::Unreachable { .. } => Some(CATALOG_HINT.to_owned()),
-        ClientError::OtherTable { .. } => Some(OTHER_TABLE_HINT.to_owned()),
-        ClientError::Unauthorized { .. } | ClientError::Anonymous { .. } => {
+        LakeError::Unreachable { .. } => Some(CATALOG_HINT.to_owned()),
+        LakeError::OtherTable { .. } => Some(OTHER_TABLE_HINT.to_owned()),
+        LakeError::Unauthorized { .. } | LakeError::Anonymous { .. } => {
             Some("Set the credentials with coldfront.set_catalog_secret.".to_owned())
         }
-        ClientError::Status { .. } => Some("See the catalog's log. The statement can be retried.".to_owned()),
+        LakeError::Status { .. } => Some("See the catalog's log. The statement can be retried.".to_owned()),
         _ => None,
     };
     Failure { hint, ..failure(state, error.message()) }
@@ -103,10 +103,10 @@ pub fn from_embedded(error: &Refusal) -> Failure {
 }
 
 /// Translates a commit that failed or whose outcome is unknown.
-pub fn from_commit(error: &ClientError) -> Failure {
+pub fn from_commit(error: &LakeError) -> Failure {
     match error {
-        ClientError::Conflict { .. } | ClientError::Status { status: 409, .. } => conflict(&error.message()),
-        ClientError::InDoubt { .. } | ClientError::PartlyCommitted { .. } => {
+        LakeError::Conflict { .. } | LakeError::Status { status: 409, .. } => conflict(&error.message()),
+        LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. } => {
             let hint = "The lake may have the changes. Check for them before you retry the transaction.";
             Failure { hint: Some(hint.into()), ..from_catalog(error) }
         }
@@ -118,7 +118,7 @@ pub fn canceled() -> Failure {
     failure(sqlstate::QUERY_CANCELED, "the statement was cancelled")
 }
 
-pub fn no_warehouse(error: &ClientError) -> Failure {
+pub fn no_warehouse(error: &LakeError) -> Failure {
     let hint = "Check coldfront.warehouse, or create the warehouse.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::UNDEFINED_OBJECT, error.message()) }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use axum::http::Method;
 use bytes::Bytes;
-pub use coldfront_lake::LakeError as ClientError;
+use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::rest::acknowledged::TableVersion;
 use coldfront_lake::rest::percent;
@@ -23,7 +23,7 @@ pub use super::table::{Snapshot, TableMetadata};
 const LARGE_RESPONSE_BYTES: usize = 8 << 10;
 
 /// Reads a table's current metadata from the catalog.
-pub fn load_table(lake: &Registration, namespace: &[&str], table: &str) -> Result<TableMetadata, ClientError> {
+pub fn load_table(lake: &Registration, namespace: &[&str], table: &str) -> Result<TableMetadata, LakeError> {
     let table = TableId::new(&namespace.join("."), table);
     let response = run(lake, lake.catalog().load_response(&table))?;
     Ok(lake.catalog().client().parse::<LoadedTable>(&table.to_string(), &response)?.metadata)
@@ -48,7 +48,7 @@ struct StateName {
 
 /// Returns the newest state of a table, or a recently cached one. A full response grows with the table's history, so a
 /// cheaper request first checks whether `known` is still current.
-pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>) -> Result<Head, ClientError> {
+pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>) -> Result<Head, LakeError> {
     let (entry, client, what) = (&*lake.entry, lake.catalog().client(), id.to_string());
     let is_usable = |head: &Head| {
         let version = &head.name.metadata;
@@ -71,7 +71,7 @@ pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>) -> Re
                 Ok(brief) if serde_json::from_slice(&brief).is_ok_and(|name: StateName| name == known.name) => {
                     return Ok(known.clone());
                 }
-                Err(error @ ClientError::Unreachable { .. }) => return Err(error),
+                Err(error @ LakeError::Unreachable { .. }) => return Err(error),
                 _ => {}
             }
         }
@@ -81,37 +81,37 @@ pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>) -> Re
 }
 
 /// Removes a table from the catalog. With `purge`, the catalog is fetch to remove its files too.
-pub fn drop_table(lake: &Registration, namespace: &[&str], table: &str, purge: bool) -> Result<(), ClientError> {
+pub fn drop_table(lake: &Registration, namespace: &[&str], table: &str, purge: bool) -> Result<(), LakeError> {
     run(lake, lake.catalog().drop_table(&TableId::new(&namespace.join("."), table), purge))
 }
 
 /// Checks that the catalog is reachable, accepts the credentials and knows the warehouse. Some catalogs accept any
 /// warehouse name until it is used, so this lists its namespaces.
-pub fn check_warehouse(lake: &Registration) -> Result<(), ClientError> {
+pub fn check_warehouse(lake: &Registration) -> Result<(), LakeError> {
     let client = lake.catalog().client();
     let what = format!("warehouse \"{}\"", client.warehouse());
     let result =
         run(lake, async { client.get(format!("{}/namespaces?pageSize=1", client.base_path().await?), &what).await });
-    if let Err(error @ ClientError::NotFound { .. }) = &result {
+    if let Err(error @ LakeError::NotFound { .. }) = &result {
         lake.entry.problems.record(ProblemKind::NoWarehouse, error.message());
     }
     result.map(drop)
 }
 
 /// Creates a namespace unless it exists. It is looked up first, because the credentials may not allow creating one.
-pub fn create_namespace(lake: &Registration, name: &str) -> Result<(), ClientError> {
+pub fn create_namespace(lake: &Registration, name: &str) -> Result<(), LakeError> {
     let (client, levels) = (lake.catalog().client(), name.split('.').collect::<Vec<_>>());
     let (what, body) = (format!("namespace \"{name}\""), json!({"namespace": levels, "properties": {}}));
     run(lake, async {
         let path = format!("{}/namespaces", client.base_path().await?);
         let outcome = match client.get(format!("{path}/{}", percent::encode_namespace(&levels)), &what).await {
-            Err(ClientError::NotFound { .. } | ClientError::Status { .. }) => {
+            Err(LakeError::NotFound { .. } | LakeError::Status { .. }) => {
                 client.call(Method::POST, path, body.to_string().into(), &what).await
             }
             found => found,
         };
         match outcome {
-            Ok(_) | Err(ClientError::Status { status: 409, .. }) => Ok(()),
+            Ok(_) | Err(LakeError::Status { status: 409, .. }) => Ok(()),
             Err(error) => Err(error),
         }
     })
@@ -123,15 +123,15 @@ pub fn table_name(namespace: &[&str], table: &str) -> String {
 }
 
 /// Waits for a catalog operation, and logs the start and the end of an outage.
-pub fn run<T>(lake: &Registration, operation: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
+pub fn run<T>(lake: &Registration, operation: impl Future<Output = Result<T, LakeError>>) -> Result<T, LakeError> {
     note_outage(lake, lake.block_on(operation))
 }
 
-fn note_outage<T>(lake: &Registration, result: Result<T, ClientError>) -> Result<T, ClientError> {
+fn note_outage<T>(lake: &Registration, result: Result<T, LakeError>) -> Result<T, LakeError> {
     let problems = &lake.entry.problems;
     match &result {
-        Err(error @ ClientError::Unreachable { .. }) => problems.record(ProblemKind::Unreachable, error.message()),
-        Err(error @ ClientError::Unauthorized { .. }) => problems.record(ProblemKind::Unauthorized, error.message()),
+        Err(error @ LakeError::Unreachable { .. }) => problems.record(ProblemKind::Unreachable, error.message()),
+        Err(error @ LakeError::Unauthorized { .. }) => problems.record(ProblemKind::Unauthorized, error.message()),
         _ => problems.answered(),
     }
     result

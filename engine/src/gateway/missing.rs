@@ -7,10 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::ident::NO_NAMESPACE;
 
-/// A suffix for the warehouse name of a repeated ATTACH. DuckDB would keep the old attachment if the name were the
-/// same.
-const REATTACH_SUFFIX: &str = ".coldfront-again-";
-
 #[derive(Default)]
 pub struct MissingNamespaces {
     /// The names in lower case, because DuckDB ignores case.
@@ -35,13 +31,11 @@ impl MissingNamespaces {
         }
     }
 
-    /// Clears the set for a new attachment, and returns the suffix for its warehouse name.
+    /// Clears the set for a new attachment, and returns a warehouse name for it. DuckDB would keep the old attachment
+    /// if the name were the same.
     pub fn forget(&self) -> String {
         self.lock().clear();
-        match self.attachments.load(Ordering::Relaxed) {
-            0 => String::new(),
-            number => format!("{REATTACH_SUFFIX}{number}"),
-        }
+        format!("lake-{}", self.attachments.load(Ordering::Relaxed))
     }
 
     /// Records that the new attachment succeeded.
@@ -51,14 +45,6 @@ impl MissingNamespaces {
 
     fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Removes the suffix from the warehouse name in a request.
-pub fn of_warehouse(path_and_query: &str) -> String {
-    match path_and_query.split_once(REATTACH_SUFFIX) {
-        Some((before, after)) => format!("{before}{}", after.trim_start_matches(|c: char| c.is_ascii_digit())),
-        None => path_and_query.to_owned(),
     }
 }
 
@@ -73,12 +59,9 @@ mod tests {
         missing.note(&[NO_NAMESPACE.into()]);
         assert!(missing.are_in(r#"CREATE SCHEMA ice."sales.Q 1""#));
         assert!(!missing.are_in("SELECT 1 FROM ice.sales.t") && !missing.are_in(NO_NAMESPACE));
-        assert_eq!(missing.forget(), "");
+        let first = missing.forget();
         missing.attached();
         assert!(!missing.are_in(r#"CREATE SCHEMA ice."sales.q 1""#));
-        let (first, again) = ("/v1/config?warehouse=lake&x=1", missing.forget());
-        assert_ne!(again, "");
-        assert_eq!(of_warehouse(&first.replace("lake", &format!("lake{again}"))), first);
-        assert_eq!(of_warehouse(first), first);
+        assert_ne!(missing.forget(), first);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! The gateway never sends a commit: a [`lease`] captures it for the transaction.
 //!
-//! `api` implements HTTP and routing, `handlers` the operations, and `store` the connection to the catalog. None of
+//! `api` implements HTTP and routing, `handlers` the operations, and `upstream` the connection to the catalog. None of
 //! them depends on DuckDB or PostgreSQL, and credentials are written only into upstream requests.
 
 mod api;
@@ -18,9 +18,9 @@ pub mod lease;
 mod missing;
 pub mod problem;
 mod registry;
-mod store;
 mod table;
 mod table_uuid;
+mod upstream;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{Lake, TableIdentity};
 use coldfront_core::ident::TableRef;
+use coldfront_lake::LakeError;
 use coldfront_lake::Profile;
 use coldfront_lake::catalog::Catalog;
 use coldfront_lake::rest::error::ConfigError;
@@ -36,11 +37,10 @@ use coldfront_lake::store::Stores;
 use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 
-use client::ClientError;
 use missing::MissingNamespaces;
 use problem::Problem;
 use registry::{Entry, Registry};
-use store::upstream::Upstream;
+use upstream::Upstream;
 
 /// The runtime has a thread for each core, within these limits. It also decrypts responses and encodes Parquet.
 const THREADS_MIN: usize = 2;
@@ -157,7 +157,7 @@ impl Registration {
     }
 
     /// Returns an error if `uuid` is not the expected UUID of the table.
-    pub fn refuse_other(&self, table: &TableRef, uuid: &str) -> Result<(), ClientError> {
+    pub fn refuse_other(&self, table: &TableRef, uuid: &str) -> Result<(), LakeError> {
         let (namespace, name) = ([table.namespace.clone()], table.name.as_str());
         match self.entry.is_other(&namespace, name, Some(uuid)) {
             true => Err(self.entry.other_table(&namespace, name)),

@@ -6,18 +6,18 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::rest::acknowledged::TableVersion;
 use subtle::ConstantTimeEq;
 use tokio::sync::OnceCell;
 
-use super::client::ClientError;
 use super::heads::Heads;
 use super::lease::Leases;
 use super::missing::MissingNamespaces;
 use super::problem::Problems;
-use super::store::upstream::Upstream;
 use super::table_uuid::ExpectedUuids;
+use super::upstream::Upstream;
 use crate::metrics;
 
 /// Bytes of randomness in a token.
@@ -50,7 +50,7 @@ impl Entry {
     }
 
     /// Builds the error for a UUID mismatch.
-    pub fn other_table(&self, namespace: &[String], table: &str) -> ClientError {
+    pub fn other_table(&self, namespace: &[String], table: &str) -> LakeError {
         self.upstream.catalog.other_table(&TableId::new(&namespace.join("."), table))
     }
 }

@@ -12,8 +12,9 @@ use crate::duckdb::table_scan::SCAN_DIRECTORY;
 pub struct Endpoint<'a> {
     pub uri: &'a str,
     pub token: &'a str,
-    /// A suffix of the warehouse name, which the gateway recognises.
-    pub mark: &'a str,
+    /// A placeholder that the gateway replaces with the warehouse name. If DuckDB saw a name such as `az://lake`, it
+    /// would require an extension for that scheme.
+    pub warehouse: &'a str,
 }
 
 /// Restricts DuckDB to the warehouse of an embedded lake, because anyone who can write its catalog controls which paths
@@ -31,10 +32,10 @@ pub fn catalog_secret(endpoint: &Endpoint<'_>) -> String {
 }
 
 /// Attaches the catalog, replacing any earlier attachment. Open transactions keep using the old one.
-pub fn attach(lake: &Lake, endpoint: &Endpoint<'_>) -> String {
+pub fn attach(endpoint: &Endpoint<'_>) -> String {
     format!(
         "ATTACH OR REPLACE {} AS {} (TYPE iceberg, ENDPOINT {}, SECRET coldfront_catalog, ACCESS_DELEGATION_MODE 'none')",
-        literal(&format!("{}{}", lake.warehouse, endpoint.mark)),
+        literal(endpoint.warehouse),
         ident(CATALOG_ALIAS),
         literal(endpoint.uri),
     )
@@ -79,8 +80,7 @@ mod tests {
 
     #[test]
     fn values_are_quoted() {
-        let lake = Lake { warehouse: "wh'1".into(), ..Lake::default() };
-        let attach = attach(&lake, &Endpoint { uri: "http://127.0.0.1:1", token: "t", mark: ".2" });
+        let attach = attach(&Endpoint { uri: "http://127.0.0.1:1", token: "t", warehouse: "wh'1.2" });
         assert!(attach.starts_with(r#"ATTACH OR REPLACE 'wh''1.2' AS "ice" ("#), "{attach}");
     }
 }

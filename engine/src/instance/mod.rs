@@ -156,10 +156,10 @@ impl Instance {
             let registration = self.registration.as_ref().map_err(no_catalog)?;
             // Clear the flag first, so that a failed attempt is retried.
             self.ice.store(false, Ordering::Release);
-            let mark = registration.missing().forget();
-            let endpoint = Endpoint { uri: &registration.endpoint, token: &registration.token, mark: &mark };
+            let warehouse = registration.missing().forget();
+            let endpoint = Endpoint { uri: &registration.endpoint, token: &registration.token, warehouse: &warehouse };
             run(&attach::catalog_secret(&endpoint))?;
-            run(&attach::attach(&self.lake, &endpoint))?;
+            run(&attach::attach(&endpoint))?;
             registration.missing().attached();
             self.ice.store(true, Ordering::Release);
         }

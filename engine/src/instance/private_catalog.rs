@@ -30,9 +30,8 @@ impl Instance {
             ["access_delegation_mode", "none"],
         ];
         let mut connection = self.database.connect().map_err(|error| self.explain(&error, began))?;
-        connection
-            .attach_hidden(&alias, &self.lake.warehouse, &options)
-            .map_err(|error| self.explain(&error, began))?;
+        // The warehouse name is a placeholder, as in `attach::Endpoint`.
+        connection.attach_hidden(&alias, "lake", &options).map_err(|error| self.explain(&error, began))?;
         Ok(PrivateCatalog { alias, lease, connection })
     }
 }

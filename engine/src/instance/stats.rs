@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{Stats, TableStats};
 use coldfront_core::ident::TableRef;
+use coldfront_lake::LakeError;
 
 use super::unsupported;
 use crate::gateway::Registration;
-use crate::gateway::client::{self, ClientError, Snapshot, TableMetadata};
+use crate::gateway::client::{self, Snapshot, TableMetadata};
 
 /// How long an entry stays valid unless a commit through this engine invalidates it.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -22,7 +23,7 @@ pub struct StatsCache(Mutex<HashMap<(String, String), (Instant, TableStats)>>);
 
 impl StatsCache {
     /// Returns the statistics of a table. A request with `fresh` bypasses the cache.
-    pub fn get(&self, registration: &Registration, request: &Stats) -> Result<TableStats, ClientError> {
+    pub fn get(&self, registration: &Registration, request: &Stats) -> Result<TableStats, LakeError> {
         let key = (request.namespace.clone(), request.table.clone());
         if !request.fresh
             && let Some((read_at, stats)) = self.lock().get(&key)

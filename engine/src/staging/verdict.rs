@@ -4,11 +4,12 @@
 //! transaction's base, and contains none of the transaction's snapshots. A gap, left by snapshot expiry, gives no
 //! verdict, because committed files must never be removed.
 
+use coldfront_lake::LakeError;
 use std::collections::BTreeSet;
 
 use super::journal::{Base, Entries, is_below};
 use crate::gateway::Registration;
-use crate::gateway::client::{self, ClientError, TableMetadata};
+use crate::gateway::client::{self, TableMetadata};
 
 /// The outcome of a commit according to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub fn ask(registration: &Registration, entries: &Entries) -> Verdict {
     }
     let look = |base: &Base| match client::load_table(registration, &[&base.namespace], &base.name) {
         Ok(metadata) => trace(base, &entries.objects, &metadata),
-        Err(error @ ClientError::NotFound { .. }) => Verdict::Untraceable(error.to_string()),
+        Err(error @ LakeError::NotFound { .. }) => Verdict::Untraceable(error.to_string()),
         Err(error) => Verdict::Unreachable(error.to_string()),
     };
     tables.into_iter().map(look).reduce(combine).unwrap_or(Verdict::NotCommitted)

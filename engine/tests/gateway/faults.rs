@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::problem::ProblemKind;
 use coldfront_engine::gateway::{Gateway, client};
+use coldfront_lake::LakeError;
 
 use crate::http::{Client, post};
 use crate::scripted::{Reply, Scripted};
@@ -114,7 +115,7 @@ fn an_answer_cut_off_in_the_middle_is_not_taken_for_whole() {
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
     let error = client::load_table(&lake, &["n"], "t").unwrap_err();
-    assert!(matches!(error, client::ClientError::Unreachable { .. }), "{error}");
+    assert!(matches!(error, LakeError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("the response was truncated"), "{error}");
     assert_eq!(Client::of(&lake).get("/v1/config").status(), 502);
 }

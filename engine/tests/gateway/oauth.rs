@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::problem::ProblemKind;
 use coldfront_engine::gateway::{Gateway, client};
+use coldfront_lake::LakeError;
 
 use crate::http::Client;
 use crate::scripted::{Reply, Scripted};
@@ -117,7 +118,7 @@ fn wrong_client_credentials_are_named_and_not_shown() {
     );
     assert_eq!((answer.status(), answer.error()), (401, expected.clone()));
     let error = client::check_warehouse(&lake).unwrap_err();
-    assert!(matches!(error, client::ClientError::Unauthorized { .. }), "{error:?}");
+    assert!(matches!(error, LakeError::Unauthorized { .. }), "{error:?}");
     assert_eq!(error.message(), expected);
 }
 

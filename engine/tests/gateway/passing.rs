@@ -35,7 +35,7 @@ fn the_base_path_of_the_catalog_comes_first() {
     lake.catalog_uri.push_str("/api/catalog/");
     let lake = gateway.register(&lake).unwrap();
     Client::of(&lake).get("/v1/config?warehouse=x");
-    assert_eq!(catalog.lines(), ["GET /api/catalog/v1/config?warehouse=x"]);
+    assert_eq!(catalog.lines(), ["GET /api/catalog/v1/config?warehouse=lake"]);
     assert_eq!(catalog.requests()[0].header("authorization"), None);
 }
 

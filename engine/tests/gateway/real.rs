@@ -1,6 +1,7 @@
 //! The gateway in front of a real catalog.
 
 use coldfront_engine::gateway::{Gateway, Registration, client};
+use coldfront_lake::LakeError;
 use serde_json::json;
 
 use crate::http;
@@ -39,7 +40,7 @@ fn a_table_lives_and_dies_behind_the_gateway() {
 
     client::drop_table(&lake, &["n"], "t", true).unwrap();
     let error = client::load_table(&lake, &["n"], "t").unwrap_err();
-    assert!(matches!(error, client::ClientError::NotFound { .. }), "{error}");
+    assert!(matches!(error, LakeError::NotFound { .. }), "{error}");
 
     let at = format!("the Iceberg catalog at 127.0.0.1:{}", catalog.catalog_port);
     let stranger = gateway.register(&catalog.lake("wrong-secret", WAREHOUSE)).unwrap();

@@ -7,7 +7,7 @@ pub mod acknowledged;
 mod auth;
 mod client;
 mod commit;
-mod config;
+pub mod config;
 mod delegation;
 pub mod error;
 pub mod history;

@@ -14,8 +14,8 @@ use coldfront_lake::embedded::{Error, Files};
 use coldfront_lake::store::Stores;
 
 use super::api::error_model::error;
-use super::store::upstream::UpstreamRequest;
 use super::table::TableMetadata;
+use super::upstream::UpstreamRequest;
 
 /// The catalog of one DuckDB instance.
 pub struct Catalog {

@@ -17,8 +17,7 @@ use crate::gateway::api::headers::drop_hop_by_hop;
 use crate::gateway::api::target::Route;
 use crate::gateway::problem::ProblemKind;
 use crate::gateway::registry::Entry;
-use crate::gateway::store::body;
-use crate::gateway::store::upstream::UpstreamError;
+use crate::gateway::upstream::UpstreamError;
 
 /// The header that carries the catalog's status if the gateway replaces it.
 const UPSTREAM_STATUS: HeaderName = HeaderName::from_static("x-coldfront-upstream-status");
@@ -132,7 +131,7 @@ async fn no_warehouse(entry: &Entry, response: Response<Body>) -> Response<Body>
 /// Buffers an error response. Returns it with its message, if any, in which credentials are masked.
 async fn read(entry: &Entry, response: Response<Body>) -> (Response<Body>, Option<String>) {
     let (mut parts, body) = response.into_parts();
-    let bytes = body::collect(body, ERROR_BODY_MAX_BYTES).await.unwrap_or_else(|_| {
+    let bytes = axum::body::to_bytes(body, ERROR_BODY_MAX_BYTES).await.unwrap_or_else(|_| {
         parts.headers.remove(CONTENT_ENCODING);
         Bytes::new()
     });

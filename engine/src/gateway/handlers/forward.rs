@@ -10,7 +10,7 @@ use super::deliver::deliver;
 use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
-use crate::gateway::store::upstream::UpstreamRequest;
+use crate::gateway::upstream::UpstreamRequest;
 
 /// A request is far smaller than this, since even a commit lists snapshots and not files.
 const BODY_MAX_BYTES: usize = 64 * 1024 * 1024;

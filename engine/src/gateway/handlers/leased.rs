@@ -14,7 +14,7 @@ use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::lease::{Captured, CatalogChange, Effect, State};
 use crate::gateway::registry::Entry;
-use crate::gateway::store::upstream::UpstreamRequest;
+use crate::gateway::upstream::UpstreamRequest;
 
 type Outcome = Result<Response<Body>, Response<Body>>;
 

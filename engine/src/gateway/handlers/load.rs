@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
+use coldfront_lake::LakeError;
 use coldfront_lake::rest::acknowledged::{CatchingUp, TableVersion};
 
 use super::ClientRequest;
@@ -12,7 +13,7 @@ use super::forward::upstream_request;
 use super::{head, rewrite};
 use crate::gateway::api::error_model;
 use crate::gateway::api::target::Route;
-use crate::gateway::client::{ClientError, table_name};
+use crate::gateway::client::table_name;
 use crate::gateway::problem::ProblemKind;
 use crate::gateway::registry::Entry;
 use crate::gateway::table;
@@ -58,12 +59,12 @@ pub async fn load(entry: &Entry, namespace: Vec<String>, name: String, mut incom
         if !catching_up.wait().await {
             let namespace: Vec<&str> = namespace.iter().map(String::as_str).collect();
             let (at, what) = (entry.upstream.address().to_owned(), table_name(&namespace, &name));
-            return unavailable(entry, ProblemKind::Behind, &ClientError::Behind { at, what });
+            return unavailable(entry, ProblemKind::Behind, &LakeError::Behind { at, what });
         }
     }
 }
 
-fn unavailable(entry: &Entry, kind: ProblemKind, error: &ClientError) -> Response<Body> {
+fn unavailable(entry: &Entry, kind: ProblemKind, error: &LakeError) -> Response<Body> {
     let text = error.message();
     entry.problems.record(kind, text.clone());
     error_model::error(StatusCode::BAD_GATEWAY, "ServiceUnavailableException", &text)

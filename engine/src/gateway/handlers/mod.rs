@@ -19,7 +19,6 @@ use axum::http::{HeaderMap, Method, Response, StatusCode};
 
 use super::api::error_model::error;
 use super::api::target::Route;
-use super::missing;
 use super::registry::Entry;
 
 /// An authenticated request.
@@ -33,12 +32,9 @@ pub struct ClientRequest {
 }
 
 /// Handles a request that does not belong to a lease, and therefore to no transaction that could publish a change.
-pub async fn answer(entry: &Entry, route: Route, mut incoming: ClientRequest) -> Response<Body> {
+pub async fn answer(entry: &Entry, route: Route, incoming: ClientRequest) -> Response<Body> {
     match route {
-        Route::Config => {
-            incoming.path_and_query = missing::of_warehouse(&incoming.path_and_query);
-            rewrite::forward(entry, &route, incoming, config::REWRITE).await
-        }
+        Route::Config => rewrite::forward(entry, &route, incoming, config::REWRITE).await,
         Route::Tokens => refuse_token::post(),
         _ if !incoming.method.is_safe() => {
             let message = "raw SQL can change a table only if the statement itself names it as ice.namespace.table";

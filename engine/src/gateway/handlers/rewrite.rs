@@ -11,8 +11,7 @@ use super::forward::upstream_request;
 use crate::gateway::api::error_model::error;
 use crate::gateway::api::target::Route;
 use crate::gateway::registry::Entry;
-use crate::gateway::store::body;
-use crate::gateway::store::upstream::UpstreamRequest;
+use crate::gateway::upstream::UpstreamRequest;
 
 /// A transformation of a response body.
 pub struct Rewrite {
@@ -48,7 +47,7 @@ pub async fn fetch(entry: &Entry, route: &Route, request: UpstreamRequest, rewri
         return Err(response);
     }
     let (parts, body) = response.into_parts();
-    match body::collect(body, rewrite.max_bytes).await {
+    match axum::body::to_bytes(body, rewrite.max_bytes).await {
         Ok(bytes) => Ok((parts, bytes)),
         Err(_) => {
             let text = format!(

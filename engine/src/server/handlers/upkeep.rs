@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use coldfront_core::frame::{Failure, Frame, Kind};
 use coldfront_core::ident::TableRef;
 use coldfront_core::upkeep::Upkeep;
+use coldfront_lake::LakeError;
 use serde_json::{Value, json};
 
 use super::{instance, parse};
 use crate::error;
 use crate::gateway::Registration;
-use crate::gateway::client::{self, ClientError};
+use crate::gateway::client;
 use crate::server::worker::{Response, Worker};
 
 /// The number of drops that are remembered. Repeating a forgotten drop costs one request to the catalog.
@@ -26,7 +27,7 @@ pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let response = match request {
         Upkeep::CreateNamespace { name } => {
             client::create_namespace(lake, &name).map_err(|cause| match client::check_warehouse(lake) {
-                Err(missing @ ClientError::NotFound { .. }) => error::no_warehouse(&missing),
+                Err(missing @ LakeError::NotFound { .. }) => error::no_warehouse(&missing),
                 _ => error::from_catalog(&cause),
             })?;
             Ok(Value::Null)
@@ -58,7 +59,7 @@ pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
 
 /// PostgreSQL repeats a drop until it has recorded the success. Attempts must not overlap, because a late one could remove a
 /// table that was created after an earlier one had succeeded.
-fn once(id: String, attempt: impl FnOnce() -> Result<(), ClientError>) -> Result<(), ClientError> {
+fn once(id: String, attempt: impl FnOnce() -> Result<(), LakeError>) -> Result<(), LakeError> {
     static DROPS: Mutex<BTreeMap<String, Arc<Mutex<bool>>>> = Mutex::new(BTreeMap::new());
     let state = {
         let mut drops = DROPS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -81,7 +82,7 @@ fn drop_table(
     uuid: &str,
     token: Option<&String>,
     purge: bool,
-) -> Result<(), ClientError> {
+) -> Result<(), LakeError> {
     let namespace = [table.namespace.as_str()];
     let outcome = client::load_table(lake, &namespace, &table.name).and_then(|found| {
         let is_ours =
@@ -93,7 +94,7 @@ fn drop_table(
     });
     lake.forget_heads();
     match outcome {
-        Err(ClientError::NotFound { .. }) => Ok(()),
+        Err(LakeError::NotFound { .. }) => Ok(()),
         other => other,
     }
 }

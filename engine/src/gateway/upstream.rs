@@ -9,10 +9,9 @@ use coldfront_lake::catalog::Catalog;
 pub use coldfront_lake::rest::Request as UpstreamRequest;
 use coldfront_lake::rest::error::ConfigError;
 pub use coldfront_lake::rest::error::SendError as UpstreamError;
-use coldfront_lake::rest::{Client, LocalCatalog};
+use coldfront_lake::rest::{Client, LocalCatalog, config};
 use coldfront_lake::store::Stores;
 
-use super::body;
 use crate::gateway::embedded;
 use crate::gateway::problem::ProblemKind;
 
@@ -57,7 +56,11 @@ impl Upstream {
         self.embedded.as_ref()
     }
 
-    pub async fn send(&self, request: UpstreamRequest) -> Result<Response<Body>, UpstreamError> {
+    pub async fn send(&self, mut request: UpstreamRequest) -> Result<Response<Body>, UpstreamError> {
+        // DuckDB knows the warehouse only by a placeholder name.
+        if request.path_and_query.starts_with("/v1/config?") {
+            request.path_and_query = config::path(self.client().warehouse());
+        }
         Ok(self.client().send(request).await?.map(Body::from))
     }
 }
@@ -68,7 +71,7 @@ fn local(catalog: Arc<embedded::Catalog>) -> LocalCatalog {
         Box::pin(async move {
             let (head, content) = catalog.answer(request).await.into_parts();
             // The body is already in memory, so reading it cannot fail.
-            Response::from_parts(head, body::collect(content, usize::MAX).await.unwrap_or_default())
+            Response::from_parts(head, axum::body::to_bytes(content, usize::MAX).await.unwrap_or_default())
         })
     })
 }
