@@ -65,5 +65,5 @@ model: deps ## model-check the multi-server write lock protocol (takes minutes)
 .PHONY: smoke
 smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test
 	@ops/dev/smoke.sh $(VERSION)
-lint: deps ## check formatting, lints, banned crates and licences
+lint: deps ## check formatting, lints, banned crates and licenses
 	@ops/dev/lint.sh
