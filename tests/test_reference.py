@@ -1,0 +1,57 @@
+"""The reference lists every setting, public function, metric and command-line option."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from stack import PG_HOME, REPO
+
+pytestmark = pytest.mark.coldfront
+
+
+@pytest.fixture(scope="module")
+def db():
+    with Bare(SCRATCH / f"reference-{os.getpid()}", fsync="off") as server, server.connect() as connection:
+        yield connection
+
+
+def undocumented(names: set[str], page: str) -> list[str]:
+    code = " ".join(re.findall(r"`([^`\n]+)`", (REPO / "docs/reference" / page).read_text()))
+    return sorted(names - set(re.findall(r"[\w.-]+", code)))
+
+
+def test_settings(db):
+    names = {name for (name,) in db.execute(r"SELECT name FROM pg_settings WHERE name ~ '^(coldfront|duckdb)\.'")}
+    assert "coldfront.warehouse" in names
+    assert undocumented(names, "settings.md") == []
+
+
+def test_functions(db):
+    names = {name for (name,) in db.execute("SELECT proname FROM pg_proc WHERE pronamespace = 'coldfront'::regnamespace AND proname !~ '^_'")}
+    assert "drain" in names
+    assert undocumented(names, "functions.md") == []
+
+
+def test_metrics():
+    """The names come from the source, because a program exposes a metric only after it has recorded a value."""
+    source = "".join(path.read_text() for crate in ("archiver", "common", "compactor", "engine") for path in (REPO / crate).rglob("*.rs"))
+    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|engine|gateway)_\w+)"', source))
+    assert "coldfront_engine_sessions" in names
+    assert undocumented(names, "metrics.md") == []
+
+
+@pytest.mark.parametrize("program", ["archiver", "compactor", "engine"])
+def test_commands_and_options(program):
+    def usage(*command: str) -> str:
+        return subprocess.check_output([PG_HOME / f"bin/coldfront-{program}", *command, "--help"], text=True)
+
+    listing = usage().partition("Commands:\n")[2].partition("\n\n")[0]
+    commands = set(re.findall(r"^  (\S+)", listing, re.MULTILINE)) - {"help"}
+    options = set(re.findall(r"--[a-z][a-z-]+", usage() + "".join(usage(command) for command in commands)))
+    assert "--config" in options
+    assert undocumented(commands | options, "cli.md") == []
