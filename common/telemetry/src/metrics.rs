@@ -1,5 +1,7 @@
 //! Installs the process-wide Prometheus recorder and registers a program's help texts.
 
+use std::time::Duration;
+
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// A metric's name and help text.
@@ -9,6 +11,9 @@ pub type Described = (&'static str, &'static str);
 pub const REQUEST_BUCKETS: &[f64] = &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 /// Histogram buckets for maintenance tasks, in seconds.
 pub const TASK_BUCKETS: &[f64] = &[0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0, 7200.0];
+
+/// Samples of histograms take memory until they are counted into buckets, which otherwise only a scrape would do.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The metrics of a program.
 pub struct Metrics<'a> {
@@ -42,6 +47,13 @@ impl Metrics<'_> {
         for (name, help) in self.histograms {
             ::metrics::describe_histogram!(*name, *help);
         }
+        let upkeep = handle.clone();
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(UPKEEP_INTERVAL);
+                upkeep.run_upkeep();
+            }
+        });
         Ok(Recorder(handle))
     }
 }
