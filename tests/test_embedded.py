@@ -126,7 +126,7 @@ def test_only_the_warehouse_is_opened(bare: Bare, db: psycopg.Connection) -> Non
 
 def test_a_warehouse_that_cannot_be_written_is_told(db: psycopg.Connection) -> None:
     db.execute("SET coldfront.warehouse = '/proc/no/such/lake'")
-    ((problem, remedy),) = db.execute("SELECT problem, remedy FROM coldfront.check() WHERE problem LIKE '%%coldfront.warehouse'").fetchall()
+    ((problem, remedy),) = db.execute("SELECT problem, remedy FROM coldfront.check() WHERE problem LIKE '%%(coldfront.warehouse)'").fetchall()
     assert "/proc/no/such/lake" in problem and remedy.startswith("install -d")
     db.execute("RESET coldfront.warehouse")
 

@@ -72,7 +72,7 @@ pub unsafe fn find(
             "SELECT g.c0 FROM (SELECT filename, file_row_number FROM {source}) AS t \
              JOIN coldfront_input({input}) AS g ON t.file_row_number = g.c2 AND t.filename = g.c1"
         );
-        query::read_batches(&sql, scope, |_| true, &mut |batch| {
+        query::scan(&sql, scope, &mut |batch| {
             verified.extend(batch.column(0).as_primitive::<Int64Type>().values().iter().map(|n| n.unsigned_abs()));
             Ok(true)
         })?;

@@ -67,25 +67,13 @@ impl Overlay {
         }
     }
 
-    /// Returns a table expression that applies the overlay to `files`, which is a table name or an equivalent
-    /// expression.
-    pub fn over(&self, files: &str) -> String {
-        let files = match self.deletes {
-            // Predicates may refer to the file name; see `deparse::template::UNPRUNED`.
-            Some(deletes) => format!(
-                "(SELECT t.* FROM (SELECT *, filename, file_row_number FROM {files}) AS t \
-                 ANTI JOIN coldfront_input({deletes}) AS g ON t.file_row_number = g.c1 AND t.filename = g.c0)"
-            ),
-            None => files.to_owned(),
-        };
-        let Some(Rows { input, columns }) = &self.rows else { return files };
+    /// Returns a table expression with the rows of `files` and those of the delta.
+    fn with_rows(&self, files: &str) -> Option<String> {
+        let Rows { input, columns } = self.rows.as_ref()?;
         let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
         let values: Vec<String> = columns.iter().map(|(name, value)| format!("{value} AS {name}")).collect();
-        format!(
-            "(SELECT {}, filename FROM {files} UNION ALL SELECT {}, '' FROM coldfront_input({input}) AS s)",
-            names.join(", "),
-            values.join(", "),
-        )
+        let (names, values) = (names.join(", "), values.join(", "));
+        Some(format!("(SELECT {names} FROM {files} UNION ALL SELECT {values} FROM coldfront_input({input}) AS s)"))
     }
 }
 
@@ -119,11 +107,14 @@ pub struct Source<'a> {
 
 impl Source<'_> {
     pub fn of(self, table: &str) -> String {
+        // The engine's scan skips the rows that have tombstones.
+        let deletes = self.overlay.and_then(|overlay| overlay.deletes);
+        let without = deletes.map_or(String::new(), |input| format!(" WITHOUT coldfront_input({input})"));
         let files = match self.version {
-            Version::Head => table.to_owned(),
-            Version::At(id) => format!("{table} AT (VERSION => {id})"),
+            Version::Head => format!("{table}{without}"),
+            Version::At(id) => format!("{table} AT (VERSION => {id}){without}"),
             Version::Empty => format!("(SELECT *, filename, file_row_number FROM {table} WHERE FALSE)"),
         };
-        self.overlay.map_or(files.clone(), |overlay| overlay.over(&files))
+        self.overlay.and_then(|overlay| overlay.with_rows(&files)).unwrap_or(files)
     }
 }

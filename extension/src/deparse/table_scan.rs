@@ -99,7 +99,7 @@ impl Deparser {
                 let mut sql = Template::default();
                 let is_null = (*test).nulltesttype == pg_sys::NullTestType::IS_NULL;
                 sql.push(&format!("({name} IS {}NULL)", if is_null { "" } else { "NOT " }));
-                return Some(guarded(sql));
+                return Some(sql);
             }
             if is_a(node, pg_sys::NodeTag::T_BooleanTest) {
                 let test = node.cast::<pg_sys::BooleanTest>();
@@ -179,7 +179,7 @@ impl Deparser {
                 return None;
             }
             if operator.condition != Condition::Float {
-                return Some(guarded(join(left.sql, operator.symbol, right.sql)));
+                return Some(join(left.sql, operator.symbol, right.sql));
             }
             // NaN is greater than every number, but file statistics omit it.
             let nan_matches = match operator.symbol {
@@ -233,7 +233,7 @@ impl Deparser {
             sql.push(word);
             sql.0.push(Piece::Values(n, ty));
             sql.push(")");
-            Some(guarded(sql))
+            Some(sql)
         }
     }
 
@@ -375,15 +375,6 @@ pub fn renderable(ty: ColumnType) -> bool {
 /// Whether DuckDB prunes row groups incorrectly by a type. The bounds of floating-point columns omit NaN.
 pub fn has_wrong_bounds(ty: ColumnType) -> bool {
     matches!(ty, ColumnType::Float4 | ColumnType::Float8)
-}
-
-/// Puts [`Piece::Unpruned`] before the parenthesis that ends a clause.
-fn guarded(mut clause: Template) -> Template {
-    let last = clause.0.last_mut().and_then(|piece| if let Piece::Text(text) = piece { text.pop() } else { None });
-    assert_eq!(last, Some(')'), "a clause ends with a parenthesis");
-    clause.append(Template(vec![Piece::Unpruned]));
-    clause.push(")");
-    clause
 }
 
 /// Whether a column and a constant have a common decimal type of at most 38 digits.

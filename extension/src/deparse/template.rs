@@ -25,8 +25,6 @@ pub enum Piece {
         value: usize,
         columns: Vec<(String, ColumnType)>,
     },
-    /// Expands to [`UNPRUNED`] if DuckDB's Iceberg reader runs the scan, because it prunes incorrectly.
-    Unpruned,
     /// A table of a pushed-down query, in the state that the statement reads, with its alias.
     Source {
         table: String,
@@ -53,9 +51,6 @@ pub enum When {
     /// No decimal overflow has occurred.
     Short,
 }
-
-/// A predicate suffix that disables file pruning. It does not change the result, because `filename` is never NULL.
-pub const UNPRUNED: &str = " OR filename IS NULL";
 
 /// A statement, or part of one, as it is stored in the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,7 +112,7 @@ impl Template {
                 let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
                 format!("SELECT {} FROM ${}", names.join(", "), value + 1)
             }
-            Piece::Unpruned | Piece::When { .. } => String::new(),
+            Piece::When { .. } => String::new(),
             Piece::Source { table, alias } => format!("{table} AS {alias}"),
             Piece::Heap { name, alias, .. } => format!("{name} AS {alias}"),
         };

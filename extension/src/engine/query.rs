@@ -42,15 +42,21 @@ pub fn collect<T>(
         out.extend(convert(batch)?);
         Ok(out.len() < limit)
     };
-    let is_known = read_batches(sql, scope, text_rows::are_known, &mut take)?;
+    let is_known = read_batches(sql, scope, true, text_rows::are_known, &mut take)?;
     Ok(is_known.then_some(out))
+}
+
+/// Runs a query on the engine's own scans, and passes each batch to `take` until it returns false.
+pub fn scan(sql: &str, scope: Scope, take: &mut dyn FnMut(&RecordBatch) -> Result<bool>) -> Result<()> {
+    read_batches(sql, scope, false, |_| true, take).map(drop)
 }
 
 /// Runs a statement and passes each batch to `take` until it returns false. Returns false if `accepts` rejects a
 /// query's schema.
-pub fn read_batches(
+fn read_batches(
     sql: &str,
     scope: Scope,
+    is_raw: bool,
     accepts: impl Fn(&arrow_schema::Schema) -> bool,
     take: &mut dyn FnMut(&RecordBatch) -> Result<bool>,
 ) -> Result<bool> {
@@ -74,7 +80,7 @@ pub fn read_batches(
             scope,
             sql: sql.to_owned(),
             shortcut: None,
-            is_raw: true,
+            is_raw,
             tracked: Vec::new(),
             uncommitted: Vec::new(),
             delivery: Default::default(),

@@ -63,7 +63,7 @@ unsafe extern "C-unwind" fn sample(
         };
         // Only the write transaction knows a table or a column that has not been committed yet.
         let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        query::read_batches(&sql, scope, |_| true, &mut keep).or_raise();
+        query::scan(&sql, scope, &mut keep).or_raise();
         found
     }
 }

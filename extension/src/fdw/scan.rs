@@ -56,12 +56,7 @@ impl Scan for ForeignScan {
             Some(_) => Vec::new(),
             None => node.send_overlays(self.delta_rows.is_none())?,
         };
-        let bindings = Bindings {
-            versions,
-            overlays: &overlays,
-            is_dirty: self.access().uses_write_scope(),
-            ..Bindings::default()
-        };
+        let bindings = Bindings { versions, overlays: &overlays, ..Bindings::default() };
         let fill = |template| fill(template, node, &bindings);
         let for_cache = plan.rescan.as_ref().filter(|_| matches!(self.cache, RescanCache::Filling));
         let sql = fill(for_cache.map_or(&plan.sql, |rescan| &rescan.sql))?;

@@ -58,13 +58,8 @@ impl Scan for PushdownScan {
     }
 
     fn request(&self, versions: &[Version]) -> Result<Request> {
-        let bindings = Bindings {
-            versions,
-            overlays: &self.node.send_overlays(true)?,
-            heaps: &self.heaps,
-            is_dirty: false,
-            is_wide: self.is_wide,
-        };
+        let bindings =
+            Bindings { versions, overlays: &self.node.send_overlays(true)?, heaps: &self.heaps, is_wide: self.is_wide };
         let sql = fill(&self.plan.sql, &self.node, &bindings)?;
         let delivery = match (self.has_begun, self.plan.is_read_fully) {
             (false, _) => Delivery::Ahead,

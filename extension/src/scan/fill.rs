@@ -9,7 +9,7 @@ use crate::{
     deparse::{
         literal::{self, LIST_MAX},
         local_rows,
-        template::{Piece, Template, UNPRUNED, When},
+        template::{Piece, Template, When},
     },
     engine::version::Version,
     error::{Error, Result},
@@ -25,8 +25,6 @@ pub struct Bindings<'a> {
     pub overlays: &'a [Option<Overlay>],
     /// The SQL that reads the rows that were sent for each heap table.
     pub heaps: &'a [String],
-    /// The scan reads files of its own transaction, which the engine must not prune.
-    pub is_dirty: bool,
     /// Arithmetic uses wide decimals, which are slower but overflow later.
     pub is_wide: bool,
 }
@@ -77,11 +75,6 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                 };
                 if applies {
                     sql.push_str(text);
-                }
-            }
-            Piece::Unpruned => {
-                if bindings.is_dirty {
-                    sql.push_str(UNPRUNED);
                 }
             }
         }
