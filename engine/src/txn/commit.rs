@@ -75,7 +75,9 @@ impl LakeTransaction {
             let Err(cause) = catalog.commit(group, &|| staging.committing()).await else { continue };
             let mut is_undone = !matches!(cause, LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. });
             for commit in &new[..created] {
-                is_undone = is_undone && catalog.drop_table(&commit.table, false).await.is_ok();
+                // S3 Tables refuses to drop a table without purging it.
+                let undo = async |purge| catalog.drop_table(&commit.table, purge).await.is_ok();
+                is_undone = is_undone && (undo(false).await || undo(true).await);
             }
             if is_undone {
                 staging.rejected();
