@@ -265,3 +265,18 @@ def test_rows_can_be_added_after_an_upgrade_to_format_version_3(t):
     assert t.rows() == [(1, "a"), (2, "b")]
     assert t.iceberg().metadata.next_row_id == 2
     t.db.execute("DROP TABLE t")
+
+
+@pytest.mark.parametrize("quote", ["", "'"])
+def test_metadata_functions_of_raw_sql_see_the_transaction(t, quote):
+    def counts() -> list[int]:
+        calls = [f"SELECT * FROM iceberg_{name}({quote}ice.{t.schema}.t{quote})" for name in ("snapshots", "metadata", "scan")]
+        return [t.db.execute("SELECT count(*) FROM coldfront.query(%s)", [call]).fetchone()[0] for call in calls]
+
+    t.create()
+    t.db.execute("INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+    assert counts() == [1, 1, 2]
+    with t.db.transaction(force_rollback=True):
+        t.db.execute("INSERT INTO t VALUES (3, 'c')")
+        assert counts() == [2, 2, 3]
+    assert counts() == [1, 1, 2]

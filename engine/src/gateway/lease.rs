@@ -24,6 +24,7 @@ pub const MARK: char = '~';
 pub struct View {
     pub tables: HashMap<TableRef, Option<Arc<TableMetadata>>>,
     pub namespaces: HashMap<String, bool>,
+    pub metadata_files: HashMap<TableRef, String>,
 }
 
 /// A request of DuckDB that changes the catalog.

@@ -1,5 +1,7 @@
 //! Attaches a gateway lease to DuckDB for the duration of one raw statement.
 
+use std::sync::Arc;
+
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_core::quote;
@@ -7,6 +9,7 @@ use coldfront_core::quote;
 use super::{Instance, no_catalog};
 use crate::duckdb::Connection;
 use crate::gateway::lease::{Lease, View};
+use crate::storage::Objects;
 
 /// Dropping it detaches the catalog.
 pub struct PrivateCatalog {
@@ -14,13 +17,41 @@ pub struct PrivateCatalog {
     pub alias: String,
     pub lease: Lease,
     connection: Connection,
+    _files: MetadataFiles,
+}
+
+/// Metadata files that exist only in memory. Functions such as `iceberg_snapshots()` read a table's metadata file
+/// instead of the catalog's response, and no stored file includes the transaction's changes.
+struct MetadataFiles {
+    objects: Arc<Objects>,
+    urls: Vec<String>,
+}
+
+impl MetadataFiles {
+    fn add(&mut self, view: &mut View) {
+        for (table, metadata) in &view.tables {
+            let Some(metadata) = metadata else { continue };
+            let url = format!("{}/metadata/{}.metadata.json", metadata.location(), uuid::Uuid::new_v4());
+            self.objects.hold(&url, serde_json::to_vec(&**metadata).unwrap_or_default().into());
+            view.metadata_files.insert(table.clone(), url.clone());
+            self.urls.push(url);
+        }
+    }
+}
+
+impl Drop for MetadataFiles {
+    fn drop(&mut self) {
+        self.urls.iter().for_each(|url| drop(self.objects.release(url)));
+    }
 }
 
 impl Instance {
     /// The shared catalog must have been attached before, which creates the secret.
-    pub fn attach_private(&self, view: View) -> Result<PrivateCatalog, Failure> {
+    pub fn attach_private(&self, mut view: View) -> Result<PrivateCatalog, Failure> {
         let began = std::time::Instant::now();
         let registration = self.registration.as_ref().map_err(no_catalog)?;
+        let mut files = MetadataFiles { objects: self.objects.clone(), urls: Vec::new() };
+        files.add(&mut view);
         let lease = Lease::new(registration, view);
         let (alias, endpoint) = (lease.numbered(CATALOG_ALIAS), lease.numbered(&registration.endpoint));
         let options = [
@@ -32,7 +63,7 @@ impl Instance {
         let mut connection = self.database.connect().map_err(|error| self.explain(&error, began))?;
         // The warehouse name is a placeholder, as in `attach::Endpoint`.
         connection.attach_hidden(&alias, "lake", &options).map_err(|error| self.explain(&error, began))?;
-        Ok(PrivateCatalog { alias, lease, connection })
+        Ok(PrivateCatalog { alias, lease, connection, _files: files })
     }
 }
 

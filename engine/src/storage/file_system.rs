@@ -39,6 +39,7 @@ impl FileSystem for LakeFileSystem {
         match local::path(url) {
             Some(path) if path.starts_with(&self.spill_dir) => Route::DuckDb,
             Some(_) if is_manifest(url) && !url.contains(WILDCARDS) => Route::Rust,
+            Some(_) if self.objects.held(url).is_some() => Route::Rust,
             Some(_) => Route::Observed,
             None if url.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme)) => Route::Rust,
             None => Route::DuckDb,

@@ -92,6 +92,7 @@ impl ChangeList {
         View {
             tables: names.map(|name| (name.clone(), self.state(name).flatten())).collect(),
             namespaces: namespaces.collect(),
+            ..View::default()
         }
     }
 

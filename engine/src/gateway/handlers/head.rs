@@ -231,8 +231,7 @@ mod tests {
                 "current-snapshot-id": 8, "last-sequence-number": 3, "last-updated-ms": 1,
                 "snapshots": [past(-7, 1, 1), past(9, 2, 2), snapshot(8, 3, 3)],
                 "snapshot-log": [], "metadata-log": [], "properties": {},
-                "refs": {"main": {"snapshot-id": 8, "type": "branch"}, "old": {"snapshot-id": -7, "type": "tag"}}},
-            "config": {"a": "b"}});
+                "refs": {"main": {"snapshot-id": 8, "type": "branch"}, "old": {"snapshot-id": -7, "type": "tag"}}}});
         assert_eq!(response, expected);
     }
 

@@ -33,11 +33,14 @@ pub async fn answer(entry: &Entry, lease: &State, route: Route, mut incoming: Cl
             let body = entry.config.get_or_try_init(fetch).await?.clone();
             rewrite::finish(Ok((rewrite::json_head(), body)), &config::REWRITE).await
         }
-        Route::Table { namespace, table } => match lease.view.tables.get(&TableRef::new(namespace.join("."), table)) {
-            Some(Some(metadata)) => show(entry, &**metadata).await,
-            Some(None) => error(StatusCode::NOT_FOUND, "NoSuchTableException", "the table does not exist"),
-            None => super::answer(entry, route, incoming).await,
-        },
+        Route::Table { namespace, table } => {
+            let table = TableRef::new(namespace.join("."), table);
+            match lease.view.tables.get(&table) {
+                Some(Some(metadata)) => show(entry, &**metadata, lease.view.metadata_files.get(&table)).await,
+                Some(None) => error(StatusCode::NOT_FOUND, "NoSuchTableException", "the table does not exist"),
+                None => super::answer(entry, route, incoming).await,
+            }
+        }
         Route::Namespace { namespace } => match lease.view.namespaces.get(&namespace.join(".")) {
             Some(true) => ok(json!({"namespace": namespace, "properties": {}}).to_string().into()),
             Some(false) => error(StatusCode::NOT_FOUND, "NoSuchNamespaceException", "the namespace does not exist"),
@@ -84,7 +87,7 @@ async fn stage(entry: &Entry, lease: &State, request: UpstreamRequest, body: &Va
     let name = body["name"].as_str().filter(|_| body["stage-create"] == true).ok_or_else(malformed)?;
     let (_, response) = rewrite::fetch(entry, &Route::Tables, request, &head::REWRITE).await?;
     let metadata = serde_json::from_slice::<Value>(&response).unwrap_or_default()["metadata"].clone();
-    let response = show(entry, &metadata).await;
+    let response = show(entry, &metadata, None).await;
     lease.captured().push(Captured::Staged { table: TableRef::new(namespace.join("."), name), metadata });
     Ok(response)
 }
@@ -124,12 +127,13 @@ fn table_of(identifier: &Value) -> Option<TableRef> {
 }
 
 /// Returns the response to loading a table with this metadata.
-async fn show(entry: &Entry, metadata: &impl Serialize) -> Response<Body> {
+async fn show(entry: &Entry, metadata: &impl Serialize, file: Option<&String>) -> Response<Body> {
     let mut metadata = serde_json::to_vec(metadata).unwrap_or_default();
     if let Some(catalog) = entry.upstream.embedded() {
         metadata = catalog.files.with_staging_path(metadata);
     }
-    let body = [br#"{"config":{},"metadata":"#, &metadata[..], b"}"].concat();
+    let file = file.map(|url| format!(r#""metadata-location":{},"#, json!(url))).unwrap_or_default();
+    let body = [b"{", file.as_bytes(), br#""metadata":"#, &metadata[..], b"}"].concat();
     rewrite::finish(Ok((rewrite::json_head(), body.into())), &head::REWRITE).await
 }
 
