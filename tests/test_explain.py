@@ -13,6 +13,7 @@ import lake
 from probe import create, kill_engine, nothing_staged, wait_for_engine, within
 
 pytestmark = pytest.mark.coldfront
+STACK_SETTINGS = {"coldfront.engine_cache_size_mb": "0"}
 
 READS = [
     "SELECT * FROM e.t", "SELECT id FROM e.t WHERE v = 'v7' AND id > 3", "SELECT count(*), sum(id), max(id) FROM e.t", "SELECT id FROM e.t ORDER BY id LIMIT 2",
@@ -88,6 +89,8 @@ def test_every_statement_in_every_form(db, form):
 
 def test_plain_explain_runs_nothing(pg, gates, db):
     """Nothing is asked of the object store, nothing is in the catalog afterwards, and the writers' lock is not touched."""
+    kill_engine(pg)  # A read from the memory cache would go unnoticed.
+    wait_for_engine(pg)
     with pg.connect() as holder:
         holder.execute("BEGIN")
         holder.execute("INSERT INTO e.t VALUES (0, 'held')")
