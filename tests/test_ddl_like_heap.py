@@ -390,10 +390,11 @@ def test_a_rest_catalog_and_another_engine(db, env, schema):
     assert db.execute("TABLE t").fetchall() == [(1,)]
     db.execute("ALTER TABLE t ADD d real[]; COMMIT")
     db.execute("SELECT coldfront.set_write_path(%s, 't', 'lake')", [schema])
-    assert "in the transaction that adds it" in str(fails(db, "ALTER TABLE t ADD e real[] DEFAULT '{1}'", "0A000"))
     db.execute("ALTER TABLE t ADD e real[], ADD n int DEFAULT 5")
+    db.execute("ALTER TABLE t ADD f real[] DEFAULT '{1}'")
     db.execute('ALTER TABLE t RENAME n TO "N"')
     db.execute("INSERT INTO t VALUES (2, '{}', '{1.5}')")
     rows = lake.catalog(env).load_table((schema, "t")).scan().to_arrow().sort_by("id").to_pylist()
-    assert rows == [{"id": 1, "d": None, "e": None, "N": 5}, {"id": 2, "d": [], "e": [1.5], "N": 5}]
+    assert rows == [{"id": 1, "d": None, "e": None, "N": 5, "f": [1]}, {"id": 2, "d": [], "e": [1.5], "N": 5, "f": [1]}]
+    assert db.execute("TABLE t ORDER BY id").fetchall() == [tuple(row.values()) for row in rows]
     db.execute("DROP TABLE t")
