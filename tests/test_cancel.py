@@ -32,7 +32,7 @@ CANCELLED, TERMINATED = "57014", "57P01"
 COMPUTES = "SELECT * FROM duckdb.query('SELECT sum(hash(range)) AS h FROM range(1000000000000)')"
 READS = "SELECT count(*) FROM c.big WHERE pg_sleep(0.000001) IS NOT NULL"
 AGGREGATES = "SELECT count(*) FROM c.big AS x JOIN c.big AS y ON x.v || 'a' < y.v || 'b'"
-FROM_HEAP = "INSERT INTO c.a SELECT g, md5(g::text) FROM generate_series(1, 50000000) AS g"
+FROM_HEAP = "INSERT INTO c.a SELECT g, md5(g::text) FROM (SELECT generate_series(1, 50000000)) AS s (g)"
 FROM_COLD = "INSERT INTO c.a SELECT b.id, md5(b.v || n) FROM c.big AS b, generate_series(1, 1000) AS n"
 IN_ENGINE = insert_in_engine("c", "a", "SELECT range, md5(range::VARCHAR) FROM range(1000000000)")
 UPDATES = "UPDATE c.big SET v = v || '!' WHERE pg_sleep(0.000001) IS NOT NULL"

@@ -31,7 +31,7 @@ ROWS = int(os.environ.get("ROWS", 600_000))
 LOST = "58000"
 # An engine that lived this long starts again at once; one that died sooner waits a little longer each time.
 HEALTHY_AFTER_S = 5.0
-MANY = "SELECT g, md5(g::text) FROM generate_series(1, 50000000) AS g"
+MANY = "SELECT g, md5(g::text) FROM (SELECT generate_series(1, 50000000)) AS s (g)"
 
 
 @pytest.fixture(scope="module")

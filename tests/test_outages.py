@@ -205,13 +205,13 @@ def test_the_object_store_goes_down_in_a_transaction(pg, gates, db):
 def test_a_cancelled_insert_where_uploads_may_not_be_listed(pg, gates, db):
     """Ordinary rights on a bucket do not include that. What is known is removed, and nothing is tried again and again."""
     journals = pg.pg.data / "coldfront/journal"
-    known = set(lake.uploads(pg.environment()))
+    known, earlier = set(lake.uploads(pg.environment())), set(journals.iterdir())
     gates.store.answer(b"GET /lake/?uploads=", 403, times=1000)
-    running = Running(db, "INSERT INTO o.t SELECT g, md5(g::text) FROM generate_series(1, 50000000) AS g")
-    wait_until("something to be staged", lambda: list(journals.iterdir()), limit(30))
+    running = Running(db, "INSERT INTO o.t SELECT g, md5(g::text) FROM (SELECT generate_series(1, 50000000)) AS s (g)")
+    wait_until("something to be staged", lambda: set(journals.iterdir()) - earlier, limit(30))
     running.connection.cancel()
     running.fails("57014", timeout_s=limit(20))
-    wait_until("the journal to go", lambda: not list(journals.iterdir()), limit(20))
+    wait_until("the journal to go", lambda: set(journals.iterdir()) <= earlier, limit(20))
     gates.reset()
     for upload in lake.s3(pg.environment()).list_multipart_uploads(Bucket=pg.weed.warehouse).get("Uploads", []):
         if upload["Key"] not in known:  # the bucket's own rule would do that
@@ -220,7 +220,7 @@ def test_a_cancelled_insert_where_uploads_may_not_be_listed(pg, gates, db):
 
 def test_the_object_store_goes_down_in_a_large_insert(pg, gates, db):
     gates.store.hold_answer(b"PUT /lake/o/t/data/")
-    running = Running(db, "INSERT INTO o.t SELECT g, md5(g::text) FROM generate_series(1, 50000000) AS g")
+    running = Running(db, "INSERT INTO o.t SELECT g, md5(g::text) FROM (SELECT generate_series(1, 50000000)) AS s (g)")
     assert gates.store.held.wait(limit(30))
     gates.store.close()
     names(running.fails("08001", timeout_s=limit(20)), "object store", gates.store)
