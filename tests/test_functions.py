@@ -54,10 +54,36 @@ TYPES = {
     ),
     "_text": ("text[]", ["{1}", "{1,-1,a}", '{"a_b c",NULL,"NULL","\\"\\\\",""}', "{}", "{a,b}", "{NULL}", "{{1,a},{b,c}}", "[0:1]={1,a}", '{" 1"}', "{+1,0}"]),
     "_int4": ("integer[]", ["{1}", "{2,1,2}", "{-7,NULL}", "{}", "{{1,2},{3,4}}", "[2:2]={3}"]),
+    "_float8": ("float8[]", ["{0.1}", "{2,NULL,-2.5e-7}", "{NaN,Infinity,-Infinity}", "{}", "{1e308,5e-324}", "{{1},{2}}"]),
+    "_numeric": ("numeric[]", ["{1.50}", "{2,NULL,-0.005}", "{1e30}", "{}", "{NaN}"]),
+    "_bool": ("boolean[]", ["{t}", "{f,NULL,t}", "{f}", "{}"]),
+    "pair": ("pair", ["(a,1.5)", '("a ""b"" \\\\ ,)",)', '("",-0.1)', "(,)", "(é,NaN)"]),
+    "bytea": ("bytea", ["\\x61", "\\x", "\\x00ff", "\\x80c3"]),
+    "cidr": ("cidr", "10.1.2.3/32 10.0.0.0/8 ::1/128 2001:db8::/32 0.0.0.0/0 ::ffff:10.1.2.3/128".split()),
+    "json": (
+        "json",
+        [
+            ' {"1":[1 ,{"a":2.50 }],"a":1, "a" : {"b": null}, "a_b c": "x\\n\\u00e9"} ',
+            '[1E2, "1", [1,  2], null]',
+            "2.5",
+            '"a"',
+            *["null", "[]", "{}", '{"a": "\\u0000", "1": 1}', '["\\ud83d\\ude00"]', '["a", "\\ud83d"]'],
+        ],
+    ),
+    # These are for the casts from text.
+    "formatted": (
+        "text",
+        [
+            *["2024-02-29", "2024-10-27T02:30:59.5+05:30", "A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11", '{"b": 1, "a": [1e2]}', "2024-10-27 02:30"],
+            *["2024-03-31 02:30:00.123456", "1969-12-31 23:59:59.25Z", "0001-01-01 00:00:00-15", "2023-02-29", "2024-01-01 24:00", "0000-01-01"],
+            *["2024-01-01 10:00:00.1234567", "2024-01-01 10:00+16", "2016-12-31 23:59:60", "2024-01-01 10:00.5", "{a0eebc99-9c0b4ef8-bb6d6bb9-bd380a11}"],
+        ],
+    ),
     "_enum": ("mood[]", ["{sad}", '{"very happy",sad}', '{"NULL",NULL}', "{}"]),
 }
 VARIANTS = {
     "numeric": ["numeric", "stored_numeric"],
+    "varchar": ["text"],
     "anyarray": ["_text", "_int4", "_enum"],
     "anynonarray": ["int8"],
     "anyelement": ["int4", "timestamptz"],
@@ -83,6 +109,7 @@ def db():
     settings = {"fsync": "off", "jit": "off", "timezone": "Europe/Berlin", "coldfront.drain_ms": "0"}
     with Bare(SCRATCH / f"functions-{os.getpid()}", **settings) as bare, bare.connect(prepare_threshold=None) as db:
         db.execute("CREATE TYPE mood AS ENUM ('very happy', 'sad', 'NULL'); CREATE SCHEMA heap; CREATE SCHEMA lake")
+        db.execute("CREATE TYPE pair AS (label text, dropped integer, weight float8); ALTER TYPE pair DROP ATTRIBUTE dropped")
         columns = ", ".join(f'"{name}" {definition}' for name, (definition, _) in TYPES.items())
         db.execute(f"CREATE TABLE heap.v (id integer, {columns}); CREATE TABLE lake.v (LIKE heap.v) USING iceberg; {FAILING_KEYS}")
         for row in range(ROWS):
@@ -100,6 +127,14 @@ def satisfies(constant, restriction):
     return restriction[0] == "=" or (float(constant) >= float(restriction[2:]) if restriction[0] == ">" else float(constant) <= float(restriction[2:]))
 
 
+def variants(entry, name):
+    if name == "anyarray" and "readable" in entry.properties:
+        return [*VARIANTS[name], "_float8", "_numeric", "_bool"]
+    if name == "anyelement" and "enum" in entry.properties:
+        return ["anyenum"]
+    return ["text", "formatted"] if entry.signature.startswith("cast(text") else VARIANTS.get(name, [name])
+
+
 def examples(entry):
     """Yields each expression, and the number of its arguments that are columns of `a` and `b`."""
     types = {number: entry.parameters[number - 1] for number in entry.used}
@@ -111,7 +146,7 @@ def examples(entry):
             choices[number] = [f"{value}::{name}" for value in CONSTANTS[name] if all(satisfies(value, word) for word in restrictions)]
         else:
             alias = "b" if any(choice[0].startswith("a.") for choice in choices.values()) else "a"
-            choices[number] = [f'{alias}."{variant}"' for variant in VARIANTS.get(name, [name])]
+            choices[number] = [f'{alias}."{variant}"' for variant in variants(entry, name)]
     for at in range(max(map(len, choices.values()), default=1)):
         arguments = {number: values[at % len(values)] for number, values in choices.items()}
         yield entry.example(arguments), any(argument.startswith("b.") for argument in arguments.values())

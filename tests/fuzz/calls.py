@@ -14,6 +14,7 @@ from values import TYPES
 
 # The planner inlines only `doubled`.
 USER_FUNCTIONS = """
+    CREATE TYPE public.pair AS (label text, weight float8);
     CREATE FUNCTION public.bucket(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE STRICT AS 'BEGIN RETURN i % 3; END';
     CREATE FUNCTION public.inverse(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN 12 / i; END';
     CREATE FUNCTION public.doubled(i int) RETURNS int LANGUAGE sql IMMUTABLE RETURN i % 100 * 2;
@@ -26,15 +27,26 @@ USER_FUNCTIONS = """
 ARGUMENTS = {
     "int2": ["(<small> % 100)::smallint"], "int4": ["<int>"], "int8": ["<bigint>"], "float4": ["<real>"], "float8": ["<double>"],
     "bpchar": ["<text>::char(3)"], "_text": ["<texts>"], "_int4": ["<ints>"], "anyenum": ["<enum>"], "anyarray": ["<texts>", "<ints>"],
+    "varchar": ["<text>"], "cidr": ["<inet>::cidr"], "json": ["<jsonb>::json"], "pair": ["ROW(<text>, <double>)::public.pair"],
     "anynonarray": ["<small>", "<text>::text"], "anyelement": ["<int>", "<numeric>", "<text>", "<timestamp>"],
 }  # fmt: skip
+# The casts from text get the output of their result type.
+FORMATTED = {"uuid": "<uuid>::text", "date": "to_char(<date>, 'YYYY-MM-DD')", "timestamp": "to_char(<timestamp>, 'YYYY-MM-DD HH24:MI:SS.US')"}
+FORMATTED["timestamptz"] = FORMATTED["timestamp"]
 # Functions that can fail get arguments that do not overflow, and aggregates get floats whose sums are exact.
 MODERATE = {"int4": ["<small>"], "int8": ["<small>::bigint"], "float8": ["<float>"]}
 CONSTANTS = {"int4": "<k>", "int8": "<k>", "text": "<word>", "float8": "<fraction>"}
 # The condition under which a function that can fail does not. The first pattern that matches the signature applies, and a
 # function that matches none is left out.
 GUARDS = {
-    r"(int\d|float\d+|numeric_)(div|mod)": "$2 <> 0",
+    r"(int\d|float\d+|numeric_)?(div|mod)": "$2 <> 0",
+    r"(round|trunc)\(numeric, int4": "",
+    r"substring\(text, int4, int4": "$2 >= -1",
+    r"substr\(|overlay": "$3 > 0",
+    r"split_part": "$3 <> 0",
+    r"make_date": "$1 <> 0 AND $3 BETWEEN 1 AND 28",
+    r"set_masklen": "$2 BETWEEN -1 AND 32",
+
     r"sqrt": "$1 >= 0",
     r"ln|log": "$1 > 0",
     r"exp": "abs($1) < 99",
@@ -44,12 +56,14 @@ GUARDS = {
     r"interval_mul": "abs($2) < 10000",
     r"textlike": r"strpos($2, '\') = 0",
     r"(date|timestamp|timestamptz)_mi\(": "$1 BETWEEN '1900-01-01' AND '2100-01-01' AND $2 BETWEEN '1900-01-01' AND '2100-01-01'",
+    r"cast\(text, (uuid|date|timestamp)": "",
     r"cast\(text, bool": "$1 IN ('1', 't', 'no')",
     r"cast\(text": "$1 ~ '^-?[0-9]{1,4}$'",
     r"bool\(jsonb": "jsonb_typeof($1) = 'boolean'",
     r"(int\d|float8|numeric)\(jsonb": "jsonb_typeof($1) = 'number'",
     r"jsonb_array_length": "jsonb_typeof($1) = 'array'",
     r"(int\d|float\d+)(pl|mi|mul)|numeric_(add|sub|mul)|abs|floor|ceil|trunc|round|degrees|radians|any|all|subscript": "",
+    r"int2um|interval_um|json_|cast\(json|field|greatest|least|percentile_cont|(date|timestamp|timestamptz)_(pl|mi)_interval": "",
     r"date_bin|date_part|interval_(pl|mi)|extract|timezone|timestamp(tz)?(_pl_interval)?\(": "",
 }
 # The type of values.py for each result type, and the expression that converts to it. Adding zero removes the sign of a zero, and
@@ -58,10 +72,12 @@ RESULTS = {
     "smallint": ("int", "({})::int"), "integer": ("int", "{}"), "boolean": ("bool", "{}"), "real": ("double", "({} + 0::float8)"),
     "double precision": ("double", "({} + 0)"), "timestamp without time zone": ("timestamp", "{}"), "timestamp with time zone": ("timestamptz", "{}"),
     "interval": ("numeric", "extract(epoch FROM {})"), "integer[]": ("ints", "{}"), "text[]": ("texts", "{}"),
+    "character varying": ("text", "({})::text"), "json": ("text", "({})::text"), "cidr": ("inet", "({})::inet"), "level": ("enum", "{}"),
+    "double precision[]": ("double", "(({})[1] + 0)"),
 }  # fmt: skip
 # The last digits of these depend on the order of the rows. The offset keeps round results away from the steps of `floor`.
 STATISTIC, ROUNDED = re.compile(r"(avg|stddev|var|covar|corr|regr_(?!count))\w*\(float"), "floor({} * 64 + 0.3183)"
-SET_RETURNING = re.compile(r"unnest|jsonb_array_elements|jsonb_path_query\(")
+SET_RETURNING = re.compile(r"unnest|string_to_table|jsonb_object_keys|jsonb_array_elements|jsonb_path_query\(")
 
 
 @dataclass
@@ -87,7 +103,10 @@ def argument_lists(entry: Entry, is_aggregate: bool) -> Iterator[dict[int, str]]
         elif entry.restrictions(number):
             choices[number] = [CONSTANTS[name]]
         else:
-            choices[number] = [re.sub(r"<(\w+)>", rf"(<\g<1>{number}>)", one) for one in types.get(name, [f"<{name}>"])]
+            forms = ["<enum>"] if "enum" in entry.properties else types.get(name, [f"<{name}>"])
+            if entry.signature.startswith("cast(text") and entry.parameters[1] in FORMATTED:
+                forms = [FORMATTED[entry.parameters[1]]]
+            choices[number] = [re.sub(r"<(\w+)>", rf"(<\g<1>{number}>)", one) for one in forms]
     for at in range(max(map(len, choices.values()), default=1)):
         arguments = {number: values[at % len(values)] for number, values in choices.items()}
         yield arguments
@@ -114,6 +133,8 @@ def load(db: psycopg.Connection) -> Calls:
             call = entry.example(arguments)
             name = result_type(db, call)
             kind, conversion = RESULTS.get(name, (name, "{}"))
+            if first := re.fullmatch(r"\((array_agg.*)\)\[1\]", call):
+                call, conversion = first[1], conversion.format("({})[1]")
             if is_aggregate:
                 calls.aggregates[kind].append((call, ROUNDED if STATISTIC.match(entry.signature) else conversion))
             else:

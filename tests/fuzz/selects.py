@@ -33,6 +33,7 @@ RANKINGS = {"bigint": ["rank()", "dense_rank()"], "double": ["percent_rank()", "
 POSITIONAL = ["lag(<T>)", "lead(<T>, <k>)", "lag(<T>, <k>, <T>)", "lead(<T>, 1, <=T>)", "first_value(<T>)", "last_value(<T>)", "nth_value(<T>, <k>)"]
 # Set-returning functions by the type of their result.
 EXPANSIONS = [
+    ("text", "string_to_table(<text>, 'b')"), ("text", "jsonb_object_keys(CASE WHEN jsonb_typeof(<jsonb1>) = 'object' THEN <jsonb1> END)"),
     ("small", "unnest(<ints>)"), ("text", "unnest(<texts>)"),
     ("jsonb", "jsonb_array_elements(CASE WHEN jsonb_typeof(<jsonb1>) = 'array' THEN <jsonb1> END)"),
     ("text", "jsonb_array_elements_text(CASE WHEN jsonb_typeof(<jsonb1>) = 'array' THEN <jsonb1> END)"),

@@ -20,6 +20,7 @@ REQUIREMENTS = {
     "orderable": "a type that the engine can sort",
     "discrete": "no floating-point type",
     "ordered": "`ORDER BY` or `DISTINCT`",
+    "enum": "an enum",
     "defaults": "no further arguments",
 }
 NAMES = "abcd"

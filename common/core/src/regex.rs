@@ -96,11 +96,13 @@ struct Parser<'a> {
     features: u8,
     /// The product of the bounds so far.
     repetitions: u32,
+    /// A quantifier is not greedy. The two systems then agree only on whether there is a match.
+    is_lazy: bool,
 }
 
 impl<'a> Parser<'a> {
     fn new(pattern: &'a str) -> Self {
-        Self { rest: pattern.chars().peekable(), features: 0, repetitions: 1 }
+        Self { rest: pattern.chars().peekable(), features: 0, repetitions: 1, is_lazy: false }
     }
 
     fn branches(&mut self) -> Option<Vec<Vec<Piece>>> {
@@ -120,7 +122,8 @@ impl<'a> Parser<'a> {
                 quantifier => quantifier,
             };
             let is_anchor = matches!(atom, Atom::Start | Atom::End);
-            // A second quantifier makes the first one non-greedy, or is an error.
+            self.is_lazy |= repeated.is_some() && self.rest.next_if_eq(&'?').is_some();
+            // Any further quantifier is an error.
             if repeated.is_some() && (is_anchor || matches!(self.rest.peek(), Some('?' | '*' | '+'))) {
                 return None;
             }
@@ -160,6 +163,20 @@ impl<'a> Parser<'a> {
         Some(if name.is_lowercase() { set } else { Set { ascii: !set.ascii, others: true } })
     }
 
+    /// Parses a class such as `[:digit:]` after its `[`. Like [`Self::class`], it applies to unambiguous texts.
+    fn named_class(&mut self) -> Option<Set> {
+        let name: String = self.rest.by_ref().take_while(|next| *next != ']').collect();
+        let (feature, has): (_, fn(&char) -> bool) = match name.as_str() {
+            ":digit:" => (DIGITS, char::is_ascii_digit),
+            ":space:" => (SPACES, char::is_ascii_whitespace),
+            ":alpha:" => (LETTERS, char::is_ascii_alphabetic),
+            ":alnum:" => (LETTERS, char::is_ascii_alphanumeric),
+            _ => return None,
+        };
+        self.features |= feature;
+        Some(('\0'..='\u{7F}').filter(has).map(Set::of).fold(Set::default(), Set::or))
+    }
+
     fn atom(&mut self, first: char) -> Option<Atom> {
         Some(match first {
             '^' => Atom::Start,
@@ -194,7 +211,11 @@ impl<'a> Parser<'a> {
                 ']' if !is_first => break,
                 // A hyphen is literal at either end.
                 '-' if is_first || self.rest.peek() == Some(&']') => '-',
-                '[' | ']' | '-' => return None,
+                '[' => {
+                    (set, is_first) = (set.or(self.named_class()?), false);
+                    continue;
+                }
+                ']' | '-' => return None,
                 '\\' => match self.class(false) {
                     Some(class) => {
                         (set, is_first) = (set.or(class), false);
@@ -225,19 +246,19 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn parse(pattern: &str) -> Option<Vec<Vec<Piece>>> {
+fn parse(pattern: &str, may_be_lazy: bool) -> Option<Vec<Vec<Piece>>> {
     if pattern.len() > PATTERN_MAX_BYTES {
         return None;
     }
     let mut parser = Parser::new(pattern);
     let branches = parser.branches()?;
-    parser.rest.next().is_none().then_some(branches)
+    (parser.rest.next().is_none() && (may_be_lazy || !parser.is_lazy)).then_some(branches)
 }
 
 /// Whether the pattern matches the same strings in both systems. The engine needs the flag that lets `.` match a
 /// newline.
 pub fn matches_alike(pattern: &str) -> bool {
-    parse(pattern).is_some_and(|branches| has_anchors_at_ends(&branches, true, true))
+    parse(pattern, true).is_some_and(|branches| has_anchors_at_ends(&branches, true, true))
 }
 
 /// Whether `^` and `$` occur only at the start and at the end of a match. The engine rewrites simple patterns to LIKE, and
@@ -272,7 +293,7 @@ impl Unit {
 
 /// Whether replacing the first match, or all matches, gives the same result in both systems.
 pub fn replaces_alike(pattern: &str, replacement: &str, is_global: bool) -> bool {
-    let Some(pieces) = parse(pattern).and_then(only_one) else { return false };
+    let Some(pieces) = parse(pattern, false).and_then(only_one) else { return false };
     units(&pieces).is_some_and(|(units, groups, is_ended)| {
         may_replace(replacement, groups)
             && (!is_global || units.iter().any(|unit| !unit.may_be_missing()))
@@ -280,11 +301,10 @@ pub fn replaces_alike(pattern: &str, replacement: &str, is_global: bool) -> bool
     })
 }
 
-/// Whether `substring(text FROM pattern)` gives the same result in both systems. Returns the number of the group that
-/// it extracts, where 0 is the whole match.
+/// Whether the first match and its groups are the same in both systems. Returns the number of groups.
 pub fn extracts_alike(pattern: &str) -> Option<usize> {
-    let (units, groups, is_ended) = units(&parse(pattern).and_then(only_one)?)?;
-    is_unambiguous(&units, is_ended).then_some(groups.min(1))
+    let (units, groups, is_ended) = units(&parse(pattern, false).and_then(only_one)?)?;
+    is_unambiguous(&units, is_ended).then_some(groups)
 }
 
 fn only_one<T>(all: Vec<T>) -> Option<T> {
@@ -377,6 +397,7 @@ mod tests {
             "é+",
             r"^\d{1,3}[\w.-]{2}\S{4,}",
             r"[\]]",
+            "a.*?[^[:alpha:]_]{2}?",
         ] {
             assert!(matches_alike(pattern), "{pattern}");
         }
@@ -386,7 +407,7 @@ mod tests {
     fn patterns_that_are_left_to_postgresql() {
         for pattern in [
             "",
-            "a*?",
+            "a*??",
             "a$b",
             "a^b",
             "$a",
@@ -400,9 +421,10 @@ mod tests {
             "a{02}",
             "a{256}",
             "(a{40}){40}",
-            "a{2}?",
+            "a{2}+",
             r"\1",
-            "[[:alpha:]]",
+            "[[:upper:]]",
+            "[[:digit:]-z]",
             "[z-a]",
             "a{,2}",
             "*a",

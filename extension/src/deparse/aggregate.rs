@@ -91,6 +91,19 @@ impl Statement {
         }
     }
 
+    /// Deparses `(array_agg(x ORDER BY …))[1]`. Returns `None` for any other call.
+    ///
+    /// # Safety
+    /// The node is a valid expression of the query at level `at`.
+    pub unsafe fn first_of_aggregate(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Option<Expr> {
+        // SAFETY: `node` is a valid call in the query at level `at`.
+        unsafe {
+            let is_array = (*node).aggfnoid.to_u32() == pg_sys::F_ARRAY_AGG_ANYNONARRAY;
+            (is_array && (*node).agglevelsup == 0 && (*node).aggdistinct.is_null()).then_some(())?;
+            self.listed_aggregate(node, &Entries::named("first(anyelement)"), at).ok()
+        }
+    }
+
     unsafe fn listed_aggregate(&mut self, node: *mut pg_sys::Aggref, entries: &Entries, at: usize) -> Shippable<Expr> {
         // SAFETY: `node` is a valid Aggref, whose arguments are TargetEntry nodes to which its sort clauses refer.
         unsafe {
@@ -296,6 +309,10 @@ fn compute(call: &Call) -> Shippable<Expr> {
     let star = Template::text("*");
     let argument = call.argument.as_ref().map_or(&star, |argument| &argument.sql);
     match (&call.shape, &call.argument) {
+        // The text of a computed interval is expensive to build.
+        (Shape::Count, Some(Expr { origin: Origin::Micros { micros, .. }, .. })) if !call.clauses.is_distinct => {
+            Ok(Expr::computed(call.render("count", micros), ColumnType::Int8))
+        }
         (Shape::Count, _) => Ok(Expr::computed(call.render("count", argument), ColumnType::Int8)),
         (Shape::SumToInt8, Some(input)) => {
             Ok(Expr::computed(call.render("sum", &checked(input)), ColumnType::Int8).needing_cast())

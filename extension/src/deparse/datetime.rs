@@ -1,7 +1,7 @@
 //! Deparses date and time functions. The engine computes in local time, and converts `timestamptz` values with the time
 //! zone rules that are sent with the statement.
 
-use coldfront_core::{quote, types::ColumnType};
+use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
@@ -9,6 +9,7 @@ use super::{
     expression::{Expr, Origin, Shippable, not_shippable},
     statement::Statement,
     template::{Piece, Template},
+    to_char::to_char,
 };
 use crate::pg::{io, node, zone};
 
@@ -53,6 +54,11 @@ impl TimeZone {
 /// Converts a `timestamptz` to the local time of the session.
 pub fn local(instant: &Expr) -> Expr {
     TimeZone::Session.local(instant)
+}
+
+/// Converts a local time of the session to a `timestamptz`.
+pub fn instant(local: &Expr) -> Expr {
+    TimeZone::Session.instant(local)
 }
 
 pub fn cast(value: &Expr, ty: ColumnType) -> Expr {
@@ -246,70 +252,6 @@ impl Unit {
         let pattern = "make_timestamptz(epoch_us({}) - epoch_us({}) + epoch_us({}))";
         Expr::computed(Template::format(pattern, &[&instant.sql, &local.sql, &begin.sql]), ColumnType::Timestamptz)
     }
-}
-
-/// The supported `to_char` patterns, longest first. Each has a general engine expression and may have a `strftime`
-/// equivalent, which is faster but correct only for four-digit years.
-const TO_CHAR_PATTERNS: [(&str, &str, Option<&str>); 9] = [
-    ("IYYY", "{:04d}', CASE WHEN isoyear({}) > 0 THEN isoyear({}) ELSE 1 - isoyear({}) END", Some("%G")),
-    ("YYYY", "{:04d}', CASE WHEN year({}) > 0 THEN year({}) ELSE 1 - year({}) END", Some("%Y")),
-    ("HH24", "{:02d}', hour({})", Some("%H")),
-    ("IW", "{:02d}', week({})", Some("%V")),
-    ("MM", "{:02d}', month({})", Some("%m")),
-    ("DD", "{:02d}', day({})", Some("%d")),
-    ("MI", "{:02d}', minute({})", Some("%M")),
-    ("SS", "{:02d}', second({})", Some("%S")),
-    ("Q", "{:d}', quarter({})", None),
-];
-
-/// Deparses `to_char` with a format that consists of numeric fields and separators.
-fn to_char(local: &Expr, format: &Expr) -> Shippable<Expr> {
-    let Origin::Constant(format, _) = &format.origin else {
-        return not_shippable("to_char with a format that is not constant");
-    };
-    if format.is_empty() {
-        return not_shippable("to_char with an empty format");
-    }
-    let mut rest = format.as_str();
-    let mut sql = Template::text("concat(");
-    let mut quick = Some(String::new());
-    let mut add = |part: Option<&str>| quick = quick.take().zip(part).map(|(known, part)| known + part);
-    while let Some(next) = rest.chars().next() {
-        sql.push(if rest.len() == format.len() { "" } else { ", " });
-        // A pattern is all upper case or all lower case. Repeating its last letter may form a different pattern.
-        let is_next = |part: &str| {
-            let (head, tail) = rest.split_at_checked(part.len()).unwrap_or_default();
-            let last = part.chars().last();
-            (head == part || head == part.to_ascii_lowercase())
-                && tail.chars().next().map(|next| next.to_ascii_uppercase()) != last
-        };
-        let part = TO_CHAR_PATTERNS.iter().find(|(part, ..)| is_next(part));
-        match part {
-            Some((part, shown, same)) => {
-                add(*same);
-                // The first pair of braces belongs to the engine's format string and is not a template placeholder.
-                let (format, value) = shown.split_once("', ").unwrap_or((shown, ""));
-                sql.push(&format!("format('{format}', "));
-                sql.append(Template::format(value, &vec![&local.sql; value.matches("{}").count()]));
-                sql.push(")");
-                rest = &rest[part.len()..];
-            }
-            None if next.is_ascii_punctuation() && !matches!(next, '"' | '\\') || next == ' ' => {
-                add(Some(if next == '%' { "%%" } else { &rest[..1] }));
-                sql.push(&quote::literal(&next.to_string()));
-                rest = &rest[1..];
-            }
-            None => return not_shippable("to_char with an unsupported format pattern"),
-        }
-    }
-    sql.push(")");
-    let quick = quick.filter(|quick| !quick.is_empty()).map_or(Template::text("FALSE THEN NULL"), |quick| {
-        let format = Template::text(&quote::literal(&quick));
-        Template::format("year({}) BETWEEN 1001 AND 9998 THEN strftime({}, {})", &[&local.sql, &local.sql, &format])
-    });
-    // concat() ignores NULL arguments, but the result must be NULL for a NULL input.
-    let sql = Template::format("CASE WHEN {} WHEN {} IS NOT NULL THEN {} END", &[&quick, &local.sql, &sql]);
-    Ok(Expr::computed(sql, ColumnType::Text))
 }
 
 /// An interval. Its months, days and microseconds are added in that order.

@@ -33,6 +33,10 @@ impl Statement {
     }
 }
 
+pub fn is_enum(ty: ColumnType) -> bool {
+    matches!(ty, ColumnType::AsText { type_oid } if convert::enumeration(type_oid.into()).is_some())
+}
+
 /// Returns the position of a value among the `labels`.
 pub fn rank(labels: &Template, value: &Template) -> Template {
     Template::format("list_position({}, {})", &[labels, value])

@@ -37,8 +37,13 @@ impl Statement {
         };
         let name = name.to_ascii_lowercase();
         if is_float && of.ty == ColumnType::Interval && name == "epoch" {
-            // PostgreSQL adds the fields of the interval as floating-point numbers.
-            return Some(not_shippable("date_part of the epoch of an interval"));
+            // PostgreSQL adds the fields of the interval as floating-point numbers, in this order.
+            let [micros, months, days] = ["micros", "months", "days"].map(|name| interval::part(of, name));
+            let pattern = "(CAST({} AS DOUBLE) / 1000000 + CAST({} // 12 * 31557600 AS DOUBLE) \
+                           + CAST({} % 12 * 2592000 AS DOUBLE) + CAST({} * 86400 AS DOUBLE))";
+            let seconds =
+                Expr::computed(Template::format(pattern, &[&micros, &months, &months, &days]), ColumnType::Float8);
+            return Some(self.fallible("date_part of an interval").map(|()| seconds));
         }
         // `date_part` converts a date to a timestamp first.
         let of =
@@ -82,10 +87,12 @@ impl Statement {
                 "day" => ("days", "{}"),
                 "hour" => ("micros", "({} // 3600000000)"),
                 "minute" => ("micros", "({} // 60000000 % 60)"),
+                "second" => ("micros", "({} % 60000000)"),
                 _ => return not_shippable(format!("EXTRACT of {name} from an interval")),
             };
             self.fallible("EXTRACT from an interval")?;
-            return Ok(Field::Whole(Template::format(pattern, &[&interval::part(of, part)]), 10));
+            let sql = Template::format(pattern, &[&interval::part(of, part)]);
+            return Ok(if name == "second" { Field::Micros(sql) } else { Field::Whole(sql, 10) });
         }
         let local = if of.ty == ColumnType::Timestamptz { datetime::local(of) } else { of.clone() };
         let sql = |pattern: &str| Template::format(pattern, &vec![&local.sql; pattern.matches("{}").count()]);
@@ -97,6 +104,11 @@ impl Statement {
             ("quarter" | "month" | "week" | "day" | "isodow", _) | ("hour" | "minute", ColumnType::Timestamp) => {
                 format!("{name}({{}})")
             }
+            ("decade", _) => "CASE WHEN year({}) >= 0 THEN year({}) // 10 ELSE -((9 - year({})) // 10) END".to_owned(),
+            ("century", _) => {
+                "CASE WHEN year({}) > 0 THEN (year({}) + 99) // 100 ELSE -((100 - year({})) // 100) END".to_owned()
+            }
+            ("microseconds", ColumnType::Timestamp) => "microsecond({})".to_owned(),
             ("dow", _) => "dayofweek({})".to_owned(),
             ("doy", _) => "dayofyear({})".to_owned(),
             ("second", ColumnType::Timestamp) => return Ok(Field::Micros(sql("microsecond({})"))),

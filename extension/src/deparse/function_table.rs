@@ -9,13 +9,13 @@ use super::{
     aggregate::Clauses,
     array, compare, datetime, enumeration,
     expression::{Expr, NUMERIC_TEXT, Origin, Shippable, not_shippable},
-    functions, interval,
+    functions, interval, number,
     statement::Statement,
-    template::Template,
+    template::{Piece, Template},
 };
 use crate::{
     convert,
-    pg::{catalog, collation},
+    pg::{catalog, collation, io, node},
 };
 
 /// The engine SQL of a function that the deparser has code for.
@@ -73,7 +73,7 @@ impl Entries {
         Self::named(&format!("cast({}, {})", name(from), name(to)))
     }
 
-    fn named(signature: &str) -> Self {
+    pub fn named(signature: &str) -> Self {
         let entry = |fields: &Vec<&'static str>| Entry {
             signature: fields[0],
             sql: fields[2],
@@ -87,14 +87,34 @@ impl Entries {
         self.0.iter().any(|entry| entry.sql != IN_CODE)
     }
 
+    /// Whether the deparser has code for some arguments of the function.
+    pub fn has_code(&self) -> bool {
+        self.0.iter().any(|entry| entry.sql == IN_CODE)
+    }
+
     /// Whether the result of an aggregate depends on the order of its input.
     pub fn needs_order(&self) -> bool {
         self.0.iter().any(|entry| entry.has("ordered"))
     }
 
-    /// Whether PostgreSQL may raise an error for arguments with which the function is pushed down.
-    pub fn may_raise(&self) -> bool {
-        self.0.is_empty() || self.0.iter().any(|entry| entry.has("raises"))
+    /// Whether PostgreSQL may raise an error for a call that is pushed down.
+    ///
+    /// # Safety
+    /// `arguments` is null, or the list of the call's arguments.
+    pub unsafe fn may_raise(&self, arguments: *mut pg_sys::List) -> bool {
+        // SAFETY: the cast follows a check of the tag, and the datum has the constant's type.
+        let constant = |at: usize| unsafe {
+            let argument = *node::members::<pg_sys::Node>(arguments).get(at)?;
+            let constant = &*node::cast::<pg_sys::Const, _>(argument, pg_sys::NodeTag::T_Const)?;
+            (!constant.constisnull).then(|| io::output(constant.constvalue, constant.consttype))
+        };
+        let is_ruled_out = |entry: &Entry| {
+            let mut restrictions = entry.properties.iter().filter(|property| property.starts_with('$'));
+            entry.sql != IN_CODE
+                && !entry.has("raises")
+                && restrictions.all(|one| is_restricted_constant(one, constant))
+        };
+        self.0.is_empty() || (self.0.iter().any(|entry| entry.has("raises")) && !self.0.iter().any(is_ruled_out))
     }
 }
 
@@ -124,7 +144,8 @@ impl Entry {
     fn accepts(&self, call: &Call) -> bool {
         let last = call.arguments.last().map(|argument| argument.ty);
         let holds = |property: &&str| match *property {
-            "fallible" | "raises" => true,
+            "fallible" | "raises" | "readable" => true,
+            "enum" => last.is_some_and(enumeration::is_enum),
             "deterministic" => {
                 call.collation == pg_sys::InvalidOid && !self.has_strings(call)
                     || collation::is_deterministic(call.collation)
@@ -133,9 +154,14 @@ impl Entry {
             "defaults" => self.sql.contains(&format!("${}", call.arguments.len())),
             "discrete" => !matches!(last, Some(ColumnType::Float4 | ColumnType::Float8)),
             "ordered" => call.clauses.is_some_and(Clauses::is_ordered),
-            restriction => is_restricted_constant(restriction, &call.arguments),
+            restriction => is_restricted_constant(restriction, |at| match &call.arguments[at].origin {
+                Origin::Constant(text, _) => Some(text.clone()),
+                _ => None,
+            }),
         };
         let fits = |(parameter, argument): (&str, &Expr)| match parameter {
+            "numeric" if self.sql.contains(":text") => number::output(argument).is_some(),
+            "anyarray" if self.has("readable") => array::readable_element(argument.ty).is_some(),
             "anyarray" => array::element_type(argument.ty).is_some(),
             // A domain over `char(n)` is stored with its padding.
             "bpchar" => argument.ty == ColumnType::Bpchar,
@@ -186,6 +212,9 @@ impl Entry {
                     sql.append(match (part, labels) {
                         (None, _) => plain(argument),
                         (Some("local"), _) => datetime::local(argument).sql,
+                        (Some("zone"), _) => Template(vec![Piece::Zone(None)]),
+                        (Some("text"), _) => number::output(argument).expect("the entry has accepted the argument"),
+                        (Some("labels"), Some(labels)) => labels.clone(),
                         (Some("rank"), Some(labels)) => enumeration::rank(labels, &plain(argument)),
                         (Some(part), _) => interval::part(argument, part),
                     });
@@ -205,11 +234,9 @@ pub fn plain(argument: &Expr) -> Template {
     }
 }
 
-/// Tests a requirement such as `$2>=1`.
-fn is_restricted_constant(restriction: &str, arguments: &[Expr]) -> bool {
-    let Origin::Constant(text, _) = &arguments[usize::from(restriction.as_bytes()[1] - b'1')].origin else {
-        return false;
-    };
+/// Tests a requirement such as `$2>=1`. `constant` returns the text of an argument if that is a constant.
+fn is_restricted_constant(restriction: &str, constant: impl Fn(usize) -> Option<String>) -> bool {
+    let Some(text) = &constant(usize::from(restriction.as_bytes()[1] - b'1')) else { return false };
     let number = |text: &str| text.parse().unwrap_or(f64::NAN);
     match restriction[2..].split_once('=') {
         Some((">", least)) => number(text) >= number(least),
@@ -217,7 +244,8 @@ fn is_restricted_constant(restriction: &str, arguments: &[Expr]) -> bool {
         Some((_, "path")) => jsonpath::path(text).is_some(),
         Some((_, "predicate")) => jsonpath::predicate(text).is_some(),
         Some((_, "nonempty")) => !text.is_empty(),
-        _ => true,
+        Some((_, "const")) | None => true,
+        Some((_, word)) => text == word,
     }
 }
 
@@ -233,7 +261,8 @@ impl Statement {
         if entry.has("fallible") || entry.has("raises") {
             self.fallible(&format!("the function {}", entry.name()))?;
         }
-        let labels = if entry.sql.contains(":rank") { self.enum_labels(call.arguments[0].ty)? } else { None };
+        let ranked = call.arguments.last().filter(|_| entry.sql.contains(":rank"));
+        let labels = ranked.map(|argument| self.enum_labels(argument.ty)).transpose()?.flatten();
         let value = Expr::computed(entry.render(call, labels.as_ref()), entry.result_type(call)?);
         // The elements of an array are strings in the engine.
         Ok(if entry.name() == "unnest" { value.needing_cast() } else { value })

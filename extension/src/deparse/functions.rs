@@ -137,7 +137,7 @@ impl Statement {
         let (function, arguments, result, collation) = unsafe {
             let arguments = node::members::<pg_sys::Node>((*call).args);
             match (*call).funcid.to_u32() {
-                pg_sys::F_CONCAT => return self.concatenation(call, at),
+                pg_sys::F_CONCAT | pg_sys::F_CONCAT_WS => return self.concatenation(call, at),
                 pg_sys::F_FLOOR_NUMERIC => {
                     if let Some(floor) = self.floor_of_quotient(arguments[0], at) {
                         return floor;
@@ -153,9 +153,17 @@ impl Statement {
             ((*call).funcid, self.arguments(&arguments, at)?, (*call).funcresulttype, (*call).inputcollid)
         };
         let entries = Entries::of_function(function);
-        if entries.has_sql() {
-            return self.listed(&entries, &Call { arguments, result, collation, clauses: None });
+        let call = Call { arguments, result, collation, clauses: None };
+        match (entries.has_code(), entries.has_sql()) {
+            (_, false) => self.call_in_code(function, call.arguments, collation),
+            (false, true) => self.listed(&entries, &call),
+            (true, true) => {
+                self.call_in_code(function, call.arguments.clone(), collation).or_else(|_| self.listed(&entries, &call))
+            }
         }
+    }
+
+    fn call_in_code(&mut self, function: pg_sys::Oid, arguments: Vec<Expr>, collation: pg_sys::Oid) -> Shippable<Expr> {
         if let Some(result) = self.text_number_function(function, &arguments) {
             return result;
         }

@@ -5,6 +5,7 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
+    datetime,
     expression::{Expr, Origin, Shippable, not_shippable},
     function_table::plain,
     statement::Statement,
@@ -50,6 +51,28 @@ fn from_micros(micros: Template, has_days: bool) -> Expr {
     Expr { sql: Template::format("coldfront_interval(0, CAST({} AS INTEGER), {})", &[&days, &micros]), ..interval }
 }
 
+/// Adds or subtracts the months, the days and the time of an interval, in that order. PostgreSQL checks the range after
+/// each step, and for a `timestamptz` takes the first two in local time.
+fn shifted(time: &Expr, sign: &str, interval: &Expr) -> Expr {
+    let is_instant = time.ty == ColumnType::Timestamptz;
+    let start = if time.ty == ColumnType::Date { datetime::cast(time, ColumnType::Timestamp) } else { time.clone() };
+    let time = ["months", "days"].into_iter().fold(start, |time, unit| {
+        let (count, local) = (part(interval, unit), if is_instant { datetime::local(&time) } else { time.clone() });
+        let pattern =
+            format!("make_timestamp(coldfront_in_range(epoch_us({{}} {sign} to_{unit}(CAST({{}} AS INTEGER)))))");
+        let moved = Expr::computed(Template::format(&pattern, &[&local.sql, &count]), ColumnType::Timestamp);
+        if !is_instant {
+            return moved;
+        }
+        // A local time can be ambiguous, so it must not be converted back without need.
+        let pattern = "CASE WHEN {} = 0 THEN {} ELSE {} END";
+        Expr::computed(Template::format(pattern, &[&count, &time.sql, &datetime::instant(&moved).sql]), time.ty)
+    });
+    let make = if is_instant { "make_timestamptz" } else { "make_timestamp" };
+    let pattern = format!("{make}(coldfront_in_range(epoch_us({{}}) {sign} {{}}))");
+    Expr::computed(Template::format(&pattern, &[&time.sql, &part(interval, "micros")]), time.ty)
+}
+
 impl Statement {
     /// Deparses a function that computes an interval, or that takes one which is not constant. Returns `None` for any
     /// other call.
@@ -66,7 +89,7 @@ impl Statement {
                         let pattern = format!("CAST(coldfront_round(coldfront_multiply({micros}, {{}})) AS BIGINT)");
                         Ok(from_micros(Template::format(&pattern, &[&plain(factor)]), false))
                     }
-                    None => not_shippable("a multiple of an interval that is not a constant time"),
+                    None => computed("coldfront_interval_times({}, {})", &[&interval.sql, &plain(factor)], interval.ty),
                 }
             }
             (
@@ -75,14 +98,14 @@ impl Statement {
             ) => {
                 computed("make_timestamptz(coldfront_in_range(epoch_us({}) + {}))", &[&instant.sql, micros], instant.ty)
             }
-            (pg_sys::F_TIMESTAMP_PL_INTERVAL, [local, interval])
-                if !matches!(interval.origin, Origin::Constant(..)) =>
-            {
-                let [months, days, micros] = ["months", "days", "micros"].map(|name| part(interval, name));
-                let pattern = "make_timestamp(coldfront_in_range(epoch_us({} + to_months(CAST({} AS INTEGER)) \
-                               + to_days(CAST({} AS INTEGER))) + {}))";
-                computed(pattern, &[&local.sql, &months, &days, &micros], local.ty)
-            }
+            (
+                pg_sys::F_TIMESTAMP_PL_INTERVAL | pg_sys::F_TIMESTAMPTZ_PL_INTERVAL | pg_sys::F_DATE_PL_INTERVAL,
+                [time, interval],
+            ) if !matches!(interval.origin, Origin::Constant(..)) => Ok(shifted(time, "+", interval)),
+            (
+                pg_sys::F_TIMESTAMP_MI_INTERVAL | pg_sys::F_TIMESTAMPTZ_MI_INTERVAL | pg_sys::F_DATE_MI_INTERVAL,
+                [time, interval],
+            ) if !matches!(interval.origin, Origin::Constant(..)) => Ok(shifted(time, "-", interval)),
             (
                 pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMP_TIMESTAMP | pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMPTZ_TIMESTAMPTZ,
                 [stride, time, origin],

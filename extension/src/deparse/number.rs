@@ -11,7 +11,7 @@ use coldfront_core::{
 };
 
 use super::{
-    expression::{Decimals, Expr, Origin, Shippable, TOO_LONG, not_shippable},
+    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
     template::{Template, When},
 };
 
@@ -276,6 +276,11 @@ pub fn from_text(text: &Template) -> Expr {
     let decimal =
         Expr::computed(Template::format("coldfront_decimal({})", &[text]), numeric(TEXT_PRECISION, TEXT_SCALE));
     Expr { decimals: Decimals::ByRow(Template::format("coldfront_scale({})", &[text])), ..decimal }
+}
+
+/// Returns PostgreSQL's output of a `numeric`, also of one that the engine holds as text.
+pub fn output(number: &Expr) -> Option<Template> {
+    if number.ty == NUMERIC_TEXT { Some(number.clone().with_storage_type().sql) } else { as_text(number) }
 }
 
 /// Casts a number to `double precision`. The engine's own cast rounds only once if the digits fit in a float.

@@ -32,11 +32,15 @@ pub unsafe fn may_raise(expression: *mut Node, values: Values) -> bool {
                 return Step::Past;
             }
             let raises = match (*found).type_ {
-                Tag::T_FuncExpr => Entries::of_function((*found.cast::<pg_sys::FuncExpr>()).funcid).may_raise(),
+                Tag::T_FuncExpr => {
+                    let call = found.cast::<pg_sys::FuncExpr>();
+                    Entries::of_function((*call).funcid).may_raise((*call).args)
+                }
                 Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => operator_raises(found.cast()),
                 Tag::T_CoerceViaIO => {
                     let cast = found.cast::<pg_sys::CoerceViaIO>();
-                    Entries::of_cast(pg_sys::exprType((*cast).arg.cast()), (*cast).resulttype).may_raise()
+                    Entries::of_cast(pg_sys::exprType((*cast).arg.cast()), (*cast).resulttype)
+                        .may_raise(std::ptr::null_mut())
                 }
                 tag => matches!(tag, Tag::T_SubLink | Tag::T_CoerceToDomain | Tag::T_ArrayCoerceExpr),
             };
@@ -60,7 +64,7 @@ unsafe fn operator_raises(operator: *mut pg_sys::OpExpr) -> bool {
                 !(*pattern).constisnull && crate::pg::io::with_text((*pattern).constvalue, |text| text.ends_with('\\'))
             }),
             F_ENUM_EQ | F_ENUM_NE => false,
-            _ => operators::operator(function).is_none() && Entries::of_function(function).may_raise(),
+            _ => operators::operator(function).is_none() && Entries::of_function(function).may_raise((*operator).args),
         }
     }
 }

@@ -6,12 +6,15 @@ use pgrx::pg_sys;
 use super::{
     array,
     expression::{Expr, Origin, Shippable, not_shippable},
+    number,
     statement::Statement,
     template::Template,
 };
 use crate::pg::{collation, node};
 
 const UNSUPPORTED_REGEX: &str = "a regular expression that the engine might interpret differently";
+/// The engine extracts no group with a higher number.
+const GROUPS_MAX: usize = 9;
 
 fn constant(argument: &Expr) -> Option<&str> {
     if let Origin::Constant(text, _) = &argument.origin { Some(text) } else { None }
@@ -22,7 +25,8 @@ fn as_text(value: &Expr) -> Shippable<Template> {
     match value.ty {
         ColumnType::Text => Ok(value.sql.clone()),
         ty if array::is_element(ty) => Ok(Template::format("CAST({} AS VARCHAR)", &[&value.sql])),
-        _ => not_shippable("concatenation with a value that is not a string or an integer"),
+        _ => number::output(value)
+            .map_or_else(|| not_shippable("concatenation with a value that is not a string or an exact number"), Ok),
     }
 }
 
@@ -45,6 +49,10 @@ impl Statement {
             (pg_sys::F_TEXTREGEXEQ | pg_sys::F_REGEXP_LIKE_TEXT_TEXT, [text, pattern]) => {
                 self.regexp_match(text, pattern, collation, false)
             }
+            (pg_sys::F_REGEXP_LIKE_TEXT_TEXT_TEXT, [text, pattern, flags]) => match constant(flags) {
+                Some(flag @ ("c" | "i")) => self.regexp_match(text, pattern, collation, flag == "i"),
+                _ => not_shippable("regexp_like with flags other than c and i"),
+            },
             (pg_sys::F_TEXTREGEXNE, [text, pattern]) => self.regexp_match(text, pattern, collation, false).map(negated),
             (pg_sys::F_TEXTICREGEXEQ, [text, pattern]) => self.regexp_match(text, pattern, collation, true),
             (pg_sys::F_TEXTICREGEXNE, [text, pattern]) => {
@@ -53,7 +61,13 @@ impl Statement {
             (pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT | pg_sys::F_REGEXP_REPLACE_TEXT_TEXT_TEXT_TEXT, _) => {
                 self.regexp_replace(arguments, collation)
             }
-            (pg_sys::F_SUBSTRING_TEXT_TEXT, [text, pattern]) => self.regexp_extract(text, pattern, collation),
+            (
+                function @ (pg_sys::F_SUBSTRING_TEXT_TEXT
+                | pg_sys::F_REGEXP_SUBSTR_TEXT_TEXT
+                | pg_sys::F_REGEXP_MATCH_TEXT_TEXT),
+                [text, pattern],
+            ) => self.regexp_extract(function, text, pattern, collation),
+            (pg_sys::F_REGEXP_COUNT_TEXT_TEXT, [text, pattern]) => self.regexp_count(text, pattern, collation),
             (pg_sys::F_ANYTEXTCAT | pg_sys::F_TEXTANYCAT, [left, right]) => as_text(left).and_then(|left| {
                 Ok(Expr::computed(Template::format("({} || {})", &[&left, &as_text(right)?]), ColumnType::Text))
             }),
@@ -151,17 +165,43 @@ impl Statement {
         }
     }
 
-    /// Deparses `substring(text FROM pattern)`. Without a match, the engine would return an empty string.
-    fn regexp_extract(&mut self, text: &Expr, pattern: &Expr, collation: pg_sys::Oid) -> Shippable<Expr> {
-        let Some(group) = constant(pattern).and_then(regex::extracts_alike) else {
+    /// Deparses `substring`, `regexp_substr` and `regexp_match`. Without a match, the engine would return empty strings.
+    fn regexp_extract(
+        &mut self,
+        function: u32,
+        text: &Expr,
+        pattern: &Expr,
+        collation: pg_sys::Oid,
+    ) -> Shippable<Expr> {
+        let Some(groups) = constant(pattern).and_then(regex::extracts_alike) else {
             return not_shippable(UNSUPPORTED_REGEX);
         };
+        let group = |number: usize| {
+            Template::format(&format!("regexp_extract({{}}, {{}}, {number}, 's')"), &[&text.sql, &pattern.sql])
+        };
+        let (value, ty) = match function {
+            pg_sys::F_SUBSTRING_TEXT_TEXT => (group(groups.min(1)), ColumnType::Text),
+            pg_sys::F_REGEXP_SUBSTR_TEXT_TEXT => (group(0), ColumnType::Text),
+            _ if groups > GROUPS_MAX => return not_shippable(UNSUPPORTED_REGEX),
+            _ => {
+                let ty = ColumnType::AsText { type_oid: pg_sys::TEXTARRAYOID.to_u32() };
+                (array::of_texts((groups.min(1)..=groups).map(group)), ty)
+            }
+        };
         let matches = self.regexp_match(text, pattern, collation, false)?;
-        let call = format!("CASE WHEN {{}} THEN regexp_extract({{}}, {{}}, {group}, 's') END");
-        Ok(Expr::computed(Template::format(&call, &[&matches.sql, &text.sql, &pattern.sql]), ColumnType::Text))
+        Ok(Expr::computed(Template::format("CASE WHEN {} THEN {} END", &[&matches.sql, &value]), ty))
     }
 
-    /// Deparses `concat (…)`. It ignores NULL arguments and keeps the padding of `char(n)`.
+    fn regexp_count(&mut self, text: &Expr, pattern: &Expr, collation: pg_sys::Oid) -> Shippable<Expr> {
+        let Some(source) = constant(pattern).filter(|source| regex::replaces_alike(source, "", true)) else {
+            return not_shippable(UNSUPPORTED_REGEX);
+        };
+        let text = self.regex_input(text, regex::locale_features(source), collation)?;
+        let sql = Template::format("len(regexp_extract_all({}, {}, 0, 's'))", &[&text, &pattern.sql]);
+        Ok(Expr::computed(sql, ColumnType::Int4).needing_cast())
+    }
+
+    /// Deparses `concat` and `concat_ws`, which ignore NULL arguments and keep the padding of `char(n)`.
     ///
     /// # Safety
     /// `call` is a valid call in the query at level `at`.
@@ -171,7 +211,8 @@ impl Statement {
             if (*call).funcvariadic {
                 return not_shippable("concat of an array");
             }
-            let mut sql = Template::text("concat(");
+            let mut sql =
+                Template::text(if (*call).funcid.to_u32() == pg_sys::F_CONCAT { "concat(" } else { "concat_ws(" });
             for (i, argument) in node::members::<pg_sys::Node>((*call).args).into_iter().enumerate() {
                 sql.push(if i == 0 { "" } else { ", " });
                 if let Some(literal) = node::cast::<pg_sys::Const, _>(argument, pg_sys::NodeTag::T_Const)

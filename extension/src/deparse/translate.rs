@@ -5,6 +5,8 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::{
     compare,
+    constants::Known,
+    expand,
     expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
     function_table::{Call, Entries},
     functions, number, operators,
@@ -60,7 +62,17 @@ impl Statement {
                     let (operator, left, right) = self.operands(expression.cast(), at)?;
                     compare::distinct(operator, (*expression.cast::<pg_sys::OpExpr>()).inputcollid, left, right)
                 }
-                Tag::T_ScalarArrayOpExpr => self.any_of(expression.cast(), at),
+                Tag::T_ScalarArrayOpExpr => self.any_of(expression.cast(), at).or_else(|why| {
+                    let each = self.as_known(node::members((*expression.cast::<pg_sys::ScalarArrayOpExpr>()).args)[1]);
+                    let array = each.map(|array| self.fold(array)).transpose()?.map(Known::node);
+                    self.unconverted(expand::any_or_all(expression.cast(), array).ok_or(why)?, at)
+                }),
+                Tag::T_RowCompareExpr => match expand::row_comparison(expression.cast()) {
+                    Some(expanded) => self.unconverted(expanded, at),
+                    None => not_shippable("a row comparison with unsupported operators"),
+                },
+                Tag::T_ArrayExpr => self.array_constructor(expression.cast(), at),
+                Tag::T_FieldSelect => self.field_of_composite(expression.cast(), at),
                 Tag::T_BoolExpr => self.connective(expression.cast(), at),
                 Tag::T_NullTest => self.null_test(expression.cast(), at),
                 Tag::T_BooleanTest => self.boolean_test(expression.cast(), at),
@@ -70,7 +82,9 @@ impl Statement {
                     None => not_shippable("an assignment"),
                 },
                 Tag::T_CoalesceExpr => self.coalesce(expression.cast(), at).and_then(|value| self.choice(value)),
-                Tag::T_MinMaxExpr => self.min_max(expression.cast(), at),
+                Tag::T_MinMaxExpr => self
+                    .min_max(expression.cast(), at)
+                    .or_else(|why| self.unconverted(expand::extreme_numeric(expression.cast()).ok_or(why)?, at)),
                 Tag::T_Aggref => self.aggregate(expression.cast(), at),
                 Tag::T_SubLink => self.sublink(expression.cast(), at),
                 Tag::T_WindowFunc => self.window_function(expression.cast(), at),
@@ -111,6 +125,11 @@ impl Statement {
             match ((*relabel).resulttype, inner.ty) {
                 (pg_sys::TEXTOID | pg_sys::VARCHAROID, ColumnType::Text) => Ok(inner),
                 (pg_sys::BPCHAROID, ColumnType::Bpchar) => Ok(inner),
+                // An `inet` does not show the mask of a single host.
+                (pg_sys::INETOID, ColumnType::AsText { type_oid }) if type_oid == pg_sys::CIDROID.to_u32() => {
+                    let sql = Template::format(r"regexp_replace({}, '^([0-9.]+)/32$|/128$', '\1')", &[&inner.sql]);
+                    Ok(Expr::computed(sql, ColumnType::AsText { type_oid: pg_sys::INETOID.to_u32() }))
+                }
                 // This is a cast from a domain to its base type.
                 (to, ty) if ColumnType::from_postgres(to.to_u32(), -1).is_ok_and(|below| below == ty) => Ok(inner),
                 (to, _) => not_shippable(format!("a cast to {}", statement::type_name(to))),

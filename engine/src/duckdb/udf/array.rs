@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use coldfront_lake::nested::literal::{self, Elements};
 
-use super::{checked, scalar::function};
+use super::{checked, scalar::function, unsupported};
 use crate::duckdb::{Connection, Error};
 
 const SHAPE: &str = "an array with several dimensions or another lower bound";
@@ -18,6 +18,13 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     });
     function!(c, c"coldfront_array_overlaps", |array: &str, other: &str| -> bool {
         found(array, other).map(|mut found| found.any(|is_found| is_found))
+    });
+    function!(c, c"coldfront_array_equals", |array: &str, other: &str| -> bool {
+        elements(array).and_then(|all| Ok(all.eq(elements(other)?)))
+    });
+    function!(c, c"coldfront_record_field", |record: &str, at: i32| -> Cow<str> {
+        let field = literal::fields(record).and_then(|all| all.into_iter().nth(at as usize));
+        field.map_or_else(|| unsupported("this composite value"), Ok)
     });
     function!(c, c"coldfront_array_element", |array: &str, at: i32| -> Cow<str> {
         elements(array).map(|mut all| all.nth(usize::try_from(at).ok()?.checked_sub(1)?).flatten())

@@ -1,11 +1,10 @@
-//! Exact arithmetic beyond the precision of DuckDB's decimals: `coldfront_sum`, `coldfront_difference`,
-//! `coldfront_product` and `coldfront_deviation`. Arguments and results are strings, and match PostgreSQL in every
-//! digit.
+//! Exact arithmetic beyond the precision of DuckDB's decimals. Arguments and results are strings, and match
+//! PostgreSQL in every digit.
 
 use arrow_buffer::i256;
 
 use super::quotient::{self, Number, quotient, too_long};
-use super::{number_order, scalar::function};
+use super::{checked, number_order, scalar::function, unsupported};
 use crate::duckdb::{Connection, Error};
 
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
@@ -13,6 +12,21 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_difference", |a: &str, b: &str| -> String { difference([a, b]) });
     function!(c, c"coldfront_product", |a: &str, b: &str| -> String { product([a, b]) });
     function!(c, c"coldfront_quotient", |a: &str, b: &str| -> String { quotient::divide([a, b]) });
+    function!(c, c"coldfront_remainder", |a: &str, b: &str| -> String {
+        divide_whole(a, b).map(|(_, rest)| rest.to_string())
+    });
+    function!(c, c"coldfront_whole_quotient", |a: &str, b: &str| -> String {
+        divide_whole(a, b).map(|(quotient, _)| quotient.to_string())
+    });
+    function!(c, c"coldfront_numeric_sign", |number: &str| -> String {
+        Number::parse(number).map(|number| number.unscaled.signum().to_string())
+    });
+    function!(c, c"coldfront_round_to", |number: &str, scale: i32, rounds: bool| -> String {
+        to_scale(number, scale, rounds)
+    });
+    function!(c, c"coldfront_numeric_bucket", |x: &str, low: &str, high: &str, count: i32| -> i32 {
+        width_bucket([x, low, high], count)
+    });
     function!(c, c"coldfront_order", |number: &str| -> String { number_order::order([number]) });
     function!(c, c"coldfront_deviation", |name: &str, count: &str, sum: &str, squares: &str| -> String {
         deviation([name, count, sum, squares])
@@ -39,6 +53,42 @@ fn product([left, right]: [&str; 2]) -> Result<String, String> {
     let (left, right) = (Number::parse(left)?, Number::parse(right)?);
     let unscaled = left.unscaled.checked_mul(right.unscaled).ok_or_else(too_long)?;
     Ok(Number { unscaled, scale: left.scale + right.scale }.to_string())
+}
+
+/// Returns the quotient, truncated to an integer, and the remainder.
+fn divide_whole(left: &str, right: &str) -> Result<(i256, Number), String> {
+    let (left, right) = (Number::parse(left)?, Number::parse(right)?);
+    let scale = left.scale.max(right.scale);
+    let (left, right) = (left.unscaled_to(scale)?, right.unscaled_to(scale)?);
+    checked(right != i256::ZERO, (), "division by zero")?;
+    Ok((left.wrapping_div(right), Number { unscaled: left.wrapping_rem(right), scale }))
+}
+
+/// Rounds or truncates to a number of fractional digits, which may be negative.
+fn to_scale(number: &str, scale: i32, rounds: bool) -> Result<String, String> {
+    let number = Number::parse(number)?;
+    checked((-30..=30).contains(&scale), (), "this number of digits")?;
+    let unit = Number { unscaled: i256::ONE, scale }.unscaled_to(number.scale)?;
+    let half = if rounds { unit.wrapping_div(i256::from_i128(2)) } else { i256::ZERO };
+    let moved =
+        number.unscaled_to(scale)?.checked_add(half.wrapping_mul(number.unscaled.signum())).ok_or_else(too_long)?;
+    let unscaled = Number { unscaled: moved.wrapping_div(unit), scale }.unscaled_to(0)?;
+    Ok(Number { unscaled, scale: scale.max(0) }.to_string())
+}
+
+fn width_bucket(numbers: [&str; 3], count: i32) -> Result<i32, String> {
+    let [x, low, high] = numbers.map(Number::parse);
+    let (x, low, high) = (x?, low?, high?);
+    let scale = x.scale.max(low.scale).max(high.scale);
+    let (x, low, high) = (x.unscaled_to(scale)?, low.unscaled_to(scale)?, high.unscaled_to(scale)?);
+    // Before version 18, PostgreSQL rounds the quotient to 16 digits, which can reach the next integer for a wide range.
+    let width = high.checked_sub(low).filter(|width| (1..10_i128.pow(12)).contains(&width.to_i128().unwrap_or(0)));
+    match width.filter(|_| (1..=10_000).contains(&count)) {
+        None => unsupported("these bounds of width_bucket"),
+        Some(_) if x < low => Ok(0),
+        Some(_) if x >= high => Ok(count + 1),
+        Some(width) => Ok((x.wrapping_sub(low).as_i128() * i128::from(count) / width.as_i128()) as i32 + 1),
+    }
 }
 
 /// Computes the named variance or standard deviation from the count, the sum and the sum of squares, as PostgreSQL's

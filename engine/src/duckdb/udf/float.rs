@@ -1,7 +1,9 @@
 //! Floating-point functions. PostgreSQL raises an error for overflow, underflow and division by zero, whereas DuckDB
 //! returns infinity or zero.
 
-use super::{checked, scalar::function, unsupported};
+use std::borrow::Cow;
+
+use super::{array, checked, scalar::function, unsupported};
 use crate::duckdb::{Connection, Error};
 
 const RANGE: &str = "a floating-point value that is out of range";
@@ -39,7 +41,12 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_sample", |x: f64| -> f64 {
         checked(x == 0.0 || (1.0 / MODERATE..=MODERATE).contains(&x.abs()), x, RANGE)
     });
-    function!(c, c"coldfront_percentile", |values: Vec<f64>, fraction: f64| -> f64 { percentile(values, fraction) });
+    function!(c, c"coldfront_percentile", |values: Vec<f64>, fraction: f64| -> f64 {
+        percentile(&mut { values }, fraction)
+    });
+    function!(c, c"coldfront_percentiles", |values: Vec<f64>, fractions: &str| -> String {
+        percentiles(values, fractions)
+    });
     Ok(())
 }
 
@@ -88,8 +95,18 @@ fn width_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<i32, String> 
     })
 }
 
+/// `percentile_cont` of an array of fractions. Both arrays are in PostgreSQL's text format.
+fn percentiles(mut values: Vec<f64>, fractions: &str) -> Result<Option<String>, String> {
+    let element = |fraction: Option<Cow<str>>| match fraction.map(|text| text.parse().unwrap_or(f64::NAN)) {
+        Some(fraction) => Ok(format!("{:?}", percentile(&mut values, fraction)?.unwrap_or_default())),
+        None => Ok("NULL".to_owned()),
+    };
+    let elements: Vec<String> = array::elements(fractions)?.map(element).collect::<Result<_, String>>()?;
+    Ok((!values.is_empty()).then(|| format!("{{{}}}", elements.join(","))))
+}
+
 /// `percentile_cont`, with the interpolation formula of PostgreSQL.
-fn percentile(mut values: Vec<f64>, fraction: f64) -> Result<Option<f64>, String> {
+fn percentile(values: &mut [f64], fraction: f64) -> Result<Option<f64>, String> {
     checked((0.0..=1.0).contains(&fraction), (), "this percentile")?;
     if values.is_empty() {
         return Ok(None);

@@ -22,6 +22,9 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_interval", |months: i32, days: i32, micros: i64| -> String {
         Ok(format(months, days, micros))
     });
+    function!(c, c"coldfront_interval_times", |text: &str, factor: f64| -> String {
+        multiple(text, factor).map_or_else(|| unsupported("this multiple of an interval"), Ok)
+    });
     // The arguments are in local time, where the earlier of two instants can have the later time.
     function!(c, c"coldfront_age", |end: Timestamp, start: Timestamp, is_negative: bool| -> String {
         age(end, start, is_negative).map_or_else(|| unsupported("so distant a timestamp"), Ok)
@@ -43,6 +46,13 @@ fn age(end: Timestamp, start: Timestamp, is_negative: bool) -> Option<String> {
     }
     let sign = if is_negative { -1 } else { 1 };
     Some(format(sign * months, sign * days, i64::from(sign) * time.rem_euclid(DAY)))
+}
+
+/// Multiplies by a whole number. With any other factor, the rounding of the fields depends on PostgreSQL's compiler.
+fn multiple(text: &str, factor: f64) -> Option<String> {
+    let [months, days, micros] = parse(text).filter(|_| factor.fract() == 0.0)?.map(|field| field as f64 * factor);
+    let fits = months.abs().max(days.abs()) < f64::from(i32::MAX) && micros.abs() < 9e18;
+    fits.then(|| format(months as i32, days as i32, micros as i64))
 }
 
 fn supported(value: Option<i64>) -> Result<i64, String> {

@@ -1,12 +1,13 @@
 //! The jsonb operators `->` and `->>`, and the output format of jsonb. The lake stores jsonb as text.
 
 use std::borrow::Cow;
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
-use serde::de::{Deserializer, MapAccess, Visitor};
-use serde_json::value::RawValue;
-
-use super::scalar::function;
+use super::{
+    checked,
+    json_scan::{each_member, elements, string},
+    scalar::function,
+};
 use crate::duckdb::{Connection, Error};
 
 /// The maximum nesting depth that is examined, which bounds stack usage.
@@ -18,7 +19,24 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_json_element", |json: &str, position: i32| -> &str { item(json, position) });
     function!(c, c"coldfront_json_text", |json: &str| -> Cow<str> { as_text(json.trim()) });
     function!(c, c"coldfront_json_output", |json: &str| -> String { output(json.trim()) });
+    // These serve the type `json`, which keeps the text of a value.
+    function!(c, c"coldfront_json_plain", |json: &str| -> &str { plain(json) });
+    function!(c, c"coldfront_json_item", |json: &str, position: i32| -> &str {
+        if json.starts_with('[') { item(json, position) } else { Ok(None) }
+    });
+    function!(c, c"coldfront_json_verbatim", |json: &str| -> Cow<str> {
+        if json.starts_with(['"', 'n']) { as_text(json) } else { Ok(Some(json.into())) }
+    });
+    function!(c, c"coldfront_parse_json", |text: &str| -> &str {
+        serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(invalid).and_then(|_| plain(text))
+    });
     Ok(())
+}
+
+/// Trims a document. It must have no escaped NUL or surrogate, for which PostgreSQL may raise an error.
+fn plain(json: &str) -> Result<&str, String> {
+    let has_special = json.split("\\u").skip(1).any(|code| code.starts_with("0000") || code.starts_with(['d', 'D']));
+    checked(!has_special, json.trim(), "this escape sequence in JSON")
 }
 
 /// `json ->> key`
@@ -26,7 +44,7 @@ fn field_text<'a>(json: &'a str, key: &str) -> Result<Option<Cow<'a, str>>, Stri
     member(json, key)?.map_or(Ok(None), as_text)
 }
 
-pub(super) fn invalid(error: serde_json::Error) -> String {
+fn invalid(error: serde_json::Error) -> String {
     format!("invalid JSON: {error}")
 }
 
@@ -36,14 +54,13 @@ pub(super) fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, St
         return Ok(None);
     }
     let mut found = None;
-    let mut reader = serde_json::Deserializer::from_str(json);
     // If a key is duplicated, the last value wins.
-    let each = |name: Cow<'a, str>, value: &'a RawValue| {
+    each_member(json, |name, value| {
         if name == key {
-            found = Some(value.get());
+            found = Some(value);
         }
-    };
-    reader.deserialize_map(Members(each)).map_err(invalid)?;
+        Ok(())
+    })?;
     Ok(found)
 }
 
@@ -51,8 +68,10 @@ pub(super) fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, St
 /// keys first.
 pub(super) fn members<'a>(json: &'a str) -> Result<Vec<(Cow<'a, str>, &'a str)>, String> {
     let mut members = Vec::new();
-    let mut reader = serde_json::Deserializer::from_str(json);
-    reader.deserialize_map(Members(|key, value: &'a RawValue| members.push((key, value.get())))).map_err(invalid)?;
+    each_member(json, |key, value| {
+        members.push((key, value));
+        Ok(())
+    })?;
     members.reverse();
     members.sort_by(|(one, _), (other, _)| (one.len(), one.as_bytes()).cmp(&(other.len(), other.as_bytes())));
     members.dedup_by(|(one, _), (kept, _)| one == kept);
@@ -61,64 +80,15 @@ pub(super) fn members<'a>(json: &'a str) -> Result<Vec<(Cow<'a, str>, &'a str)>,
 
 /// `json -> position`. A negative position counts from the end.
 pub(super) fn item(json: &str, position: i32) -> Result<Option<&str>, String> {
-    let items: Vec<&RawValue> = match json.trim_start().as_bytes().first() {
+    match json.trim_start().as_bytes().first() {
         Some(b'{') => return Ok(None),
-        Some(b'[') => serde_json::from_str(json).map_err(invalid)?,
+        Some(b'[') => {}
         // PostgreSQL treats a scalar as an array of one element.
-        _ => vec![serde_json::from_str(json).map_err(invalid)?],
-    };
-    let at = i64::from(position) + if position < 0 { items.len() as i64 } else { 0 };
-    Ok(usize::try_from(at).ok().and_then(|at| items.get(at)).map(|item| item.get()))
-}
-
-/// Returns the content of a JSON string.
-pub(super) fn string(json: &str) -> Result<Cow<'_, str>, String> {
-    serde::de::DeserializeSeed::deserialize(Key, &mut serde_json::Deserializer::from_str(json)).map_err(invalid)
-}
-
-/// Calls a function for each member of an object.
-struct Members<F>(F);
-
-/// Deserializes a key, borrowing it unless it contains escapes.
-struct Key;
-
-impl<'a, F: FnMut(Cow<'a, str>, &'a RawValue)> Visitor<'a> for Members<F> {
-    type Value = ();
-
-    fn expecting(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        out.write_str("an object")
+        _ => return Ok(matches!(position, 0 | -1).then_some(json.trim())),
     }
-
-    fn visit_map<A: MapAccess<'a>>(mut self, mut members: A) -> Result<(), A::Error> {
-        while let Some(key) = members.next_key_seed(Key)? {
-            (self.0)(key, members.next_value()?);
-        }
-        Ok(())
-    }
-}
-
-impl<'a> serde::de::DeserializeSeed<'a> for Key {
-    type Value = Cow<'a, str>;
-
-    fn deserialize<D: Deserializer<'a>>(self, source: D) -> Result<Self::Value, D::Error> {
-        source.deserialize_str(self)
-    }
-}
-
-impl<'a> Visitor<'a> for Key {
-    type Value = Cow<'a, str>;
-
-    fn expecting(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        out.write_str("a key")
-    }
-
-    fn visit_borrowed_str<E>(self, text: &'a str) -> Result<Self::Value, E> {
-        Ok(Cow::Borrowed(text))
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
-        Ok(Cow::Owned(text.to_owned()))
-    }
+    let length = if position < 0 { elements(json)?.try_fold(0, |count, item| item.map(|_| count + 1))? } else { 0 };
+    let Ok(at) = usize::try_from(i64::from(position) + length) else { return Ok(None) };
+    elements(json)?.enumerate().find(|(n, item)| *n == at || item.is_err()).map(|(_, item)| item).transpose()
 }
 
 /// Converts a value as `->>` does: a string loses its quotes, null becomes NULL, and the rest is printed as jsonb.
@@ -126,9 +96,16 @@ fn as_text(json: &str) -> Result<Option<Cow<'_, str>>, String> {
     Ok(match json.as_bytes().first() {
         Some(b'n') => None,
         Some(b'"') => Some(string(json)?),
-        Some(b'1'..=b'9') if !json.contains(['e', 'E']) => Some(json.into()),
+        Some(b't' | b'f') => Some(json.into()),
+        _ if is_printed_number(json) => Some(json.into()),
         _ => Some(output(json)?.into()),
     })
+}
+
+/// Whether a value is a number that PostgreSQL prints unchanged. It may miss some.
+fn is_printed_number(json: &str) -> bool {
+    let digits = json.strip_prefix('-').unwrap_or(json).as_bytes();
+    matches!(digits, [b'1'..=b'9', ..]) && !digits.iter().any(|byte| matches!(byte, b'e' | b'E'))
 }
 
 fn output(json: &str) -> Result<String, String> {
@@ -155,11 +132,10 @@ fn write(json: &str, out: &mut String, level: u32) -> Result<(), String> {
             out.push('}');
         }
         Some(b'[') => {
-            let items: Vec<&RawValue> = serde_json::from_str(json).map_err(invalid)?;
             out.push('[');
-            for (i, value) in items.iter().enumerate() {
+            for (i, value) in elements(json)?.enumerate() {
                 out.push_str(if i == 0 { "" } else { ", " });
-                write(value.get(), out, level + 1)?;
+                write(value?, out, level + 1)?;
             }
             out.push(']');
         }

@@ -5,8 +5,8 @@ use std::{cell::RefCell, cmp::Ordering};
 use coldfront_core::jsonpath::{self, Operator, Path, Predicate, Step};
 
 use super::{
-    json,
-    json_search::{items, kind, number_key},
+    json, json_scan,
+    json_search::{compare_numbers, kind},
     scalar::function,
 };
 use crate::duckdb::{Connection, Error};
@@ -33,7 +33,14 @@ pub(super) fn register(c: &Connection) -> std::result::Result<(), Error> {
 }
 
 fn query<'a>(json: &'a str, path: &str) -> Result<Vec<&'a str>> {
-    PATH.with_borrow_mut(|last| select(parsed(last, path, jsonpath::path)?, json.trim(), json.trim()))
+    let (json, mut found) = (json.trim(), Vec::new());
+    PATH.with_borrow_mut(|last| {
+        select(parsed(last, path, jsonpath::path)?, json, json, &mut |value| {
+            found.push(value);
+            Ok(())
+        })
+    })?;
+    Ok(found)
 }
 
 fn parsed<'a, T>(last: &'a mut Option<(String, T)>, text: &str, parse: fn(&str) -> Option<T>) -> Result<&'a T> {
@@ -43,40 +50,59 @@ fn parsed<'a, T>(last: &'a mut Option<(String, T)>, text: &str, parse: fn(&str) 
     last.as_ref().map(|(_, parsed)| parsed).ok_or_else(|| "unsupported JSON path".into())
 }
 
-/// Returns the elements of an array. Any other value counts as an array of itself.
-fn unwrap(json: &str) -> Result<Vec<&str>> {
-    Ok(if kind(json) == "array" { items(json)?.into_iter().map(|item| item.get()).collect() } else { vec![json] })
+/// Receives each value that a path selects.
+type Visit<'a, 'f> = &'f mut dyn FnMut(&'a str) -> Result<()>;
+
+/// Visits the elements of an array. Any other value counts as an array of itself.
+fn unwrap<'a>(json: &'a str, mut visit: impl FnMut(usize, &'a str) -> Result<()>) -> Result<()> {
+    match kind(json) {
+        "array" => json_scan::elements(json)?.enumerate().try_for_each(|(at, element)| visit(at, element?)),
+        _ => visit(0, json),
+    }
 }
 
-fn select<'a>(path: &Path, root: &'a str, current: &'a str) -> Result<Vec<&'a str>> {
-    let mut found = vec![if path.is_relative { current } else { root }];
-    for step in &path.steps {
-        for value in std::mem::take(&mut found) {
-            for (at, element) in unwrap(value)?.into_iter().enumerate() {
-                found.extend(match step {
-                    Step::Member(key) => json::member(element, key)?,
-                    Step::Index(index) => (at == usize::from(*index)).then_some(element),
-                    Step::Elements => Some(element),
-                    Step::Filter(predicate) => (holds(predicate, root, element)? == Some(true)).then_some(element),
-                });
-            }
-        }
-    }
-    Ok(found)
+fn select<'a>(path: &Path, root: &'a str, current: &'a str, visit: Visit<'a, '_>) -> Result<()> {
+    follow(&path.steps, root, if path.is_relative { current } else { root }, visit)
+}
+
+fn follow<'a>(steps: &[Step], root: &'a str, value: &'a str, visit: Visit<'a, '_>) -> Result<()> {
+    let Some((step, rest)) = steps.split_first() else { return visit(value) };
+    unwrap(value, |at, element| {
+        let found = match step {
+            Step::Member(key) => json::member(element, key)?,
+            Step::Index(index) => (at == usize::from(*index)).then_some(element),
+            Step::Elements => Some(element),
+            Step::Filter(predicate) => (holds(predicate, root, element)? == Some(true)).then_some(element),
+        };
+        found.map_or(Ok(()), |found| follow(rest, root, found, visit))
+    })
 }
 
 /// Returns `None` if the outcome is unknown.
 fn holds(predicate: &Predicate, root: &str, current: &str) -> Result<Option<bool>> {
     let any_value = |path, test: &dyn Fn(&str) -> Result<Option<bool>>| {
-        let values = select(path, root, current)?.into_iter().map(unwrap).collect::<Result<Vec<_>>>()?;
-        decide(true, values.into_iter().flatten().map(test))
+        let mut outcome = Some(false);
+        select(path, root, current, &mut |value| {
+            unwrap(value, |_, element| {
+                outcome = decide(true, [Ok(outcome), test(element)].into_iter())?;
+                Ok(())
+            })
+        })?;
+        Ok(outcome)
     };
     match predicate {
         Predicate::Compare(path, operator, constant) => any_value(path, &|value| compare(value, *operator, constant)),
         Predicate::StartsWith(path, prefix) => any_value(path, &|value| {
-            (kind(value) == "string").then(|| Ok(json::string(value)?.starts_with(prefix.as_str()))).transpose()
+            (kind(value) == "string").then(|| Ok(json_scan::string(value)?.starts_with(prefix.as_str()))).transpose()
         }),
-        Predicate::Exists(path) => Ok(Some(!select(path, root, current)?.is_empty())),
+        Predicate::Exists(path) => {
+            let mut exists = false;
+            select(path, root, current, &mut |_| {
+                exists = true;
+                Ok(())
+            })?;
+            Ok(Some(exists))
+        }
         Predicate::Not(inner) => Ok(holds(inner, root, current)?.map(|outcome| !outcome)),
         Predicate::And(all) => decide(false, all.iter().map(|one| holds(one, root, current))),
         Predicate::Or(all) => decide(true, all.iter().map(|one| holds(one, root, current))),
@@ -101,8 +127,8 @@ fn compare(value: &str, operator: Operator, constant: &str) -> Result<Option<boo
         // Null differs from every other value, but is neither less nor greater.
         ("null", _) | (_, "null") => return Ok(Some(operator.less && operator.greater)),
         ("boolean", "boolean") => value.cmp(constant),
-        ("number", "number") => number_key(value)?.cmp(&number_key(constant)?),
-        ("string", "string") => json::string(value)?.cmp(&json::string(constant)?),
+        ("number", "number") => compare_numbers(value, constant)?,
+        ("string", "string") => json_scan::string(value)?.cmp(&json_scan::string(constant)?),
         _ => return Ok(None),
     };
     Ok(Some(match order {

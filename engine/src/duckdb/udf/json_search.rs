@@ -1,13 +1,11 @@
 //! Paths, existence, containment and equality of `jsonb` values.
 
-use std::borrow::Cow;
-
-use serde_json::value::RawValue;
+use std::{borrow::Cow, cmp::Ordering};
 
 use super::{
     array, checked,
-    json::{self, DEPTH_MAX, invalid},
-    number_order,
+    json::{self, DEPTH_MAX},
+    json_scan, number_order,
     scalar::function,
     unsupported,
 };
@@ -15,6 +13,16 @@ use crate::duckdb::{Connection, Error};
 
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_json_path", |json: &str, steps: &str| -> &str { path(json, steps) });
+    function!(c, c"coldfront_json_step", |json: &str, key: &str| -> &str { step(json, key) });
+    function!(c, c"coldfront_json_order", |json: &str, other: &str| -> i32 {
+        order(json.trim(), other.trim()).map(|order| order as i32)
+    });
+    function!(c, c"coldfront_json_keys", |json: &str| -> Vec<Option<Cow<str>>> {
+        json::members(json).map(|all| all.into_iter().map(|(key, _)| Some(key)).collect::<Vec<_>>())
+    });
+    function!(c, c"coldfront_json_values", |json: &str| -> Vec<Option<&str>> {
+        json::members(json).map(|all| all.into_iter().map(|(_, value)| Some(value)).collect::<Vec<_>>())
+    });
     function!(c, c"coldfront_json_exists", |json: &str, key: &str| -> bool { exists(json, key) });
     function!(c, c"coldfront_json_exists_any", |json: &str, keys: &str| -> bool {
         exist(json, keys).map(|found| found.contains(&true))
@@ -29,7 +37,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_json_type", |json: &str| -> &str { Ok(kind(json)) });
     function!(c, c"coldfront_json_length", |json: &str| -> i32 { items(json).map(|all| all.len() as i32) });
     function!(c, c"coldfront_json_items", |json: &str| -> Vec<Option<&str>> {
-        items(json).map(|all| all.into_iter().map(|item| Some(item.get())).collect::<Vec<_>>())
+        items(json).map(|all| all.into_iter().map(Some).collect::<Vec<_>>())
     });
     // It returns the text of a scalar for a cast, which fails unless the value has the named type.
     function!(c, c"coldfront_json_scalar", |json: &str, wanted: &str| -> &str {
@@ -49,32 +57,49 @@ pub(super) fn kind(json: &str) -> &'static str {
     }
 }
 
-pub(super) fn items(json: &str) -> Result<Vec<&RawValue>, String> {
-    serde_json::from_str(json).map_err(invalid)
+fn items(json: &str) -> Result<Vec<&str>, String> {
+    json_scan::elements(json)?.collect()
 }
 
 /// `json #> steps`
 fn path<'a>(mut json: &'a str, steps: &str) -> Result<Option<&'a str>, String> {
-    for step in array::elements(steps)? {
-        let Some(step) = step else { return Ok(None) };
-        let found = match kind(json) {
-            "object" => json::member(json, &step)?,
-            "array" if step.starts_with(char::is_whitespace) => return unsupported("this array index"),
-            "array" => step.parse().map_or(Ok(None), |position| json::item(json, position))?,
-            _ => None,
-        };
-        let Some(found) = found else { return Ok(None) };
+    for key in array::elements(steps)? {
+        let Some(found) = key.map_or(Ok(None), |key| step(json, &key))? else { return Ok(None) };
         json = found;
     }
     Ok(Some(json))
 }
 
+fn step<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, String> {
+    match kind(json) {
+        "object" => json::member(json, key),
+        "array" if key.starts_with(char::is_whitespace) => unsupported("this array index"),
+        "array" => key.parse().map_or(Ok(None), |position| json::item(json, position)),
+        _ => Ok(None),
+    }
+}
+
+/// Compares as the B-tree operators do, unless the order depends on a collation.
+fn order(json: &str, other: &str) -> Result<Ordering, String> {
+    // An empty array is less than every scalar.
+    let rank = |json: &str| match kind(json) {
+        "array" if json[1..].trim_start().starts_with(']') => None,
+        kind => ["null", "string", "number", "boolean", "array", "object"].iter().position(|it| *it == kind),
+    };
+    match (rank(json).cmp(&rank(other)), kind(json)) {
+        (Ordering::Equal, "number") => compare_numbers(json, other),
+        (Ordering::Equal, "boolean") => Ok(json.cmp(other)),
+        (Ordering::Equal, _) => checked(equals(json, other, 0)?, Ordering::Equal, "the order of these JSON values"),
+        (order, _) => Ok(order),
+    }
+}
+
 /// `json ? key`
 fn exists(json: &str, key: &str) -> Result<bool, String> {
-    let is_key = |json: &str| kind(json) == "string" && json::string(json).is_ok_and(|text| text == key);
+    let is_key = |json: &str| kind(json) == "string" && json_scan::string(json).is_ok_and(|text| text == key);
     Ok(match kind(json) {
         "object" => json::member(json, key)?.is_some(),
-        "array" => items(json)?.into_iter().any(|item| is_key(item.get())),
+        "array" => items(json)?.into_iter().any(is_key),
         _ => is_key(json.trim()),
     })
 }
@@ -91,12 +116,20 @@ fn all<T>(values: impl IntoIterator<Item = T>, test: impl Fn(T) -> Result<bool, 
 /// `json @> other`
 fn contains(json: &str, other: &str, level: u32) -> Result<bool, String> {
     checked(level <= DEPTH_MAX, (), "so deeply nested a JSON value")?;
-    let has_item = |wanted: &str| all(items(json)?, |item| contains(item.get(), wanted, level + 1).map(|is| !is));
+    let has_item = |wanted: &str| all(items(json)?, |item| contains(item, wanted, level + 1).map(|is| !is));
     match (kind(json), kind(other)) {
-        ("object", "object") => all(json::members(other)?, |(key, wanted)| {
-            json::member(json, &key)?.map_or(Ok(false), |found| contains(found, wanted, level + 1))
-        }),
-        ("array", "array") => all(items(other)?, |wanted| has_item(wanted.get()).map(|lacks| !lacks)),
+        ("object", "object") => {
+            let mut has_all = true;
+            json_scan::each_member(other, |key, wanted| {
+                let is_found =
+                    || json::member(json, &key)?.map_or(Ok(false), |found| contains(found, wanted, level + 1));
+                // Only the last value of a duplicated key counts.
+                has_all = has_all && (is_found()? || json::member(other, &key)? != Some(wanted));
+                Ok(())
+            })?;
+            Ok(has_all)
+        }
+        ("array", "array") => all(items(other)?, |wanted| has_item(wanted).map(|lacks| !lacks)),
         // An array contains its scalars only at the top level.
         ("array", wanted) if level == 0 && wanted != "object" => has_item(other).map(|lacks| !lacks),
         ("object" | "array", _) => Ok(false),
@@ -104,10 +137,17 @@ fn contains(json: &str, other: &str, level: u32) -> Result<bool, String> {
     }
 }
 
-/// Returns a string that sorts like a JSON number.
-pub(super) fn number_key(json: &str) -> Result<String, String> {
-    let mut text = String::new();
-    json::write_number(json, &mut text).and_then(|()| number_order::order([&text]))
+pub(super) fn compare_numbers(one: &str, other: &str) -> Result<Ordering, String> {
+    // Rounding preserves the order of numbers, but can make different ones equal.
+    let rounded = one.parse::<f64>().ok().zip(other.parse::<f64>().ok()).and_then(|(a, b)| a.partial_cmp(&b));
+    let key = |json| {
+        let mut text = String::new();
+        json::write_number(json, &mut text).and_then(|()| number_order::order([&text]))
+    };
+    match rounded {
+        Some(order) if order.is_ne() || one == other => Ok(order),
+        _ => Ok(key(one)?.cmp(&key(other)?)),
+    }
 }
 
 fn equals(json: &str, other: &str, level: u32) -> Result<bool, String> {
@@ -119,15 +159,13 @@ fn equals(json: &str, other: &str, level: u32) -> Result<bool, String> {
     match kind(json) {
         _ if json == other => Ok(true),
         own if own != kind(other) => Ok(false),
-        "number" => Ok(number_key(json)? == number_key(other)?),
-        "string" => Ok(json::string(json)? == json::string(other)?),
+        "number" => Ok(compare_numbers(json, other)?.is_eq()),
+        "string" => Ok(json_scan::string(json)? == json_scan::string(other)?),
         "object" => {
             let ((keys, values), (other_keys, other_values)) = (members(json)?, members(other)?);
             if keys == other_keys { pairwise(values, other_values) } else { Ok(false) }
         }
-        "array" => {
-            pairwise(items(json)?.iter().map(|v| v.get()).collect(), items(other)?.iter().map(|v| v.get()).collect())
-        }
+        "array" => pairwise(items(json)?, items(other)?),
         _ => Ok(false),
     }
 }

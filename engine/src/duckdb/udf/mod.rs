@@ -6,16 +6,20 @@
 mod array;
 mod exact;
 mod float;
+mod integer;
 mod interval;
 mod json;
 mod json_path;
+mod json_scan;
 mod json_search;
 mod nested;
 mod network;
 mod number_order;
 mod number_text;
+mod parse;
 mod quotient;
 mod scalar;
+mod substring;
 mod text;
 mod time;
 
@@ -27,6 +31,7 @@ pub(super) fn register(connection: &Connection) -> Result<(), Error> {
         array::register,
         exact::register,
         float::register,
+        integer::register,
         interval::register,
         json::register,
         json_path::register,
@@ -34,6 +39,8 @@ pub(super) fn register(connection: &Connection) -> Result<(), Error> {
         nested::register,
         network::register,
         number_text::register,
+        parse::register,
+        substring::register,
         text::register,
         time::register,
     ];

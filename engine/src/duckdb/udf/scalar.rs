@@ -14,7 +14,7 @@ type Callback = unsafe extern "C" fn(ffi::duckdb_function_info, ffi::duckdb_data
 
 /// Registers `name(parameters) -> result`. The body returns a `Result` of the result type, or of an `Option` of it.
 macro_rules! function {
-    ($connection:expr, $name:literal, |$($parameter:ident: $ty:ty),+| -> $result:ty { $body:expr }) => {{
+    ($connection:expr, $name:literal, |$($parameter:ident: $ty:ty),+| -> $result:ty { $($body:tt)+ }) => {{
         use $crate::duckdb::udf::scalar::{self, Column, SqlType};
         unsafe extern "C" fn call(
             info: libduckdb_sys::duckdb_function_info,
@@ -29,7 +29,7 @@ macro_rules! function {
                     let mut out = scalar::Writer::new(output);
                     for row in 0..libduckdb_sys::duckdb_data_chunk_get_size(input) as usize {
                         let value: Option<$result> = match ($($parameter.get(row),)+) {
-                            ($(Some($parameter),)+) => { let value: std::result::Result<_, String> = $body; value?.into() }
+                            ($(Some($parameter),)+) => { let value: std::result::Result<_, String> = { $($body)+ }; value?.into() }
                             _ => None,
                         };
                         out.set(row, value);
