@@ -2,6 +2,7 @@
 
 import os
 import re
+from datetime import datetime
 
 import pytest
 from archive import Archiver
@@ -92,3 +93,69 @@ def test_a_hot_tier_of_any_size(bare, db, tmp_path):
     assert engine_rows(db, percentile) == 1
     # Only hot rows can match, which is known when the query starts.
     assert engine_rows(db, "SELECT avg(v) FROM e WHERE at > current_date") == 0
+
+
+@pytest.fixture(scope="module")
+def readings(bare, tmp_path_factory):
+    """Each of ten devices has 1000 cold rows. All but the last also have 3000 hot ones."""
+    with bare.connect() as db:
+        db.execute("CREATE TABLE readings (at timestamp NOT NULL, device integer, v float8) PARTITION BY RANGE (at)")
+        db.execute("CREATE TABLE readings_old PARTITION OF readings FOR VALUES FROM ('2020-01-01') TO ('2020-02-01')")
+        db.execute("CREATE TABLE readings_new PARTITION OF readings FOR VALUES FROM ('2020-02-01') TO ('2200-01-01')")
+        rows = "INSERT INTO readings SELECT timestamp '{}' + i * interval '1 second', i % {}, i FROM generate_series(1, {}) AS i"
+        db.execute(rows.format("2020-01-01", 10, 10000))
+        archiver = Archiver(bare, tmp_path_factory.mktemp("readings"))
+        archiver.call("register", "--table", "public.readings", "--hot-period", "1 month", "--premake", "0")
+        archiver.run("public.readings")
+        db.execute(rows.format("2100-01-01", 9, 27000))
+        db.execute("CREATE INDEX ON _readings (device, at); CREATE INDEX ON _readings (at); CREATE TABLE devices AS SELECT generate_series(0, 9) AS id")
+        db.execute("ANALYZE _readings, devices")
+
+
+def test_the_newest_rows_come_from_the_lake_only_if_the_hot_tier_lacks_them(db, readings):
+    latest = "SELECT sum(v) FROM devices, LATERAL (SELECT v FROM readings WHERE device = id ORDER BY at DESC LIMIT 1) AS latest"
+    assert db.execute(latest).fetchone() == (sum(range(26992, 27001)) + 9999,)
+    assert re.search(r"Foreign Scan.* loops=1\)", plan(db, latest))
+    page = "SELECT v FROM readings JOIN devices ON id = device ORDER BY at DESC LIMIT 2 OFFSET 1"
+    assert db.execute(page).fetchall() == [(26999,), (26998,)]
+    assert engine_rows(db, page) == 0
+    assert re.search("readings_new.*never executed", plan(db, "SELECT v FROM readings ORDER BY at LIMIT 5"))
+
+
+def test_statistics_are_computed_in_each_tier(db, readings):
+    query = "SELECT device, stddev(v), corr(v, v * v) FROM readings GROUP BY 1 ORDER BY 1"
+    assert engine_rows(db, query) == 10 and "InitPlan" not in plan(db, query)
+    db.execute("CREATE TEMPORARY TABLE twin AS TABLE readings")
+    expected = db.execute(query.replace("readings", "twin")).fetchall()
+    assert db.execute(query).fetchall() == [pytest.approx(row, rel=1e-12) for row in expected]
+
+
+@pytest.mark.parametrize("settings", ["enable_seqscan = on", "enable_indexscan = off; SET enable_bitmapscan = off; SET parallel_setup_cost = 0"])
+def test_only_the_matching_hot_rows_are_sent(db, readings, settings):
+    db.execute(f"SET min_parallel_table_scan_size = 0; SET {settings}")
+    query = "SELECT percentile_disc(1) WITHIN GROUP (ORDER BY at), count(DISTINCT at) FROM readings WHERE at <= '2100-01-01 00:00:20'"
+    assert db.execute(query).fetchone() == (datetime(2100, 1, 1, 0, 0, 20), 10020)
+    expected = "Gather" if "parallel" in settings else "Index"
+    assert re.search(rf"InitPlan.*\n +-> +{expected}.*actual time=\S+ rows=20\b", plan(db, query)), plan(db, query)
+
+
+def test_workers_evaluate_a_function_whose_inputs_rarely_repeat(db):
+    db.execute("CREATE FUNCTION band(x float8) RETURNS boolean LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS 'BEGIN RETURN x > 5; END'")
+    db.execute("CREATE TABLE m USING iceberg AS SELECT i::float8 AS rare, (i % 10)::float8 AS frequent FROM generate_series(1, 10000) AS i")
+    db.execute("ANALYZE m; SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0")
+    assert "Parallel Foreign Scan" in plan(db, "SELECT band(rare), count(*) FROM m GROUP BY 1")
+    assert engine_rows(db, "SELECT band(frequent), count(*) FROM m GROUP BY 1") == 10
+
+
+def test_a_subquery_with_a_linguistic_order_leaves_the_rest_pushed_down(db):
+    query = """SELECT g, count(*) FROM t JOIN (SELECT g FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2) AS top USING (g) GROUP BY 1"""
+    assert sorted(db.execute(query)) == [(0, 1000), (1, 1000)]
+    assert engine_rows(db, query) == 12
+
+
+def test_a_plan_follows_the_definition_of_a_function_in_from(db):
+    define = "CREATE OR REPLACE FUNCTION ids() RETURNS SETOF integer LANGUAGE sql STABLE AS 'SELECT id FROM t WHERE g = {}'"
+    db.execute(define.format(0) + "; PREPARE lowest AS SELECT min(id) FROM ids() AS id")
+    assert engine_rows(db, "EXECUTE lowest") == 1 and db.execute("EXECUTE lowest").fetchone() == (10,)
+    db.execute(define.format(3))
+    assert db.execute("EXECUTE lowest").fetchone() == (3,)

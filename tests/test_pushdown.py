@@ -11,6 +11,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 from ports import free_port
+from probe import is_one_engine_query
 
 pytestmark = pytest.mark.coldfront
 
@@ -35,6 +36,8 @@ OTHERS = """
     CREATE TABLE w AS SELECT * FROM (VALUES (1, 'ab'), (2, 'cd')) AS v(id, s);
     CREATE TABLE periods AS SELECT date 'infinity' AS until;
     CREATE FUNCTION choose(test boolean, i int) RETURNS int LANGUAGE sql IMMUTABLE RETURN CASE WHEN test THEN i END;
+    CREATE FUNCTION rows_from(low int) RETURNS TABLE (g int, a int) LANGUAGE sql STABLE AS 'SELECT g, a FROM t WHERE id >= low';
+    CREATE FUNCTION secrets() RETURNS SETOF int LANGUAGE sql STABLE AS 'SELECT a FROM secret';
     CREATE VIEW newest AS SELECT id FROM t ORDER BY id DESC;
     CREATE VIEW guarded AS SELECT sum(a * 100000000) FILTER (WHERE a < 20) AS total FROM t"""
 GUARDED = "SELECT sum(a * 100000000) FILTER (WHERE a < 20) FROM t"
@@ -77,7 +80,7 @@ def app(tmp_path_factory):
             db.execute(f"CREATE SCHEMA {mode}; SET search_path = {mode}")
             for table in TABLES:
                 create(db, archiver, mode, table)
-            db.execute(OTHERS)
+            db.execute(f"SET check_function_bodies = off; {OTHERS}")
             db.execute(f"GRANT USAGE ON SCHEMA {mode} TO app; GRANT ALL ON ALL TABLES IN SCHEMA {mode} TO app")
             db.execute("CREATE VIEW secret AS SELECT * FROM r")
         db.execute("SET ROLE app")
@@ -104,7 +107,7 @@ def how_it_runs(db, script):
     plan = b"\n".join(line for (line,) in lines).decode()
     if "Engine Fallback" in plan:
         return "fallback"
-    return "pushed" if re.findall(r"\w+ Scan", plan) == ["Custom Scan"] else plan
+    return "pushed" if is_one_engine_query(plan) else plan
 
 
 @pytest.mark.parametrize("case", cases())
@@ -202,5 +205,5 @@ def test_a_top_n_sort_does_not_filter_below_an_outer_join(db):
 def test_explain_names_the_argument_type_of_an_unsupported_aggregate(app):
     with app.transaction(force_rollback=True):
         app.execute("SET LOCAL search_path = lake")
-        plan = [line.strip() for (line,) in app.execute("EXPLAIN (VERBOSE) SELECT bit_xor(a::bigint) FROM t")]
-    assert "Engine Does Not Answer Because Of: the aggregate bit_xor(bigint)" in plan
+        plan = [line.strip() for (line,) in app.execute("EXPLAIN (VERBOSE) SELECT bit_xor(a::smallint) FROM t")]
+    assert "Engine Does Not Answer Because Of: the aggregate bit_xor(smallint)" in plan

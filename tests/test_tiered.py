@@ -960,7 +960,7 @@ def test_aggregates_and_limits_do_not_pull_cold_rows(db, events):
     beyond = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 60", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
     assert re.search(r"Foreign Scan.*rows=60", beyond), beyond
     latest = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 3", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-    assert "One-Time Filter" in latest and "never executed" in latest, latest
+    assert re.search("Foreign Scan.*never executed", latest), latest
 
 
 # --- what is computed, or decided, once

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import tpcds
 from archive import Archiver, tier_by_years
-from probe import create, drop
+from probe import create, drop, is_one_engine_query
 
 pytestmark = pytest.mark.coldfront
 
@@ -48,7 +48,7 @@ def compare(db, queries, first: int, search_path: str) -> dict[int, bool]:
         db.execute(f"SET search_path = {search_path}")
         assert sorted(tuple(map(str, row)) for row in db.execute(query)) == expected, f"query {number}"
         plan = "\n".join(line for (line,) in db.execute(f"EXPLAIN (COSTS OFF) {query}"))
-        whole[number] = plan.count("Engine SQL") == 1 and "Scan" not in plan.replace("Custom Scan", "")
+        whole[number] = is_one_engine_query(plan)
     return whole
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import tpch
 from archive import Archiver, tier_by_years
-from probe import create, drop
+from probe import create, drop, is_one_engine_query
 
 pytestmark = pytest.mark.coldfront
 
@@ -38,7 +38,7 @@ def test_query(session, number):
     found = session.execute(query)
     assert [column.name for column in found.description] == names
     assert sorted(tuple(map(str, row)) for row in found) == sorted(expected), plan
-    assert plan.count("Engine SQL") == 1 and "Scan" not in plan.replace("Custom Scan", ""), plan
+    assert is_one_engine_query(plan), plan
 
 
 @pytest.fixture(scope="module")
@@ -68,5 +68,5 @@ def test_query_with_half_of_the_facts_cold(tiered, number):
     tiered.execute("SET search_path = tpch_tiered, tpch_heap")
     assert sorted(tuple(map(str, row)) for row in tiered.execute(query)) == expected
     plan = "\n".join(line for (line,) in tiered.execute(f"EXPLAIN (VERBOSE, COSTS OFF) {query}"))
-    is_whole = plan.count("Engine SQL") == 1 and "Scan" not in plan.replace("Custom Scan", "")
+    is_whole = is_one_engine_query(plan)
     assert is_whole != (number in BY_HALVES or "Engine SQL" not in plan), plan

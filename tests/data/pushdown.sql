@@ -201,3 +201,59 @@ SELECT id, sum(id) OVER (ORDER BY g GROUPS 1 PRECEDING), last_value(a) OVER (ORD
 -- case: a negative zero keeps its sign
 SELECT x FROM (SELECT round(a::float8 / -100) AS x, id FROM t WHERE id = 1) AS q ORDER BY x LIMIT 1
 SELECT round(a::float8 / -100) FROM t WHERE id = 1 GROUP BY 1 ORDER BY 1
+
+-- case: the tiers are read in the order of the key
+SELECT id FROM t ORDER BY day DESC, id LIMIT 1
+SELECT id FROM t ORDER BY day DESC, id DESC LIMIT 2 OFFSET 1
+SELECT id FROM t ORDER BY day, id DESC LIMIT 4
+SELECT id FROM t ORDER BY day NULLS FIRST, id LIMIT 1 OFFSET 3
+PREPARE p(int) AS SELECT id FROM t ORDER BY day DESC, id LIMIT $1; EXECUTE p(NULL); EXECUTE p(0); EXECUTE p(2)
+SELECT t.id, h.k FROM t JOIN h USING (g) ORDER BY t.day DESC, t.id LIMIT 3
+SELECT t.id, h.k FROM t LEFT JOIN h ON h.k = t.id ORDER BY t.day, t.id, h.g LIMIT 9
+SELECT DISTINCT t.day, h.k FROM t JOIN h USING (g) ORDER BY t.day DESC, h.k LIMIT 2
+SELECT h.g, x.id FROM h LEFT JOIN LATERAL (SELECT id FROM t WHERE t.g = h.g ORDER BY day DESC, id LIMIT 1) AS x ON true ORDER BY 1
+SELECT sum(x.id * r.a) FROM (SELECT id FROM t ORDER BY day DESC, id DESC LIMIT 2) AS x, r
+SELECT sum(x.id * r.a) FROM (SELECT id FROM t ORDER BY day, id DESC LIMIT 2) AS x, r
+SELECT t FROM t ORDER BY day, id LIMIT 9
+DECLARE c SCROLL CURSOR FOR SELECT id FROM t ORDER BY day, id LIMIT 4; FETCH ALL c; FETCH BACKWARD 3 c
+
+-- case: statistical aggregates run in each tier
+SELECT g, var_pop(a::float8), stddev_samp(a::real), variance(id::float8) FILTER (WHERE id > 3) FROM t GROUP BY g ORDER BY g
+SELECT g, corr(a, id), regr_count(a, id), regr_slope(a, id), regr_intercept(a, id), covar_pop(a, id), regr_sxx(a, id) FROM t GROUP BY g ORDER BY g
+SELECT stddev(a::float8), corr(a, id), regr_count(a, id) FROM t WHERE id < 0
+SELECT reverse(s) > 'c', var_pop(id::float8), regr_count(length(reverse(s)), a) FROM t GROUP BY 1 ORDER BY 1
+SELECT reverse(s) > 'c', var_pop(id::float8), regr_avgx(a, id) FROM t GROUP BY 1 ORDER BY 1
+
+-- case: heap rows are filtered before they are sent
+SELECT count(*), sum(h.k) FROM t JOIN h ON h.g = t.g AND h.k = 1 -- pushed
+SELECT count(*), count(h.k) FROM t LEFT JOIN h ON h.g = t.g AND h.k = 1 -- pushed
+SELECT count(*), count(t.id) FROM h LEFT JOIN t ON h.g = t.g AND h.k = 1 AND t.id <> 3 -- pushed
+SELECT count(*), count(h.k) FROM t FULL JOIN h ON h.g = t.g AND h.k = 1 AND t.id <> 3
+SELECT count(*) FROM t LEFT JOIN h ON h.g = t.id WHERE coalesce(h.k, 2) = 2 -- pushed
+SELECT count(*) FROM h LEFT JOIN t ON h.g = t.id WHERE t.a IS NULL -- pushed
+SELECT count(*), sum(y.g) FROM t, h AS x, h AS y WHERE t.g = x.g AND x.k = 1 AND y.k = 2 -- pushed
+SELECT count(*) FROM t JOIN h ON h.g = t.g WHERE t.id < 0 AND 1 / (h.k - 1) = 1 AND h.k > 1
+SELECT h.g, (SELECT count(*) FROM (SELECT DISTINCT t.id FROM t JOIN w ON w.id = t.id AND w.s = 'cd') AS x WHERE x.id >= h.g + 0 * random()) FROM h ORDER BY 1
+PREPARE p(int) AS SELECT count(*) FROM t JOIN h ON h.g = t.g WHERE h.k = $1; EXECUTE p(1); EXECUTE p(2); EXECUTE p(NULL) -- pushed
+PREPARE p(text) AS SELECT count(*) FROM t JOIN h ON h.g = t.g WHERE $1 = 'all' OR h.k = $1::int; EXECUTE p('all') -- fallback
+
+-- case: a subquery with a small limit stays in PostgreSQL
+SELECT s, count(*) FROM t JOIN (SELECT s, sum(n) FROM t GROUP BY s ORDER BY s LIMIT 3) AS top USING (s) GROUP BY 1 ORDER BY 1
+SELECT sum(t.id) FROM t, (SELECT s FROM t ORDER BY s DESC LIMIT 2 OFFSET 1) AS top WHERE t.s = top.s
+WITH c AS (SELECT s FROM t) SELECT sum(t.id) FROM t, (SELECT s FROM c ORDER BY s LIMIT 2) AS top WHERE t.s = top.s
+SELECT count(*) FROM t, (SELECT reverse(a::text) AS s FROM secret ORDER BY 1 LIMIT 2) AS top WHERE t.s = top.s -- 42501
+
+-- case: functions in FROM that the planner inlines
+SELECT g, sum(a) FROM rows_from(2) GROUP BY g ORDER BY g -- pushed
+PREPARE p(int) AS SELECT count(*) FROM rows_from(low => $1); EXECUTE p(4); EXECUTE p(NULL) -- pushed
+SELECT h.g, x FROM h, rows_from(h.g + 2) AS x ORDER BY 1, x.a
+SELECT count(*) FROM h WHERE false AND EXISTS (SELECT FROM rows_from(1 / 0))
+SELECT sum(a) FROM secrets() AS a -- 42501
+
+-- case: expressions with several columns or values
+SELECT g, (array_agg(n ORDER BY id DESC))[1], (array_agg(a ORDER BY at NULLS FIRST))[1], (array_agg(s ORDER BY id) FILTER (WHERE id > 3))[1] FROM t GROUP BY g ORDER BY g -- pushed
+SELECT count(*), max(e.key COLLATE "C"), min(e.value COLLATE "C") FROM t, jsonb_each_text(('{"b": null, "aa": 1.0, "c": "' || s || '", "aa": [1]}')::jsonb) AS e -- pushed
+SELECT sum(value::int) FROM t, jsonb_each(('{"a": ' || id || ', "b": 2}')::jsonb) -- pushed
+SELECT count(*) FROM far, jsonb_each(j) -- 22023
+SELECT id FROM t WHERE (g, a) > (1, 10) ORDER BY id
+SELECT id, (a, g) <= (10, 2) FROM t WHERE substring(s, 1, 1) <> 'x' AND substring(s, 1, g - 1) <> 'x' ORDER BY id

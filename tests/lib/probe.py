@@ -214,3 +214,9 @@ def nothing_staged(stack: Stack, known: list[str] | tuple = (), timeout_s: float
 def new_objects(stack: Stack, known: dict[str, int], suffix: str = ".parquet") -> list[str]:
     """Objects that came since the listing `known`."""
     return [key for key in lake.objects("", stack.environment()) if key not in known and key.endswith(suffix)]
+
+
+def is_one_engine_query(plan: str) -> bool:
+    """Whether the only scans of a plan are one custom scan, and the InitPlans of the heap rows that it sends."""
+    without_inputs = re.sub(r"^( *)InitPlan.*(\n\1 .*)*", "", plan, flags=re.MULTILINE)
+    return plan.count("Engine SQL") == 1 and re.findall(r"\w+ Scan", without_inputs) == ["Custom Scan"]

@@ -1,95 +1,175 @@
-//! Heap tables in a pushed-down query, including the hot tier of a tiered table. The rows visible to the statement's
-//! snapshot are sent to the engine and joined there, which avoids fetching all lake rows into PostgreSQL.
+//! Heap tables in a pushed-down query, including the hot tier of a tiered table. Their rows are sent to the engine and
+//! joined there, which avoids fetching all lake rows into PostgreSQL.
+//!
+//! Each table becomes a subquery with the columns that the statement uses and the conditions that restrict only that
+//! table. PostgreSQL plans it as an InitPlan, with indexes and partition pruning, and the scan reads that plan's rows.
 //!
 //! If there are many rows, PostgreSQL's own plan may be preferred ([`crate::pushdown::fallback_plan`]). A value that
 //! the engine cannot represent causes a [`crate::pushdown::fallback`].
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys;
-use serde::{Deserialize, Serialize};
+use pgrx::pg_sys::{self, Node, NodeTag as Tag};
 
 use super::{
     expression::{Decimals, Expr, Shippable, not_shippable},
+    local_rows,
     statement::{Source, Statement},
     template::{Piece, Template},
 };
 use crate::{
-    convert::{self, target::targets},
-    engine::row_batches::RowBatches,
-    error::Result,
-    pg::{catalog, compat, interrupts},
+    convert::{self, target::Target},
+    pg::{catalog, compat, node},
 };
 
-/// Heap tables up to this total size (1 MiB) are sent without comparing plan costs. All their rows are sent, regardless
-/// of the query's predicates.
+/// Heap tables up to this total size (1 MiB) are sent without comparing plan costs.
 pub const SMALL_HEAP_PAGES: u32 = 128;
 
 /// A heap table of the statement.
-#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Heap {
-    relation: u32,
-    /// The attribute numbers of the columns that the statement reads.
-    attributes: Vec<i16>,
+    pub relation: pg_sys::Oid,
+    pub pages: u32,
+    /// The columns that the statement reads, with their attribute numbers.
+    columns: Vec<Target>,
+    /// `SELECT FROM table WHERE …`, without a target list.
+    rows: *mut pg_sys::Query,
 }
 
 impl Statement {
     /// Deparses a heap table in FROM.
     ///
     /// # Safety
-    /// `entry` is a valid range table entry of kind RTE_RELATION.
-    pub unsafe fn heap(&mut self, entry: *mut pg_sys::RangeTblEntry, alias: String) -> Shippable<(Template, Source)> {
-        // SAFETY: `entry` is a valid range table entry of kind RTE_RELATION.
-        let name = catalog::qualified_name(unsafe { (*entry).relid });
+    /// `index` is that of an entry of kind RTE_RELATION in the query at level `at`.
+    pub unsafe fn heap(&mut self, index: i32, alias: String, at: usize) -> Shippable<(Template, Source)> {
+        let query = self.levels[at].query;
+        // SAFETY: `index` is a one-based index into the range table.
+        let entry = unsafe { &mut *pg_sys::list_nth((*query).rtable, index - 1).cast::<pg_sys::RangeTblEntry>() };
+        let (relation, name) = (entry.relid, catalog::qualified_name(entry.relid));
         if !self.options.may_send_heaps {
             return not_shippable(format!("{name}, which is in PostgreSQL"));
         }
+        let may_send = relation.to_u32() >= pg_sys::FirstNormalObjectId && self.options.may_read_tiers;
         // SAFETY: `entry` is valid, and the statement holds a lock on its relation.
-        let (relation, found) = unsafe {
-            let relation = (*entry).relid;
-            let is_own = relation.to_u32() >= pg_sys::FirstNormalObjectId;
-            let found = if is_own && self.options.may_read_tiers { Tables::of(entry) } else { None };
-            (relation, found)
-        };
-        let Some(Tables { pages, columns, .. }) = found else {
+        let Some(Tables { pages, columns }) = may_send.then(|| unsafe { Tables::of(entry) }).flatten() else {
             return not_shippable(format!("{name}, which is not in Iceberg"));
         };
-        let read = |number| {
-            let sql = Template(vec![Piece::Heap { number, name: name.clone(), alias: alias.clone() }]);
-            (sql, Source::Heap { alias: alias.clone(), number })
+        let mut conditions = std::mem::take(&mut self.tier_conditions);
+        // SAFETY: the entry belongs to the valid query, and the subquery gets copies.
+        let rows = unsafe {
+            conditions.extend(self.restrictions(index, at));
+            select_rows(query, entry, conditions)
         };
-        // A table that is referenced several times is sent only once.
-        if let Some(number) = self.heaps.iter().position(|heap| heap.relation == relation.to_u32()) {
-            return Ok(read(number));
-        }
-        self.heap_pages = self.heap_pages.saturating_add(pages);
-        let columns = || (1..=columns).filter_map(|attribute| Some((attribute, sent_type(relation, attribute)?)));
-        let first = columns().find(|(_, ty)| always_fits(*ty)).or_else(|| columns().next());
-        let Some((first, _)) = first else {
-            return not_shippable(format!("{name}, which has no column of a supported type"));
+        // SAFETY: both queries have a join tree.
+        let is_same = |heap: &Heap| unsafe {
+            heap.relation == relation && pg_sys::equal((*heap.rows).jointree.cast(), (*rows).jointree.cast())
         };
-        self.heaps.push(Heap { relation: relation.to_u32(), attributes: vec![first] });
-        Ok(read(self.heaps.len() - 1))
+        // A table that is referenced several times with the same conditions is sent only once.
+        let number = match self.heaps.iter().position(is_same) {
+            Some(number) => number,
+            None => {
+                let columns = || (1..=columns).filter_map(|attribute| sent_column(relation, attribute));
+                let Some(first) = columns().find(|column| always_fits(column.ty)).or_else(|| columns().next()) else {
+                    return not_shippable(format!("{name}, which has no column of a supported type"));
+                };
+                self.heaps.push(Heap { relation, pages, columns: vec![first], rows });
+                self.heaps.len() - 1
+            }
+        };
+        Ok((Template(vec![Piece::Heap { number, name, alias: alias.clone() }]), Source::Heap { alias, number }))
     }
 
     /// Deparses a column of a heap table, and adds it to the columns to send.
     pub fn heap_column(&mut self, alias: &str, number: usize, attribute: i16) -> Shippable<Expr> {
-        let heap = &mut self.heaps[number];
-        let relation = pg_sys::Oid::from(heap.relation);
-        let name = catalog::column_name(relation, attribute);
-        let Some(ty) = sent_type(relation, attribute) else {
-            return not_shippable(format!("the type of column {name} of {}", catalog::qualified_name(relation)));
+        let Heap { relation, columns, .. } = &mut self.heaps[number];
+        let Some(column) = sent_column(*relation, attribute) else {
+            let name = catalog::column_name(*relation, attribute);
+            return not_shippable(format!("the type of column {name} of {}", catalog::qualified_name(*relation)));
         };
-        if !heap.attributes.contains(&attribute) {
-            heap.attributes.push(attribute);
+        let value = Expr::column(Template::text(&format!("{alias}.{}", column.name)), column.ty, Decimals::Fixed);
+        if !columns.contains(&column) {
+            columns.push(column);
         }
-        Ok(Expr::column(Template::text(&format!("{alias}.{}", sent_name(attribute))), ty, Decimals::Fixed))
+        Ok(value)
     }
 }
 
-/// The tables that store a relation's rows: the relation itself, or its leaf partitions.
+impl Heap {
+    /// Returns the columns by their positions in [`Self::query`].
+    pub fn columns(&self) -> Vec<Target> {
+        self.columns.iter().zip(1..).map(|(column, attribute)| Target { attribute, ..column.clone() }).collect()
+    }
+
+    pub fn is_filtered(&self) -> bool {
+        // SAFETY: the query has a join tree.
+        unsafe { !(*(*self.rows).jointree).quals.is_null() }
+    }
+
+    /// Builds the query of the rows to send.
+    pub fn query(&self) -> *mut pg_sys::Query {
+        // SAFETY: the columns exist in the locked table, and only a copy of the query is modified.
+        unsafe {
+            let entry = |(column, position): (&Target, i16)| {
+                let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, 0, pg_sys::InvalidOid);
+                let attribute = column.attribute;
+                pg_sys::get_atttypetypmodcoll(
+                    self.relation,
+                    attribute,
+                    &raw mut ty,
+                    &raw mut typmod,
+                    &raw mut collation,
+                );
+                let var = pg_sys::makeVar(1, attribute, ty, typmod, collation, 0);
+                pg_sys::makeTargetEntry(var.cast(), position, node::c_string(&column.name), false)
+            };
+            let query = node::copy(self.rows);
+            (*query).targetList = node::list(self.columns.iter().zip(1..).map(entry));
+            query
+        }
+    }
+
+    /// Wraps [`Self::query`] in an expression for which the planner makes an InitPlan. Nothing may evaluate it, because
+    /// it has any number of rows and columns.
+    pub fn sub_link(&self) -> *mut Node {
+        // SAFETY: only the new node is modified.
+        unsafe {
+            let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+            ((*link).subLinkType, (*link).location) = (pg_sys::SubLinkType::EXPR_SUBLINK, -1);
+            (*link).subselect = self.query().cast();
+            link.cast()
+        }
+    }
+}
+
+/// Builds `SELECT FROM entry WHERE conditions`, which requires the same privileges as the entry does in `query`.
+unsafe fn select_rows(
+    query: *mut pg_sys::Query,
+    entry: *mut pg_sys::RangeTblEntry,
+    conditions: Vec<*mut Node>,
+) -> *mut pg_sys::Query {
+    // SAFETY: a relation in a join tree has an entry in the privileges of its query, and only copies are modified.
+    unsafe {
+        let privileges = node::copy(pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry));
+        let entry = node::copy(entry);
+        (*entry).perminfoindex = 1;
+        let rows = local_rows::select_from(entry);
+        (*rows).rteperminfos = node::list([privileges]);
+        if !conditions.is_empty() {
+            (*(*rows).jointree).quals = pg_sys::make_ands_explicit(node::list(conditions)).cast();
+        }
+        rows
+    }
+}
+
+/// Returns the current size of a table, which the caller has locked, and of its partitions.
+pub fn current_pages(relation: pg_sys::Oid) -> u32 {
+    let mut found = Tables::default();
+    // SAFETY: the relation is locked.
+    unsafe { found.add(relation) };
+    found.pages
+}
+
+/// The size of a relation, or of its leaf partitions.
 #[derive(Default)]
 struct Tables {
-    tables: Vec<pg_sys::Oid>,
     pages: u32,
     columns: i16,
 }
@@ -123,7 +203,6 @@ impl Tables {
                 Vec::new()
             };
             if kind == b'r' {
-                self.tables.push(relation);
                 self.pages = self.pages.saturating_add(pages(opened));
             }
             let columns = self.columns;
@@ -166,8 +245,8 @@ pub fn sent_name(attribute: i16) -> String {
     format!("a{attribute}")
 }
 
-/// Returns the type of a column, or `None` if the column cannot be sent.
-fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
+/// Returns `None` if the column cannot be sent.
+fn sent_column(relation: pg_sys::Oid, attribute: i16) -> Option<Target> {
     use ColumnType::*;
     // SAFETY: the relation is locked, and open while its descriptor is read.
     let (type_oid, typmod) = unsafe {
@@ -183,87 +262,11 @@ fn sent_type(relation: pg_sys::Oid, attribute: i16) -> Option<ColumnType> {
     let ty = convert::column_type(type_oid, typmod).ok()?;
     let may_fit =
         matches!(ty, Jsonb | Json | Interval | AsText { .. } | Numeric { .. } | Date | Time | Timestamp | Timestamptz);
-    (may_fit || always_fits(ty)).then_some(ty)
+    (may_fit || always_fits(ty)).then(|| Target { attribute, ty, name: sent_name(attribute) })
 }
 
 /// Whether the engine can represent every value of a type. It has no infinite dates or numerics.
 fn always_fits(ty: ColumnType) -> bool {
     use ColumnType::*;
     matches!(ty, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Uuid | Text | Bpchar | Bytea)
-}
-
-impl Heap {
-    /// Returns the current size of the table in pages.
-    pub fn pages(&self) -> u32 {
-        let mut found = Tables::default();
-        // SAFETY: the executor has locked the table.
-        unsafe { found.add(self.relation.into()) };
-        found.pages
-    }
-
-    /// Sends the rows that are visible to a snapshot. Returns the subquery that replaces the table in the engine's SQL.
-    ///
-    /// # Errors
-    /// Returns a data exception (class 22) if the engine cannot represent a value.
-    ///
-    /// # Safety
-    /// `snapshot` is registered, and the executor has locked the table.
-    pub unsafe fn send(&self, snapshot: pg_sys::Snapshot) -> Result<String> {
-        // SAFETY: the snapshot is registered, and the locked relation is open while it is read. An abort closes it.
-        unsafe {
-            let relation = pg_sys::table_open(pg_sys::Oid::from(self.relation), pg_sys::NoLock as i32);
-            let is_read = |attribute: i32| self.attributes.iter().any(|read| i32::from(*read) == attribute);
-            let mut columns = targets(relation, is_read)?;
-            columns.iter_mut().for_each(|column| column.name = sent_name(column.attribute));
-            let mut rows = RowBatches::new(columns, false);
-            rows.keep_negative_zeros();
-            let mut found = Tables::default();
-            found.add((*relation).rd_id);
-            let sent =
-                found.tables.into_iter().try_for_each(|table| self.send_table(relation, table, snapshot, &mut rows));
-            pg_sys::table_close(relation, pg_sys::NoLock as i32);
-            if sent.is_err() && rows.is_open() {
-                rows.end()?;
-            }
-            sent?;
-            Ok(format!("({})", rows.into_query()?))
-        }
-    }
-
-    /// Adds the rows of `table`, which is `relation` itself or a partition, whose column order may differ.
-    unsafe fn send_table(
-        &self,
-        relation: pg_sys::Relation,
-        table: pg_sys::Oid,
-        snapshot: pg_sys::Snapshot,
-        rows: &mut RowBatches,
-    ) -> Result<()> {
-        // SAFETY: both relations are open during the scan, and each slot has its relation's descriptor. An abort
-        // releases them.
-        unsafe {
-            let table = pg_sys::table_open(table, pg_sys::NoLock as i32);
-            let own = pg_sys::table_slot_create(table, std::ptr::null_mut());
-            let map = pg_sys::convert_tuples_by_name((*table).rd_att, (*relation).rd_att);
-            let mapped = match map.is_null() {
-                true => std::ptr::null_mut(),
-                false => pg_sys::MakeSingleTupleTableSlot((*relation).rd_att, &raw const pg_sys::TTSOpsVirtual),
-            };
-            let scan = pg_sys::table_beginscan(table, snapshot, 0, std::ptr::null_mut());
-            let mut outcome = Ok(());
-            while outcome.is_ok()
-                && pg_sys::table_scan_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, own)
-            {
-                interrupts::serve();
-                let row = if map.is_null() { own } else { pg_sys::execute_attr_map_slot((*map).attrMap, own, mapped) };
-                outcome = rows.add(row);
-            }
-            if !mapped.is_null() {
-                pg_sys::ExecDropSingleTupleTableSlot(mapped);
-            }
-            pg_sys::ExecDropSingleTupleTableSlot(own);
-            pg_sys::table_endscan(scan);
-            pg_sys::table_close(table, pg_sys::NoLock as i32);
-            outcome
-        }
-    }
 }

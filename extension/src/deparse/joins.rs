@@ -105,7 +105,10 @@ pub unsafe fn conjuncts(condition: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> 
 }
 
 /// Returns the range table indexes in a join tree, including those of the joins.
-unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
+///
+/// # Safety
+/// `item` is a node of a join tree.
+pub unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
     // SAFETY: each node of the join tree is a JoinExpr or a RangeTblRef.
     unsafe {
         match node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
@@ -116,7 +119,10 @@ unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
 }
 
 /// Whether an expression has at least one column, only columns of these relations, and no subquery.
-unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bool {
+///
+/// # Safety
+/// `expression` is a valid expression tree.
+pub unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bool {
     let mut has_columns = false;
     // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     let reads_more = unsafe {

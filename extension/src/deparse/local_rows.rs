@@ -1,11 +1,13 @@
-//! Row sources that read no table: functions in FROM, VALUES lists and subqueries. PostgreSQL evaluates each to an
-//! array of rows when the scan starts, and sends the rows to the engine.
+//! Row sources that stay in PostgreSQL: functions in FROM, VALUES lists, and subqueries that read no table or have a
+//! small LIMIT. PostgreSQL evaluates each to an array of rows when the scan starts, and sends the rows to the engine.
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::{
     expression::{Shippable, not_shippable},
+    inspect,
+    raising::{self, Values},
     statement::{Column, ColumnScale, Statement},
     template::{Piece, Template},
 };
@@ -23,6 +25,8 @@ use crate::{
 
 /// A source with a higher row estimate is not worth sending.
 const ROWS_MAX: f64 = 1_000_000.0;
+/// The highest LIMIT of a subquery that reads tables.
+const LIMIT_MAX: i64 = 10_000;
 
 impl Statement {
     /// Deparses a function or VALUES list in FROM.
@@ -41,7 +45,53 @@ impl Statement {
                 pg_sys::RTEKind::RTE_VALUES => (*entry).values_lists,
                 _ => (*entry).functions,
             };
-            let mut used = Vec::new();
+            self.check_content(self.levels[at].query, entry, content.cast())?;
+            self.local_rows(entry, Some(&self.used_columns(index, at)))
+        }
+    }
+
+    /// Deparses a subquery in FROM that has a small LIMIT, such as the top groups in a linguistic order.
+    ///
+    /// # Safety
+    /// `entry` is the valid subquery entry `index` of the query at level `at`.
+    pub unsafe fn limited_entry(
+        &mut self,
+        entry: *mut pg_sys::RangeTblEntry,
+        index: i32,
+        at: usize,
+    ) -> Option<(Template, Vec<Column>)> {
+        // SAFETY: the subquery is valid, and each cast follows a check of the tag.
+        unsafe {
+            let query = (*entry).subquery;
+            let limit = self.constant_count(inspect::row_count((*query).limitCount).ok()?).ok()???;
+            let has_obstacle = node::walk(query.cast(), &mut |found, queries| {
+                let inner = node::cast::<pg_sys::Query, _>(found, Tag::T_Query);
+                let reads_outer_with = |entry: *mut pg_sys::RangeTblEntry| {
+                    (*entry).rtekind == pg_sys::RTEKind::RTE_CTE && (*entry).ctelevelsup >= queries
+                };
+                let is_obstacle = |inner: *mut pg_sys::Query| {
+                    !(*inner).rowMarks.is_null() || node::members((*inner).rtable).into_iter().any(reads_outer_with)
+                };
+                if inner.is_some_and(is_obstacle) { Step::Found } else { Step::Into }
+            });
+            // PostgreSQL's plan might not run the subquery at all, so it must not be able to fail.
+            let is_safe = self.options.may_read_tiers
+                && limit <= LIMIT_MAX
+                && (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
+                && !has_obstacle
+                && !self.shape.keeps_order(query)
+                && node::outer_references(query) == 0
+                && !pg_sys::contain_volatile_functions(query.cast())
+                && !raising::may_raise(query.cast(), Values::Examined);
+            is_safe.then(|| self.local_rows(entry, Some(&self.used_columns(index, at))).ok())?
+        }
+    }
+
+    /// Returns the columns of an entry that its query refers to.
+    unsafe fn used_columns(&self, index: i32, at: usize) -> Vec<i16> {
+        let mut used = Vec::new();
+        // SAFETY: the query is valid, and the cast follows a check of the tag.
+        unsafe {
             node::walk(self.levels[at].query.cast(), &mut |found, queries| {
                 if let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
                     && (*var).varno == index
@@ -51,8 +101,8 @@ impl Statement {
                 }
                 Step::Into
             });
-            self.local_rows(self.levels[at].query, entry, content.cast(), Some(&used))
         }
+        used
     }
 
     /// Deparses a subquery that reads no table.
@@ -61,18 +111,21 @@ impl Statement {
     /// `query` is a valid query tree.
     pub unsafe fn local_query(&mut self, query: *mut pg_sys::Query) -> Shippable<(Template, Vec<Column>)> {
         // SAFETY: `query` is valid, and the new range table entry wraps it.
-        unsafe { self.local_rows(query, node::subquery_entry(query), query.cast(), None) }
+        unsafe {
+            let entry = node::subquery_entry(query);
+            self.check_content(query, entry, query.cast())?;
+            self.local_rows(entry, None)
+        }
     }
 
-    /// Registers a row source as a run-time value. `used` lists the columns that are read; `None` means all.
-    unsafe fn local_rows(
-        &mut self,
+    /// Checks that a source in `query` reads no table, and may be evaluated in advance.
+    unsafe fn check_content(
+        &self,
         query: *mut pg_sys::Query,
         entry: *mut pg_sys::RangeTblEntry,
         content: *mut pg_sys::Node,
-        used: Option<&[i16]>,
-    ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: `entry` and its `content` are valid, and the new nodes are built from copies.
+    ) -> Shippable<()> {
+        // SAFETY: `entry` and its `content` are valid.
         unsafe {
             if reads_anything(content) || pg_sys::contain_volatile_functions(content) {
                 return not_shippable("a function or VALUES list that is volatile or depends on other rows");
@@ -83,6 +136,18 @@ impl Statement {
             if self.estimate_rows(entry, content) > ROWS_MAX {
                 return not_shippable("a function or VALUES list with too many estimated rows");
             }
+        }
+        Ok(())
+    }
+
+    /// Registers a row source as a run-time value. `used` lists the columns that are read; `None` means all.
+    unsafe fn local_rows(
+        &mut self,
+        entry: *mut pg_sys::RangeTblEntry,
+        used: Option<&[i16]>,
+    ) -> Shippable<(Template, Vec<Column>)> {
+        // SAFETY: `entry` is valid, and the new nodes are built from copies.
+        unsafe {
             let (_, vars) = compat::expand(entry, 1);
             let (mut sent, mut values, mut columns) = (Vec::new(), Vec::new(), Vec::new());
             for var in node::members::<pg_sys::Var>(vars) {

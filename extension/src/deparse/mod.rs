@@ -33,6 +33,7 @@ pub mod operators;
 pub mod query;
 mod quotient;
 pub mod raising;
+mod restrictions;
 pub mod row_lists;
 pub mod shape;
 mod sources;

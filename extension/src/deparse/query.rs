@@ -146,7 +146,7 @@ impl Statement {
     }
 
     /// The value of a LIMIT or OFFSET if it is constant. An absent one is NULL.
-    fn constant_count(&self, count: Option<Known>) -> Shippable<Option<Option<i64>>> {
+    pub fn constant_count(&self, count: Option<Known>) -> Shippable<Option<Option<i64>>> {
         let Some(count) = count else { return Ok(Some(None)) };
         // SAFETY: the cast follows a check of the tag, and a bigint is passed by value.
         Ok(unsafe {

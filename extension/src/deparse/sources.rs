@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     pg::{catalog, node},
-    tier::{self, LOOK_AT_HOT, Tiered},
+    tier::{self, Tiered},
 };
 
 impl Statement {
@@ -67,8 +67,8 @@ impl Statement {
                     let columns = (*(*(*entry).eref).colnames).length as i16;
                     self.table(entry, alias, (1..=columns).collect())?
                 }
-                pg_sys::RTEKind::RTE_RELATION => self.heap(entry, alias)?,
-                pg_sys::RTEKind::RTE_SUBQUERY => self.subquery_entry(entry, alias, at)?,
+                pg_sys::RTEKind::RTE_RELATION => self.heap(index, alias, at)?,
+                pg_sys::RTEKind::RTE_SUBQUERY => self.subquery_entry(entry, index, alias, at)?,
                 pg_sys::RTEKind::RTE_FUNCTION if pg_sys::contain_vars_of_level((*entry).functions.cast(), 0) => {
                     let (sql, columns) = self.lateral_function(entry, index, at)?;
                     (Template::format(&format!("LATERAL ({{}}) AS {alias}"), &[&sql]), Source::Query { alias, columns })
@@ -100,6 +100,7 @@ impl Statement {
     unsafe fn subquery_entry(
         &mut self,
         entry: *mut pg_sys::RangeTblEntry,
+        index: i32,
         alias: String,
         at: usize,
     ) -> Shippable<(Template, Source)> {
@@ -111,14 +112,20 @@ impl Statement {
                     return not_shippable("a tiered relation");
                 }
                 if !tier::is_split((*entry).subquery) {
-                    return self.tiers(entry, tiered.clone(), alias, at);
+                    return self.tiers(entry, index, tiered.clone(), alias, at);
+                }
+                if tier::may_read_in_turn(self.levels[at].query) {
+                    return not_shippable("a LIMIT that one tier alone may satisfy");
                 }
             } else if let Some((table, attributes)) = plain_view((*entry).subquery).filter(|(of, _)| is_foreign(*of)) {
                 check_entry(table)?;
                 return self.table(table, alias, attributes);
             }
-            let reads_tier = self.reads_tier;
-            let (sql, columns) = self.sub_query((*entry).subquery, Some(at), true)?;
+            let (reads_tier, before) = (self.reads_tier, self.progress());
+            let (sql, columns) = self.sub_query((*entry).subquery, Some(at), true).or_else(|why| {
+                self.return_to(before);
+                self.limited_entry(entry, index, at).ok_or(why)
+            })?;
             self.reads_tier &= reads_tier || tiered.is_none();
             let lateral = if (*entry).lateral { "LATERAL " } else { "" };
             Ok((Template::format(&format!("{lateral}({{}}) AS {alias}"), &[&sql]), Source::Query { alias, columns }))
@@ -164,9 +171,6 @@ impl Statement {
             let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query) else {
                 return not_shippable("an unsupported subquery");
             };
-            if (*link).subLinkId == LOOK_AT_HOT {
-                return not_shippable("a check whether the hot tier alone can answer the query");
-            }
             if self.scanned.is_some() {
                 return not_shippable("a subquery");
             }

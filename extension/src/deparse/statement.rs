@@ -106,7 +106,8 @@ pub struct Statement {
     pub relations: Vec<String>,
     /// The heap tables whose rows are sent to the engine.
     pub heaps: Vec<Heap>,
-    pub heap_pages: u32,
+    /// The conditions on the view of the tier that is being deparsed, in terms of its hot table.
+    pub tier_conditions: Vec<*mut pg_sys::Node>,
     pub sends_hot_rows: bool,
     pub reads_tier: bool,
     /// The number of sources that are internal to tiered tables.
@@ -124,18 +125,22 @@ pub struct Statement {
     pub case_depth: usize,
 }
 
+/// What a statement reads at some point of its translation.
+#[derive(Clone, Copy)]
+pub struct Progress {
+    levels: usize,
+    values: usize,
+    tables: usize,
+    heaps: usize,
+    in_tiered: usize,
+    reads_tier: bool,
+    sends_hot_rows: bool,
+}
+
 impl Statement {
     pub fn new(shape: Shape, options: Options) -> Self {
-        // SAFETY: both nodes are newly allocated and zeroed. Constant folding reads only the parameters from them.
-        let root = unsafe {
-            let root: *mut pg_sys::PlannerInfo = node::make(pg_sys::NodeTag::T_PlannerInfo);
-            let global: *mut pg_sys::PlannerGlobal = node::make(pg_sys::NodeTag::T_PlannerGlobal);
-            (*global).boundParams = options.params;
-            (*root).glob = global;
-            root
-        };
         Self {
-            root,
+            root: node::planner_state(options.params),
             shape,
             exact_values: Vec::new(),
             levels: Vec::new(),
@@ -144,7 +149,7 @@ impl Statement {
             foreign_tables: Vec::new(),
             relations: Vec::new(),
             heaps: Vec::new(),
-            heap_pages: 0,
+            tier_conditions: Vec::new(),
             options,
             is_fallible: false,
             scanned: None,
@@ -158,6 +163,31 @@ impl Statement {
             sub_selects: 0,
             case_depth: 0,
         }
+    }
+
+    pub fn progress(&self) -> Progress {
+        Progress {
+            levels: self.levels.len(),
+            values: self.values.len(),
+            tables: self.tables.len(),
+            heaps: self.heaps.len(),
+            in_tiered: self.in_tiered,
+            reads_tier: self.reads_tier,
+            sends_hot_rows: self.sends_hot_rows,
+        }
+    }
+
+    /// Forgets the sources of a subquery whose SQL is discarded.
+    pub fn return_to(&mut self, earlier: Progress) {
+        self.levels.truncate(earlier.levels);
+        self.values.truncate(earlier.values);
+        self.exact_values.retain(|(value, _)| *value < earlier.values);
+        self.tables.truncate(earlier.tables);
+        self.foreign_tables.truncate(earlier.tables);
+        self.relations.truncate(earlier.tables);
+        self.heaps.truncate(earlier.heaps);
+        (self.in_tiered, self.reads_tier, self.sends_hot_rows) =
+            (earlier.in_tiered, earlier.reads_tier, earlier.sends_hot_rows);
     }
 
     /// Admits a fallible expression, which `what` describes.
@@ -242,6 +272,16 @@ impl Statement {
         }
     }
 
+    /// Returns the foreign table and the attribute that a column reference reads directly.
+    pub fn cold_column(&self, var: &pg_sys::Var, at: usize) -> Option<(pg_sys::Oid, i16)> {
+        let position = usize::try_from(var.varattno - 1).ok()?;
+        match self.levels[at].sources.get(var.varno as usize - 1)?.as_ref()? {
+            Source::Table { relation, attributes, .. } => Some((*relation, attributes[position])),
+            Source::Tiers(tiers) => tiers.cold_column(position),
+            _ => None,
+        }
+    }
+
     /// Returns PostgreSQL's row estimate for a set-returning function.
     ///
     /// # Safety
@@ -298,9 +338,8 @@ pub fn value_type(type_oid: pg_sys::Oid) -> Option<ColumnType> {
     match ColumnType::from_postgres(type_oid.to_u32(), -1) {
         Ok(Time | Json | Float4Array) => None,
         Ok(ty) => Some(ty),
-        Err(_) if as_text == NUMERIC_TEXT || type_oid == pg_sys::INETOID || array::element_type(as_text).is_some() => {
-            Some(as_text)
-        }
+        Err(_) if as_text == NUMERIC_TEXT || array::readable_element(as_text).is_some() => Some(as_text),
+        Err(_) if matches!(type_oid, pg_sys::INETOID | pg_sys::CIDROID) => Some(as_text),
         Err(_) => convert::enumeration(type_oid),
     }
 }

@@ -1,10 +1,11 @@
-//! Deparses the view of a tiered table. Only the hot columns that the query uses are sent to the engine.
+//! Deparses the view of a tiered table. Only the hot rows and columns that the query needs are sent to the engine.
 
 use pgrx::pg_sys;
 
 use super::{
     expression::{Expr, Shippable},
     heap,
+    inspect::own_nodes,
     statement::{Source, Statement, iceberg_column},
     template::Template,
 };
@@ -27,16 +28,23 @@ impl Tiers {
     pub fn is_all_cold(&self) -> bool {
         self.hot.is_none()
     }
+
+    /// Returns the foreign table and its attribute for a zero-based position in the view, unless hot rows are read.
+    pub fn cold_column(&self, position: usize) -> Option<(pg_sys::Oid, i16)> {
+        self.is_all_cold().then(|| (self.table.cold.relation, self.table.cold.attributes[position]))
+    }
 }
 
 impl Statement {
     /// Deparses the view, whose query may have been reduced to one tier.
     ///
     /// # Safety
-    /// `entry` is the expanded view of `table` in the query at level `at`, and its tiers only select and filter rows.
+    /// `entry` is the expanded view of `table` at `index` in the query at level `at`, and its tiers only select and
+    /// filter rows.
     pub unsafe fn tiers(
         &mut self,
         entry: *mut pg_sys::RangeTblEntry,
+        index: i32,
         table: Tiered,
         alias: String,
         at: usize,
@@ -48,10 +56,18 @@ impl Statement {
         unsafe {
             for (i, side) in tier::sides((*entry).subquery).into_iter().enumerate() {
                 let level = self.enter(side, Some(at));
-                let body = self.body(level)?;
+                self.tier_conditions = self.hot_conditions(&tiers.table, index, at);
+                let body = self.body(level);
+                self.tier_conditions.clear();
+                let body = body?;
                 let index = (*node::members::<pg_sys::RangeTblRef>((*(*side).jointree).fromlist)[0]).rtindex;
                 sql.push(if i == 0 { "SELECT " } else { " UNION ALL BY NAME SELECT " });
                 match &self.levels[level].sources[index as usize - 1] {
+                    // Without a union the columns keep their names, and the engine binds only those that are used.
+                    Some(Source::Table { .. }) if i == 0 => {
+                        tiers.has_cold = true;
+                        sql.push("*");
+                    }
                     Some(Source::Table { alias, relation, .. }) => {
                         tiers.has_cold = true;
                         let pairs = tiers.table.cold.attributes.iter().zip(&tiers.table.hot.attributes);
@@ -80,18 +96,26 @@ impl Statement {
         Ok((Template::format(&format!("({{}}) AS {alias}"), &[&sql]), Source::Tiers(tiers)))
     }
 
+    /// Returns the restrictions of the view as conditions on the hot table.
+    unsafe fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<*mut pg_sys::Node> {
+        // SAFETY: the conditions are copies, and refer only to columns of the view.
+        unsafe {
+            let conditions = self.restrictions(index, at);
+            for var in conditions.iter().flat_map(|one| own_nodes::<pg_sys::Var>(*one, pg_sys::NodeTag::T_Var)) {
+                (*var).varattno = table.hot.attributes[(*var).varattno as usize - 1];
+                ((*var).varnosyn, (*var).varattnosyn) = (1, (*var).varattno);
+            }
+            conditions
+        }
+    }
+
     /// Deparses the column with a one-based position in the view.
     pub fn tier_column(&mut self, tiers: &Tiers, position: i16) -> Shippable<Expr> {
         let Tiered { hot, cold, .. } = &tiers.table;
         let (hot, attribute) = (hot.attributes[position as usize - 1], cold.attributes[position as usize - 1]);
-        let stored = tiers.has_cold.then(|| iceberg_column(None, cold.relation, attribute)).transpose()?;
-        match (tiers.hot, stored) {
-            (Some(number), _) => self.heap_column(&tiers.alias, number, hot),
-            (None, stored) => {
-                let stored = stored.expect("a view has at least one tier");
-                let sql = Template::text(&format!("{}.{}", tiers.alias, heap::sent_name(hot)));
-                Ok(Expr::column(sql, stored.ty, stored.decimals))
-            }
-        }
+        let stored = || iceberg_column(Some(&tiers.alias), cold.relation, attribute);
+        let Some(number) = tiers.hot else { return stored() };
+        tiers.has_cold.then(stored).transpose()?;
+        self.heap_column(&tiers.alias, number, hot)
     }
 }

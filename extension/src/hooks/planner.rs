@@ -6,7 +6,10 @@ use crate::{
     ddl::identity,
     deparse::time_travel,
     pg::{compat, planner},
-    pushdown::{self, Candidates, cursor, custom_path},
+    pushdown::{
+        self, Candidates, cursor, custom_path,
+        table_functions::{self, Inlined},
+    },
     tier::route::Routed,
 };
 
@@ -21,8 +24,12 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
     unsafe {
-        // The steps below treat a past state of a table like the table itself.
-        let level = if time_travel::may_have_calls(query) { time_travel::begin(query) } else { 0 };
+        // The steps below treat the body of a function in FROM like a subquery, and a past state of a table like the
+        // table itself.
+        let (inlined, level) = match time_travel::may_have_calls(query) {
+            true => (table_functions::inline(query, params), time_travel::begin(query)),
+            false => (Inlined::NONE, 0),
+        };
         // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
         identity::override_user_values(query);
         // 2. Route reads and writes of tiered tables. This creates subqueries on the cold tier for the next step.
@@ -44,6 +51,7 @@ unsafe extern "C-unwind" fn plan(
         };
         // 6. Restore the command type of a statement that step 2 has split.
         routed.finish(planned);
+        inlined.add_dependencies(planned);
         time_travel::end(level);
         planned
     }

@@ -241,3 +241,53 @@ pub fn may_be_inlined(function: pg_sys::Oid) -> bool {
         language == SQL_LANGUAGE
     }
 }
+
+/// Returns the transition function and the final function of an aggregate.
+pub fn aggregate_functions(aggregate: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
+    /// The numbers of `aggtransfn` and `aggfinalfn` in `pg_aggregate`, for which pgrx has no bindings.
+    const COLUMNS: [i16; 2] = [4, 5];
+    let cache = pg_sys::SysCacheIdentifier::AGGFNOID as i32;
+    // SAFETY: the tuple is pinned until it is released, and neither column can be NULL.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache1(cache, aggregate.into());
+        (!tuple.is_null()).then(|| {
+            let functions = COLUMNS.map(|at| (pg_sys::SysCacheGetAttrNotNull(cache, tuple, at).value() as u32).into());
+            pg_sys::ReleaseSysCache(tuple);
+            functions.into()
+        })
+    }
+}
+
+/// Finds a function of the extension, if the installed version has it and the user may call it.
+pub fn extension_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_sys::Oid> {
+    // SAFETY: the keys have the types of the cache's index, and the lookups accept any value.
+    unsafe {
+        let function = pg_sys::GetSysCacheOid(
+            pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32,
+            pg_sys::Anum_pg_proc_oid as i16,
+            name.as_ptr().into(),
+            pg_sys::buildoidvector(arguments.as_ptr(), arguments.len() as i32).into(),
+            pg_sys::get_namespace_oid(c"coldfront".as_ptr(), true).into(),
+            pg_sys::Datum::null(),
+        );
+        let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
+        (function != pg_sys::InvalidOid
+            && pg_sys::object_aclcheck(class, function, pg_sys::GetUserId(), mode) == pg_sys::AclResult::ACLCHECK_OK)
+            .then_some(function)
+    }
+}
+
+/// Returns the share of a column's rows that have distinct values, if ANALYZE found that their number grows with the
+/// table, and zero if it found a fixed number.
+pub fn distinct_fraction(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
+    let cache = pg_sys::SysCacheIdentifier::STATRELATTINH as i32;
+    // SAFETY: the tuple is pinned until it is released.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache3(cache, relation.into(), attribute.into(), false.into());
+        (!tuple.is_null()).then(|| {
+            let distinct = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_statistic>()).stadistinct;
+            pg_sys::ReleaseSysCache(tuple);
+            (-distinct).max(0.0)
+        })
+    }
+}

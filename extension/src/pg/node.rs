@@ -282,3 +282,19 @@ pub fn c_string(text: &str) -> *mut c_char {
     // SAFETY: `text` is NUL-terminated and outlives the call.
     unsafe { pg_sys::pstrdup(text.as_ptr()) }
 }
+
+pub fn bigint(value: i64) -> *mut pg_sys::Node {
+    // SAFETY: a bigint has eight bytes and is passed by value.
+    unsafe { pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, value.into(), false, true).cast() }
+}
+
+/// Returns as much of a planner's state as constant folding needs. Its `glob` collects the dependencies.
+pub fn planner_state(params: pg_sys::ParamListInfo) -> *mut pg_sys::PlannerInfo {
+    // SAFETY: both nodes are newly allocated and zeroed.
+    unsafe {
+        let root: *mut pg_sys::PlannerInfo = make(pg_sys::NodeTag::T_PlannerInfo);
+        (*root).glob = make(pg_sys::NodeTag::T_PlannerGlobal);
+        (*(*root).glob).boundParams = params;
+        root
+    }
+}

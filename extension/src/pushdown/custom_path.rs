@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     fallback,
+    heap_rows::HeapRows,
     root::{PushedQuery, ROWS},
     scan,
 };
@@ -51,7 +52,7 @@ pub struct PushdownPlan {
     pub tables: Vec<TableRef>,
     /// OIDs of their foreign tables.
     pub foreign_tables: Vec<u32>,
-    pub heaps: Vec<Heap>,
+    pub heaps: Vec<HeapRows>,
     /// The user's relations, for messages.
     pub relations: String,
     pub rows: Option<f64>,
@@ -63,8 +64,6 @@ pub struct PushdownPlan {
     pub is_fallible: bool,
     /// Why PostgreSQL has to finish the aggregation.
     pub unfinished: Option<String>,
-    /// The size of the heap tables when the query was planned.
-    pub heap_pages: u32,
     /// The engine computes the entire result before it returns the first row.
     pub is_blocking: bool,
     /// The query is the partial aggregate of a cold tier, which the engine computes while PostgreSQL aggregates the hot
@@ -113,7 +112,7 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         (*query).groupDistinct = false;
         (*query).havingQual = std::ptr::null_mut();
         (*query).hasAggs = false;
-        (*query).hasSubLinks |= pushed.has_new_sub_selects;
+        (*query).hasSubLinks |= pushed.has_new_sub_selects || !pushed.heaps.is_empty();
         crate::pg::compat::forget_groups(query);
         if !pushed.keeps_windows {
             (*query).hasWindowFuncs = false;
@@ -175,8 +174,8 @@ unsafe fn relations(
     }
 }
 
-/// Builds the placeholder entry. Its function expression holds the run-time values, which the planner treats like
-/// arguments. Its column names hold the plan and the fallback query.
+/// Builds the placeholder entry. Its function expression holds the run-time values and then the queries of the heap
+/// tables, which the planner treats like arguments. Its column names hold the plan and the fallback query.
 unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::RangeTblEntry {
     // SAFETY: `pushed` was built from `query`, and only new nodes are modified.
     unsafe {
@@ -185,7 +184,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
             outputs: pushed.outputs.clone(),
             tables: pushed.tables.clone(),
             foreign_tables: pushed.foreign_tables.clone(),
-            heaps: pushed.heaps.clone(),
+            heaps: pushed.heaps.iter().map(HeapRows::new).collect(),
             relations: pushed.relations.join(", "),
             rows: pushed.rows,
             condition: pushed.condition,
@@ -195,14 +194,14 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
             always_has_row: pushed.always_has_row,
             is_fallible: pushed.is_fallible,
             unfinished: pushed.unfinished.clone(),
-            heap_pages: pushed.heap_pages,
             is_blocking: pushed.is_blocking,
             is_partial: pushed.reads_tier && pushed.is_blocking && !pushed.sql.may_be_wide(),
         };
         // The planner needs a nonempty expression even if there are no values.
         let last = pg_sys::makeBoolConst(true, false);
         let function: *mut pg_sys::RangeTblFunction = node::make(Tag::T_RangeTblFunction);
-        (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last])).cast();
+        let heaps = pushed.heaps.iter().map(Heap::sub_link);
+        (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last]).chain(heaps)).cast();
         (*function).funccolnames = pg_sys::lappend(plan::pack(&planned), fallback::query(query, pushed).cast());
         (*function).funccolcount = pushed.columns.len() as i32;
         (*function).funccoltypes = node::oid_list(pushed.columns.iter().map(|column| (**column).vartype));
@@ -273,14 +272,17 @@ unsafe extern "C-unwind" fn plan(
         let entry = pg_sys::list_nth((*(*root).parse).rtable, (*rel).relid as i32 - 1).cast::<pg_sys::RangeTblEntry>();
         let function = function(entry);
         let mut planned: PushdownPlan = plan::unpack((*function).funccolnames);
-        planned.sql = inline_constants(planned.sql, &node::members((*function).funcexpr.cast()));
+        let mut values = node::members::<pg_sys::Node>((*function).funcexpr.cast());
+        let parameters = values.split_off(values.len() - planned.heaps.len());
+        planned.heaps.iter_mut().zip(parameters).for_each(|(heap, parameter)| heap.find_plan(root, parameter));
+        planned.sql = inline_constants(planned.sql, &values);
         planned.is_read_fully |= (*root).tuple_fraction <= 0.0;
         planned.is_custom = !(*(*root).glob).boundParams.is_null();
         let out: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
         (*out).scan.plan.targetlist = targets;
         (*out).scan.plan.qual = pg_sys::extract_actual_clauses(clauses, false);
         (*out).flags = (*path).flags;
-        (*out).custom_exprs = node::copy((*function).funcexpr).cast();
+        (*out).custom_exprs = node::copy(node::list(values));
         let mut read = std::ptr::null_mut();
         for expressions in [(*(*rel).reltarget).exprs, (*out).scan.plan.qual] {
             pg_sys::pull_varattnos(expressions.cast(), (*rel).relid, &raw mut read);

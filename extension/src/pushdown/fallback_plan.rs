@@ -4,7 +4,13 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use crate::pg::node;
+use super::heap_rows::HeapRows;
+use crate::{
+    deparse::heap::{Heap, SMALL_HEAP_PAGES},
+    pg::{node, planner},
+};
+
+const ROWS_PER_HEAP_PAGE: f64 = 32.0;
 
 /// The local plan wins if it reads fewer rows than this for each page that it avoids sending. Scan estimates are used
 /// because they are fairly reliable, whereas the cost of joins can be greatly underestimated.
@@ -34,8 +40,27 @@ pub unsafe fn is_better(local: *mut pg_sys::PlannedStmt, pages: u32, saves_join:
 }
 
 /// Whether heap tables have grown so much that a cached plan should no longer send them.
-pub fn has_outgrown(planned_pages: u32, pages: u32) -> bool {
-    pages > MODERATE_PAGES.max(planned_pages.saturating_mul(2))
+pub fn has_outgrown(heaps: &[HeapRows]) -> bool {
+    let total = |pages: fn(&HeapRows) -> u32| heaps.iter().map(pages).fold(0, u32::saturating_add);
+    total(HeapRows::pages) > MODERATE_PAGES.max(total(|heap| heap.planned_pages).saturating_mul(2))
+}
+
+/// Returns the number of pages that the rows to send would fill.
+///
+/// # Safety
+/// `params` are those of the statement that is being planned.
+pub unsafe fn pages_to_send(heap: &Heap, params: pg_sys::ParamListInfo) -> u32 {
+    if heap.pages <= SMALL_HEAP_PAGES || !heap.is_filtered() {
+        return heap.pages;
+    }
+    // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
+    let rows = unsafe {
+        let query = heap.query();
+        let planned = pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params));
+        (*(*planned).planTree).plan_rows
+    };
+    // A join may select few rows of a large table by an index, so the local plan is always considered.
+    heap.pages.min((rows / ROWS_PER_HEAP_PAGE) as u32).max(SMALL_HEAP_PAGES + 1)
 }
 
 /// Returns the estimated number of rows that the plan's scans of some kinds produce.

@@ -14,9 +14,11 @@ pub mod cursor;
 pub mod custom_path;
 mod fallback;
 mod fallback_plan;
+mod heap_rows;
 mod preaggregate;
 mod root;
 mod scan;
+pub mod table_functions;
 
 use std::cell::RefCell;
 
@@ -301,10 +303,14 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             Some(divided) => divided,
             None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
         };
-        pass.heap_pages = pass.heap_pages.saturating_add(pushed.heap_pages);
+        let pages = pushed.heaps.iter().map(|heap| fallback_plan::pages_to_send(heap, pass.params));
+        pass.heap_pages = pages.fold(pass.heap_pages, u32::saturating_add);
         pass.inlined_functions = pg_sys::list_concat(pass.inlined_functions, pushed.inlined_functions);
         pass.joins_heaps |= pushed.sources > 1 && !pushed.heaps.is_empty();
         pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
+        // A subquery that stays in PostgreSQL may read cold tables itself.
+        let mut context = (&raw mut *pass, is_fence);
+        pushed.values.iter().for_each(|value| _ = sub_selects(*value, (&raw mut context).cast()));
         custom_path::replace_query(lower, pushed, is_fence && (place != Position::Top || lower != query));
         *query = *upper;
         Some(())

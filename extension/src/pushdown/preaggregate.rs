@@ -11,9 +11,12 @@ use crate::{
         shape::Shape,
         statement::{Options, Statement},
     },
-    pg::{compat, node},
+    pg::{catalog, compat, node},
     tier::partial::{self, Inputs, Phases},
 };
+
+/// Beyond this share of distinct values, groups are not much fewer than rows.
+const DISTINCT_FRACTION_MAX: f32 = 0.5;
 
 /// Tries expressions on a statement whose SQL is discarded.
 struct Trial {
@@ -21,6 +24,32 @@ struct Trial {
     at: usize,
     /// The FROM clause can fail, and PostgreSQL computes the columns of a subquery only where they are used.
     has_raising_input: bool,
+}
+
+impl Trial {
+    /// Whether an input is a column with so many distinct values that grouping by it would save little.
+    unsafe fn rarely_repeats(&self, input: *mut Node) -> bool {
+        // SAFETY: the cast follows a check of the tag.
+        let var = unsafe { node::cast::<pg_sys::Var, _>(input, pg_sys::NodeTag::T_Var).map(|var| &*var) };
+        var.and_then(|var| Some((var.vartype, self.statement.cold_column(var, self.at)?))).is_some_and(
+            |(ty, (table, attribute))| match catalog::distinct_fraction(table, attribute) {
+                Some(fraction) => fraction >= DISTINCT_FRACTION_MAX,
+                None => matches!(ty, pg_sys::FLOAT8OID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID),
+            },
+        )
+    }
+}
+
+/// Whether workers could share the rows of a foreign scan with the same conditions. They cannot share groups.
+unsafe fn may_scan_in_parallel(query: *mut Query, trial: &Trial, conditions: &[(*mut Node, bool)]) -> bool {
+    // SAFETY: the query is valid, and the setting is a plain variable of this process.
+    unsafe {
+        let statement = &trial.statement;
+        pg_sys::max_parallel_workers_per_gather > 0
+            && statement.sources() - statement.in_tiered == 1
+            && conditions.iter().all(|(one, _)| super::compares_columns(*one))
+            && pg_sys::max_parallel_hazard(query) as u8 == pg_sys::PROPARALLEL_SAFE
+    }
 }
 
 impl Inputs for Trial {
@@ -86,6 +115,10 @@ pub unsafe fn divide(query: *mut Query, options: Options) -> Option<(*mut Query,
         phases.add_keys(lower, if is_grouped { (*lower).groupClause } else { (*lower).distinctClause })?;
         let (targets, having) = (phases.lift((*lower).targetList.cast())?, phases.lift((*lower).havingQual)?);
         phases.make_lower(lower, true)?;
+        let inputs = phases.inputs();
+        if inputs.into_iter().any(|input| trial.rarely_repeats(input)) && may_scan_in_parallel(query, &trial, &below) {
+            return None;
+        }
         (*(*lower).jointree).quals = all(below);
         partial::make_upper(upper, node::subquery_entry(lower), [targets, filter, having]);
         Some((upper, lower))

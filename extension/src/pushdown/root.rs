@@ -58,7 +58,6 @@ pub struct PushedQuery {
     pub foreign_tables: Vec<u32>,
     pub relations: Vec<String>,
     pub heaps: Vec<Heap>,
-    pub heap_pages: u32,
     /// The stages that PostgreSQL still performs.
     pub keeps_windows: bool,
     pub keeps_distinct: bool,
@@ -204,7 +203,6 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
             always_has_row,
             unfinished: None,
             sources,
-            heap_pages: statement.heap_pages,
             has_new_sub_selects: statement.has_new_sub_selects,
             values: statement.values,
             tables: statement.tables,
@@ -362,7 +360,9 @@ impl Targets<'_> {
         // SAFETY: the expression belongs to the valid query.
         let value = unsafe {
             self.statement.options.allows_fallible &= self.statement.is_group_key(expression, self.at)
-                || matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink);
+                || matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink)
+                || node::cast::<pg_sys::SubscriptingRef, _>(expression, Tag::T_SubscriptingRef)
+                    .is_some_and(|element| (*(*element).refexpr).type_ == Tag::T_Aggref);
             self.statement.unconverted(expression, self.at)
         };
         self.statement.options = options;

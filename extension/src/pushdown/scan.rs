@@ -17,7 +17,7 @@ use super::{
 use crate::{
     catalog::lake,
     delta::Content,
-    deparse::{heap::Heap, literal},
+    deparse::literal,
     engine::{session, version::Version},
     error::{Error, Result},
     scan::{
@@ -45,6 +45,7 @@ struct PushdownScan {
     has_begun: bool,
     /// The snapshot sees only some of the changes that the transaction had made when the statement began.
     misses_own_changes: bool,
+    has_read_heaps: bool,
     /// See [`Bindings`] for these three fields.
     heaps: Vec<String>,
     is_wide: bool,
@@ -78,18 +79,16 @@ impl PushdownScan {
     /// Sends the rows of the heap tables. Returns false if the tables have grown too large since planning, or if the
     /// engine cannot represent one of their values.
     fn send_heaps(&mut self) -> Result<bool> {
+        let is_rescan = std::mem::replace(&mut self.has_read_heaps, true);
         self.heaps.clear();
-        if fallback_plan::has_outgrown(
-            self.plan.heap_pages,
-            self.plan.heaps.iter().map(Heap::pages).fold(0, u32::saturating_add),
-        ) {
+        if fallback_plan::has_outgrown(&self.plan.heaps) {
             return Ok(false);
         }
         for heap in &self.plan.heaps {
             lake::require_configured()?;
             session::ensure_connected()?;
-            // SAFETY: the snapshot stays registered while the node runs.
-            match unsafe { heap.send(self.node.snapshot()) } {
+            // SAFETY: the executor state is that of the node's plan.
+            match unsafe { heap.send(self.node.estate(), is_rescan) } {
                 Ok(rows) => self.heaps.push(rows),
                 Err(error) if error.sqlstate().starts_with("22") => return Ok(false),
                 Err(error) => return Err(error),

@@ -22,7 +22,7 @@ pub fn kind(function: Oid) -> Option<Kind> {
     let name = unsafe { catalog::text(pg_sys::get_func_name(function)) };
     match name.as_str() {
         _ if function.to_u32() >= pg_sys::FirstGenbkiObjectId => None,
-        "count" => Some(Kind::Count),
+        "count" | "regr_count" => Some(Kind::Count),
         "sum" => Some(Kind::Sum),
         "avg" => Some(Kind::Average),
         "min" | "max" | "bool_and" | "bool_or" | "every" | "bit_and" | "bit_or" => Some(Kind::Extreme),
@@ -30,16 +30,17 @@ pub fn kind(function: Oid) -> Option<Kind> {
     }
 }
 
-/// Builds a call of a built-in aggregate that uses no collation.
-unsafe fn aggregate(function: u32, result: Oid, argument: Option<*mut Node>, filter: *mut Node) -> *mut Aggref {
+/// Builds a call of an aggregate that uses no collation.
+pub(super) unsafe fn aggregate(function: u32, result: Oid, arguments: &[*mut Node], filter: *mut Node) -> *mut Aggref {
     // SAFETY: the node is new, and the expressions are valid.
     unsafe {
         let call: *mut Aggref = node::make(Tag::T_Aggref);
         ((*call).aggfnoid, (*call).aggtype, (*call).aggkind) = (function.into(), result, b'n' as std::ffi::c_char);
-        (*call).aggargtypes = node::oid_list(argument.map(|value| pg_sys::exprType(value)));
-        (*call).args =
-            node::list(argument.map(|value| pg_sys::makeTargetEntry(value.cast(), 1, std::ptr::null_mut(), false)));
-        ((*call).aggstar, (*call).aggfilter) = (argument.is_none(), filter.cast());
+        (*call).aggargtypes = node::oid_list(arguments.iter().map(|value| pg_sys::exprType(*value)));
+        let entry =
+            |(value, at): (&*mut Node, i16)| pg_sys::makeTargetEntry(value.cast(), at, std::ptr::null_mut(), false);
+        (*call).args = node::list(arguments.iter().zip(1..).map(entry));
+        ((*call).aggstar, (*call).aggfilter) = (arguments.is_empty(), filter.cast());
         ((*call).aggno, (*call).aggtransno, (*call).location) = (-1, -1, -1);
         call
     }
@@ -48,7 +49,7 @@ unsafe fn aggregate(function: u32, result: Oid, argument: Option<*mut Node>, fil
 /// `count(*)`
 pub fn count_rows() -> *mut Node {
     // SAFETY: the call has no argument.
-    unsafe { aggregate(pg_sys::F_COUNT_, INT8OID, None, std::ptr::null_mut()) }.cast()
+    unsafe { aggregate(pg_sys::F_COUNT_, INT8OID, &[], std::ptr::null_mut()) }.cast()
 }
 
 /// Sums a value of any type that has an average, or `money`.
@@ -65,12 +66,12 @@ unsafe fn sum(value: *mut Node, filter: *mut Node) -> *mut Aggref {
             pg_sys::MONEYOID => (pg_sys::F_SUM_MONEY, pg_sys::MONEYOID),
             _ => (pg_sys::F_SUM_NUMERIC, NUMERICOID),
         };
-        aggregate(function, result, Some(value), filter)
+        aggregate(function, result, &[value], filter)
     }
 }
 
 /// Applies one of the casts between number types that this module needs.
-unsafe fn cast(value: *mut Node, to: Oid) -> *mut Node {
+pub(super) unsafe fn cast(value: *mut Node, to: Oid) -> *mut Node {
     // SAFETY: the function is chosen by both types.
     unsafe {
         let function = match (pg_sys::exprType(value), to) {
@@ -88,7 +89,7 @@ unsafe fn cast(value: *mut Node, to: Oid) -> *mut Node {
 }
 
 /// `coalesce(value, 0)` for an eight-byte type whose zero has no bit set.
-unsafe fn or_zero(value: *mut Node) -> *mut Node {
+pub(super) unsafe fn or_zero(value: *mut Node) -> *mut Node {
     // SAFETY: the node is new, and the constant has the type of the value.
     unsafe {
         let either: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
@@ -99,9 +100,13 @@ unsafe fn or_zero(value: *mut Node) -> *mut Node {
     }
 }
 
+/// Returns the argument of an aggregate that has exactly one.
 unsafe fn argument(call: *mut Aggref) -> Option<*mut Node> {
     // SAFETY: the arguments of an aggregate are TargetEntry nodes.
-    unsafe { node::members::<pg_sys::TargetEntry>((*call).args).first().map(|entry| (**entry).expr.cast()) }
+    unsafe {
+        let [entry] = node::members::<pg_sys::TargetEntry>((*call).args)[..] else { return None };
+        Some((*entry).expr.cast())
+    }
 }
 
 /// Returns the sum and the count of an average.
@@ -115,7 +120,7 @@ pub unsafe fn parts_of_average(call: *mut Aggref) -> (*mut Aggref, *mut Aggref) 
         let filter = || node::copy((*call).aggfilter).cast();
         // The average of `real` values is computed in double precision.
         let summand = if (*call).aggtype == FLOAT8OID { cast(value(), FLOAT8OID) } else { value() };
-        (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, INT8OID, Some(value()), filter()))
+        (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, INT8OID, &[value()], filter()))
     }
 }
 
@@ -152,7 +157,7 @@ pub unsafe fn total(kind: Kind, call: *mut Aggref, column: *mut Node, filter: *m
         match kind {
             Kind::Count => or_zero(cast(sum(column, filter).cast(), INT8OID)),
             Kind::Extreme => {
-                let again = aggregate((*call).aggfnoid.to_u32(), (*call).aggtype, Some(column), filter);
+                let again = aggregate((*call).aggfnoid.to_u32(), (*call).aggtype, &[column], filter);
                 ((*again).aggcollid, (*again).inputcollid) = ((*call).aggcollid, (*call).inputcollid);
                 again.cast()
             }

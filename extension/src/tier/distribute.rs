@@ -8,6 +8,7 @@
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
 
 use super::{
+    key_order,
     partial::{self, Phases},
     quals, reads,
     view::Tiered,
@@ -46,6 +47,9 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
         if is_grouped && (*upper).hasTargetSRFs {
             return None;
         }
+        let first_tier = find_view(upper)
+            .filter(|(reader, _)| *reader == upper && !is_grouped && (*upper).distinctClause.is_null())
+            .and_then(|(_, at)| key_order::first_tier(upper, at, &Tiered::of_view((*quals::entry(upper, at)).relid)?));
         let mut view = std::ptr::null_mut();
         let mut branch = |tier: usize| {
             let lower: *mut Query = node::copy(upper);
@@ -63,6 +67,9 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
             ((*view).relid, (*view).relkind, (*view).rellockmode);
         (*(*union).eref).aliasname = (*(*view).eref).aliasname;
         partial::make_upper(upper, union, [targets, std::ptr::null_mut(), having]);
+        if let Some(first_tier) = first_tier {
+            key_order::read_in_turn(upper, (*union).subquery, first_tier);
+        }
         *query = *upper;
         Some(())
     }

@@ -11,11 +11,13 @@ mod distribute;
 pub mod errors;
 mod evaluate_once;
 pub mod interleave;
+mod key_order;
 mod locks;
 mod merge;
 pub mod merge_conflict;
 mod merge_tiers;
 mod merge_when;
+mod moments;
 mod new_row;
 pub mod partial;
 mod partitions;
@@ -32,8 +34,9 @@ mod view;
 
 use pgrx::pg_sys;
 
+pub use key_order::may_read_in_turn;
 pub use merge_conflict::OtherActions;
-pub use reads::{LOOK_AT_HOT, is_split, reads_cold_tier, sides};
+pub use reads::{is_split, reads_cold_tier, sides};
 pub use route::{is_routed_insert, is_view};
 pub use view::Tiered;
 

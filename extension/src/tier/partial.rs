@@ -9,7 +9,10 @@ use pgrx::{
     pg_sys::{self, Aggref, Node, NodeTag as Tag, Query, SortGroupClause, TargetEntry},
 };
 
-use super::combine::{self, Kind};
+use super::{
+    combine::{self, Kind},
+    moments::Moments,
+};
 use crate::pg::{expressions, node};
 
 /// The range table index of the lower query.
@@ -120,6 +123,11 @@ impl<'a> Phases<'a> {
         (!self.has_failed).then_some(out)
     }
 
+    /// Returns the expressions by whose identical values the lower query groups.
+    pub fn inputs(&self) -> Vec<*mut Node> {
+        self.columns.iter().filter(|(_, role)| *role == Role::Input).map(|(expression, _)| *expression).collect()
+    }
+
     /// Returns a reference to the lower query's column for an expression.
     unsafe fn column(&mut self, expression: *mut Node, role: Role) -> *mut Node {
         // SAFETY: all expressions are valid, and only their types are read.
@@ -153,6 +161,13 @@ impl<'a> Phases<'a> {
                 }
                 Some(kind) => self.combine_inputs(call, Some(kind)),
                 None if is_distinct => self.combine_inputs(call, None),
+                None if (*call).aggorder.is_null() => {
+                    let moments = Moments::of(call)?;
+                    moments.parts.iter().all(|part| self.can_aggregate(*part)).then_some(())?;
+                    let columns: Vec<_> =
+                        moments.parts.iter().map(|part| self.column(part.cast(), Role::Partial)).collect();
+                    Some(moments.result(&columns))
+                }
                 None => None,
             }
         }

@@ -6,15 +6,11 @@ use pgrx::{is_a, pg_guard, pg_sys};
 use super::{
     bounds::{self, Bound},
     distribute::distribute,
-    locks, partitions, quals,
+    key_order, locks, partitions, quals,
     values::Values,
     view,
 };
 use crate::{error::OrRaise, pg::node};
-
-/// The `subLinkId` of the subquery that checks whether the hot tier has enough rows before the cold tier is read. The
-/// parser uses that field only for multi-column assignments.
-pub const LOOK_AT_HOT: i32 = -1;
 
 /// A cheap test of whether a query might read a tiered table.
 ///
@@ -262,8 +258,6 @@ struct TierMapper {
     /// How much deeper the tier's query is than the one that reads the view.
     levels: u32,
     failed: bool,
-    /// The expression refers to an outer query.
-    is_correlated: bool,
 }
 
 impl TierMapper {
@@ -272,7 +266,7 @@ impl TierMapper {
         let columns = unsafe {
             node::members::<pg_sys::TargetEntry>((*side).targetList).into_iter().map(|t| (*t).expr.cast()).collect()
         };
-        Self { varno, columns, levels, failed: false, is_correlated: false }
+        Self { varno, columns, levels, failed: false }
     }
 
     /// Rewrites an expression. Returns `None` if it cannot be evaluated in the tier.
@@ -296,7 +290,6 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
         let mapper = context.cast::<TierMapper>();
         if let Some(var) = node::cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
             if (*var).varlevelsup > 0 {
-                (*mapper).is_correlated = true;
                 let outer: *mut pg_sys::Var = node::copy(var);
                 (*outer).varlevelsup += (*mapper).levels;
                 return outer.cast();
@@ -333,8 +326,7 @@ pub unsafe fn has_plain_limit(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier. In descending key
-/// order all hot rows come first, so the cold tier is read only if there are too few of them.
+/// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier.
 unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
@@ -342,20 +334,11 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
         let copied: *mut pg_sys::Query = node::copy(query);
         let entry = quals::entry(copied, varno);
         let limit = rows_needed(copied);
-        let newest_first = is_newest_first(copied, varno, tiered);
-        let mut hot_has_more: Option<*mut pg_sys::Node> = None;
+        let first_tier = key_order::first_tier(copied, varno, tiered).filter(|_| both);
         let tiers = if both { sides((*entry).subquery) } else { vec![(*entry).subquery] };
-        for (i, side) in tiers.into_iter().enumerate() {
+        for side in tiers {
             let mut mapper = TierMapper::new(varno, side, if both { IN_UNION } else { IN_PLACE_OF_VIEW });
             let condition = mapper.expression((*(*copied).jointree).quals)?;
-            let is_hot = i == 0;
-            if is_hot && both && newest_first && !mapper.is_correlated {
-                hot_has_more = Some(hot_tier_probe(side, condition, limit));
-            }
-            if let Some(found) = hot_has_more.filter(|_| !is_hot) {
-                quals::restrict(side, is_null(found));
-                (*side).hasSubLinks = true;
-            }
             let mut order = Vec::new();
             for (i, clause) in node::members::<pg_sys::SortGroupClause>((*copied).sortClause).into_iter().enumerate() {
                 let target = pg_sys::get_sortgroupclause_tle(clause, (*copied).targetList);
@@ -377,79 +360,11 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
             quals::restrict(side, condition);
         }
         (*(*copied).jointree).quals = std::ptr::null_mut();
+        if let Some(first_tier) = first_tier {
+            key_order::read_in_turn(copied, (*entry).subquery, first_tier);
+        }
         *query = *copied;
         Some(())
-    }
-}
-
-/// Whether the first term of ORDER BY is the partition key, descending.
-unsafe fn is_newest_first(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> bool {
-    // SAFETY: `query` is valid, and its sort clauses refer to its target list. Each cast follows a check of the node
-    // tag.
-    unsafe {
-        let Some(first) = node::members::<pg_sys::SortGroupClause>((*query).sortClause).first().copied() else {
-            return false;
-        };
-        let target = pg_sys::get_sortgroupclause_tle(first, (*query).targetList);
-        let Some(var) = node::cast::<pg_sys::Var, _>((*target).expr, pg_sys::NodeTag::T_Var) else { return false };
-        let key = tiered.hot.attributes.iter().position(|attribute| *attribute == tiered.hot.key);
-        let is_key = (*var).varno == varno && (*var).varlevelsup == 0 && key == Some((*var).varattno as usize - 1);
-        let order = pg_sys::lookup_type_cache((*var).vartype, pg_sys::TYPECACHE_GT_OPR as i32);
-        is_key && (*first).sortop == (*order).gt_opr
-    }
-}
-
-/// `(SELECT true FROM hot WHERE … OFFSET limit LIMIT 1)`: NULL unless the tier has more rows than the limit.
-unsafe fn hot_tier_probe(
-    side: *mut pg_sys::Query,
-    condition: *mut pg_sys::Node,
-    limit: *mut pg_sys::Node,
-) -> *mut pg_sys::Node {
-    // SAFETY: `side` is a valid query, and only its copy is modified.
-    unsafe {
-        let query: *mut pg_sys::Query = node::copy(side);
-        (*query).rowMarks = std::ptr::null_mut();
-        (*query).hasForUpdate = false;
-        let found = pg_sys::makeBoolConst(true, false).cast();
-        (*query).targetList = node::list([pg_sys::makeTargetEntry(found, 1, node::c_string("found"), false)]);
-        quals::restrict(query, node::copy(condition));
-        (*query).limitOffset = or_all(limit);
-        (*query).limitCount = bigint(1);
-        (*query).limitOption = pg_sys::LimitOption::LIMIT_OPTION_COUNT;
-        let link: *mut pg_sys::SubLink = node::make(pg_sys::NodeTag::T_SubLink);
-        (*link).subLinkType = pg_sys::SubLinkType::EXPR_SUBLINK;
-        (*link).subselect = query.cast();
-        (*link).subLinkId = LOOK_AT_HOT;
-        (*link).location = -1;
-        link.cast()
-    }
-}
-
-/// Replaces a NULL limit, which means no limit, with the largest `bigint`.
-unsafe fn or_all(limit: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: both alternatives are of type bigint.
-    unsafe {
-        let either: *mut pg_sys::CoalesceExpr = node::make(pg_sys::NodeTag::T_CoalesceExpr);
-        (*either).coalescetype = pg_sys::INT8OID;
-        (*either).args = node::list([node::copy(limit), bigint(i64::MAX)]);
-        (*either).location = -1;
-        either.cast()
-    }
-}
-
-fn bigint(value: i64) -> *mut pg_sys::Node {
-    // SAFETY: a bigint has eight bytes and is passed by value.
-    unsafe { pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, value.into(), false, true).cast() }
-}
-
-unsafe fn is_null(expression: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: only the new node is written to.
-    unsafe {
-        let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
-        (*test).arg = expression.cast();
-        (*test).nulltesttype = pg_sys::NullTestType::IS_NULL;
-        (*test).location = -1;
-        test.cast()
     }
 }
 
@@ -483,8 +398,8 @@ pub unsafe fn rows_needed(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
         if offset.is_null() {
             return node::copy(count);
         }
-        let skipped = either(pg_sys::MinMaxOp::IS_GREATEST, node::copy(offset), bigint(0));
-        let most = bigint_call(pg_sys::F_INT8MI, bigint(i64::MAX), skipped);
+        let skipped = either(pg_sys::MinMaxOp::IS_GREATEST, node::copy(offset), node::bigint(0));
+        let most = bigint_call(pg_sys::F_INT8MI, node::bigint(i64::MAX), skipped);
         bigint_call(pg_sys::F_INT8PL, either(pg_sys::MinMaxOp::IS_LEAST, node::copy(count), most), node::copy(offset))
     }
 }

@@ -91,6 +91,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             fallback: None,
             has_begun: false,
             misses_own_changes: false,
+            has_read_heaps: false,
             heaps: Vec::new(),
             is_wide: false,
             materialize: if is_parameterized { Materialize::Disabled } else { Materialize::First },
