@@ -17,15 +17,26 @@ pub(super) struct Number {
 impl Number {
     pub fn parse(text: &str) -> Result<Self, String> {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let unscaled = i256::from_string(&format!("{whole}{fraction}"));
+        let digits = [whole, fraction].concat();
+        let unscaled = digits.parse().ok().map(i256::from_i128).or_else(|| i256::from_string(&digits));
         let unscaled = unscaled.ok_or_else(|| format!("{text} is not a number of at most 76 digits"))?;
         Ok(Self { unscaled, scale: fraction.len() as i32 })
     }
 
+    /// Returns the digits of the unscaled value. Printing an `i256` is many times slower than printing an `i128`.
+    fn digits(&self) -> String {
+        let size = self.unscaled.wrapping_abs();
+        size.to_i128().map_or_else(|| size.to_string(), |size| size.to_string())
+    }
+
     /// Returns the unscaled value at a larger scale.
     pub fn unscaled_to(&self, scale: i32) -> Result<i256, String> {
+        // Each factor fits in an `i128`.
         (self.scale..scale)
-            .try_fold(self.unscaled, |number, _| number.checked_mul(i256::from_i128(10)))
+            .step_by(38)
+            .try_fold(self.unscaled, |number, at| {
+                number.checked_mul(i256::from_i128(10_i128.pow((scale - at).min(38) as u32)))
+            })
             .ok_or_else(too_long)
     }
 
@@ -34,7 +45,7 @@ impl Number {
         if self.unscaled == i256::ZERO {
             return (0, 0);
         }
-        let digits = self.unscaled.wrapping_abs().to_string();
+        let digits = self.digits();
         let place = (digits.len() as i32 - 1 - self.scale).div_euclid(GROUP);
         // Digits of the number that are in this group or before it.
         let taken = digits.len() as i32 - self.scale - GROUP * place;
@@ -48,7 +59,7 @@ impl std::fmt::Display for Number {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let scale = self.scale as usize;
         let sign = if self.unscaled.is_negative() { "-" } else { "" };
-        let digits = format!("{:0>width$}", self.unscaled.wrapping_abs().to_string(), width = scale + 1);
+        let digits = format!("{:0>width$}", self.digits(), width = scale + 1);
         let (whole, fraction) = digits.split_at(digits.len() - scale);
         write!(f, "{sign}{whole}{}{fraction}", if scale > 0 { "." } else { "" })
     }
