@@ -148,7 +148,7 @@ def test_workers_evaluate_a_function_whose_inputs_rarely_repeat(db):
 
 
 def test_a_subquery_with_a_linguistic_order_leaves_the_rest_pushed_down(db):
-    query = """SELECT g, count(*) FROM t JOIN (SELECT g FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2) AS top USING (g) GROUP BY 1"""
+    query = """SELECT g, count(*) FROM t JOIN (SELECT g, avg(id) FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2) AS top USING (g) GROUP BY 1"""
     assert sorted(db.execute(query)) == [(0, 1000), (1, 1000)]
     assert engine_rows(db, query) == 12
 
@@ -159,3 +159,16 @@ def test_a_plan_follows_the_definition_of_a_function_in_from(db):
     assert engine_rows(db, "EXECUTE lowest") == 1 and db.execute("EXECUTE lowest").fetchone() == (10,)
     db.execute(define.format(3))
     assert db.execute("EXECUTE lowest").fetchone() == (3,)
+
+
+def test_time_buckets_of_hot_rows_are_hashed_by_workers(db, readings):
+    db.execute("SET min_parallel_table_scan_size = 0; SET parallel_setup_cost = 0; SET work_mem = '256kB'")
+    query = "SELECT date_trunc('day', at), count(*) FROM readings GROUP BY 1 ORDER BY 1"
+    assert db.execute(query).fetchall() == [(datetime(2020, 1, 1), 10000), (datetime(2100, 1, 1), 27000)]
+    assert "Partial HashAggregate" in plan(db, query)
+
+
+def test_exists_with_a_limit_remains_a_join(db, readings):
+    query = "SELECT count(*) FROM devices WHERE NOT EXISTS (SELECT 1 FROM readings WHERE device = id AND v > 26995 LIMIT 1)"
+    assert db.execute(query).fetchone() == (5,)
+    assert "SubPlan" not in plan(db, query)

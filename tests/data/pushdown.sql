@@ -216,10 +216,13 @@ SELECT sum(x.id * r.a) FROM (SELECT id FROM t ORDER BY day DESC, id DESC LIMIT 2
 SELECT sum(x.id * r.a) FROM (SELECT id FROM t ORDER BY day, id DESC LIMIT 2) AS x, r
 SELECT t FROM t ORDER BY day, id LIMIT 9
 DECLARE c SCROLL CURSOR FOR SELECT id FROM t ORDER BY day, id LIMIT 4; FETCH ALL c; FETCH BACKWARD 3 c
+SELECT g, EXISTS (SELECT FROM t WHERE t.g = h.g LIMIT 0), EXISTS (SELECT max(a) FROM t WHERE t.g = h.g LIMIT 1) FROM h ORDER BY 1
 
 -- case: statistical aggregates run in each tier
 SELECT g, var_pop(a::float8), stddev_samp(a::real), variance(id::float8) FILTER (WHERE id > 3) FROM t GROUP BY g ORDER BY g
 SELECT g, corr(a, id), regr_count(a, id), regr_slope(a, id), regr_intercept(a, id), covar_pop(a, id), regr_sxx(a, id) FROM t GROUP BY g ORDER BY g
+SELECT stddev(f), corr(f, id), regr_slope(id, f), regr_r2(f, id), covar_pop(f, id) FROM (SELECT id, id * 0 + 0.1::float8 AS f FROM t) AS x
+SELECT var_pop(f), covar_pop(f, id), corr(g * a, id) FROM (SELECT *, id + 'infinity'::float8 AS f FROM t WHERE id < 4) AS x
 SELECT stddev(a::float8), corr(a, id), regr_count(a, id) FROM t WHERE id < 0
 SELECT reverse(s) > 'c', var_pop(id::float8), regr_count(length(reverse(s)), a) FROM t GROUP BY 1 ORDER BY 1
 SELECT reverse(s) > 'c', var_pop(id::float8), regr_avgx(a, id) FROM t GROUP BY 1 ORDER BY 1
@@ -239,6 +242,7 @@ PREPARE p(text) AS SELECT count(*) FROM t JOIN h ON h.g = t.g WHERE $1 = 'all' O
 
 -- case: a subquery with a small limit stays in PostgreSQL
 SELECT s, count(*) FROM t JOIN (SELECT s, sum(n) FROM t GROUP BY s ORDER BY s LIMIT 3) AS top USING (s) GROUP BY 1 ORDER BY 1
+SELECT count(s) FROM t FULL JOIN (SELECT s, n FROM t ORDER BY s LIMIT 3) AS top USING (s)
 SELECT sum(t.id) FROM t, (SELECT s FROM t ORDER BY s DESC LIMIT 2 OFFSET 1) AS top WHERE t.s = top.s
 WITH c AS (SELECT s FROM t) SELECT sum(t.id) FROM t, (SELECT s FROM c ORDER BY s LIMIT 2) AS top WHERE t.s = top.s
 SELECT count(*) FROM t, (SELECT reverse(a::text) AS s FROM secret ORDER BY 1 LIMIT 2) AS top WHERE t.s = top.s -- 42501

@@ -64,6 +64,7 @@ impl Statement {
         unsafe {
             let query = (*entry).subquery;
             let limit = self.constant_count(inspect::row_count((*query).limitCount).ok()?).ok()???;
+            let offset = self.constant_count(inspect::row_count((*query).limitOffset).ok()?).ok()??;
             let has_obstacle = node::walk(query.cast(), &mut |found, queries| {
                 let inner = node::cast::<pg_sys::Query, _>(found, Tag::T_Query);
                 let reads_outer_with = |entry: *mut pg_sys::RangeTblEntry| {
@@ -76,7 +77,8 @@ impl Statement {
             });
             // PostgreSQL's plan might not run the subquery at all, so it must not be able to fail.
             let is_safe = self.options.may_read_tiers
-                && limit <= LIMIT_MAX
+                && (0..=LIMIT_MAX).contains(&limit)
+                && offset.is_none_or(|offset| offset >= 0)
                 && (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
                 && !has_obstacle
                 && !self.shape.keeps_order(query)
@@ -89,20 +91,27 @@ impl Statement {
 
     /// Returns the columns of an entry that its query refers to.
     unsafe fn used_columns(&self, index: i32, at: usize) -> Vec<i16> {
-        let mut used = Vec::new();
-        // SAFETY: the query is valid, and the cast follows a check of the tag.
+        let query = self.levels[at].query;
+        // SAFETY: the query is valid, and its Vars refer to its range table. The cast follows a check of the tag.
         unsafe {
-            node::walk(self.levels[at].query.cast(), &mut |found, queries| {
-                if let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
-                    && (*var).varno == index
-                    && (*var).varlevelsup + 1 == queries
-                {
-                    used.push((*var).varattno);
-                }
-                Step::Into
-            });
+            let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
+            let (mut used, mut open) = (Vec::new(), vec![(query.cast::<pg_sys::Node>(), 1)]);
+            while let Some((tree, depth)) = open.pop() {
+                node::walk(tree, &mut |found, queries| {
+                    let var = node::cast::<pg_sys::Var, _>(found, Tag::T_Var).map(|var| &*var);
+                    if let Some(var) = var.filter(|var| var.varlevelsup + depth == queries) {
+                        used.extend((var.varno == index).then_some(var.varattno));
+                        let aliases = node::members((*entries[var.varno as usize - 1]).joinaliasvars);
+                        let alias = usize::try_from(var.varattno - 1).ok().and_then(|at| aliases.get(at));
+                        open.extend(alias.map(|alias| (*alias, 0)));
+                    }
+                    // A join lists all columns of its inputs, whether they are used or not.
+                    let is_aliases = entries.iter().any(|entry| (**entry).joinaliasvars == found.cast());
+                    if is_aliases { Step::Past } else { Step::Into }
+                });
+            }
+            used
         }
-        used
     }
 
     /// Deparses a subquery that reads no table.

@@ -100,6 +100,25 @@ pub(super) unsafe fn or_zero(value: *mut Node) -> *mut Node {
     }
 }
 
+pub(super) unsafe fn is_not_null(value: *mut Node) -> *mut Node {
+    // SAFETY: only the new node is modified.
+    unsafe {
+        let test: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
+        ((*test).arg, (*test).nulltesttype, (*test).location) = (value.cast(), pg_sys::NullTestType::IS_NOT_NULL, -1);
+        test.cast()
+    }
+}
+
+pub(super) unsafe fn float_array(elements: impl IntoIterator<Item = *mut Node>) -> *mut Node {
+    // SAFETY: the node is new, and the elements are of type float8.
+    unsafe {
+        let array: *mut pg_sys::ArrayExpr = node::make(Tag::T_ArrayExpr);
+        ((*array).array_typeid, (*array).element_typeid, (*array).location) = (pg_sys::FLOAT8ARRAYOID, FLOAT8OID, -1);
+        (*array).elements = node::list(elements);
+        array.cast()
+    }
+}
+
 /// Returns the argument of an aggregate that has exactly one.
 unsafe fn argument(call: *mut Aggref) -> Option<*mut Node> {
     // SAFETY: the arguments of an aggregate are TargetEntry nodes.
@@ -136,12 +155,8 @@ pub unsafe fn average(result: Oid, sum: *mut Node, count: *mut Node) -> *mut Nod
             INTERVALOID => node::call(pg_sys::F_INTERVAL_DIV, result, &[sum, cast(count, FLOAT8OID)]),
             // The final function of `avg` does not report underflow, as division does. It ignores the third element.
             _ => {
-                let state: *mut pg_sys::ArrayExpr = node::make(Tag::T_ArrayExpr);
-                ((*state).array_typeid, (*state).element_typeid, (*state).location) =
-                    (pg_sys::FLOAT8ARRAYOID, result, -1);
                 let count = cast(count, result);
-                (*state).elements = node::list([count, or_zero(sum), node::copy(count)]);
-                node::call(pg_sys::F_FLOAT8_AVG, result, &[state.cast()])
+                node::call(pg_sys::F_FLOAT8_AVG, result, &[float_array([count, or_zero(sum), node::copy(count)])])
             }
         }
     }
@@ -175,10 +190,7 @@ pub unsafe fn weighted(kind: Kind, call: *mut Aggref, size: *mut Node) -> Option
     unsafe {
         let (value, filter) = (argument(call)?, (*call).aggfilter.cast());
         if kind == Kind::Count {
-            let test: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
-            ((*test).arg, (*test).nulltesttype, (*test).location) =
-                (value.cast(), pg_sys::NullTestType::IS_NOT_NULL, -1);
-            return Some(total(kind, call, size, super::quals::guarded(filter, test.cast())));
+            return Some(total(kind, call, size, super::quals::guarded(filter, is_not_null(value))));
         }
         let (function, ty) = match pg_sys::exprType(value) {
             INT2OID | INT4OID => (pg_sys::F_INT8MUL, INT8OID),

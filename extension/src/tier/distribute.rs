@@ -8,7 +8,7 @@
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
 
 use super::{
-    key_order,
+    computed_keys, key_order,
     partial::{self, Phases},
     quals, reads,
     view::Tiered,
@@ -59,6 +59,9 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
                 (*lower).limitCount = reads::rows_needed(upper);
             }
             view = read_only_tier(lower, tier)?;
+            if tier == 0 {
+                computed_keys::hide(lower);
+            }
             Some(lower)
         };
         let union = node::subquery_entry(union_all([branch(0)?, branch(1)?]));

@@ -7,6 +7,7 @@
 
 pub mod bounds;
 pub mod combine;
+mod computed_keys;
 mod distribute;
 pub mod errors;
 mod evaluate_once;

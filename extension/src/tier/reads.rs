@@ -102,7 +102,8 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
         if found.is_null() {
             return false;
         }
-        // PostgreSQL ignores the DISTINCT of an EXISTS subquery too, and therefore does not compute its select list.
+        // PostgreSQL ignores the DISTINCT of an EXISTS subquery too, and therefore does not compute its select list. It
+        // also ignores a positive LIMIT, which it could no longer do once each tier has its own.
         if let Some(link) = node::cast::<pg_sys::SubLink, _>(found, pg_sys::NodeTag::T_SubLink)
             && (*link).subLinkType == pg_sys::SubLinkType::EXISTS_SUBLINK
             && let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query)
@@ -110,6 +111,13 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
             && (*query).setOperations.is_null()
         {
             ((*query).distinctClause, (*query).hasDistinctOn) = (std::ptr::null_mut(), false);
+            if (*query).rowMarks.is_null() && has_plain_limit(query) && may_read(query) {
+                let count = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy((*query).limitCount));
+                let count = node::cast::<pg_sys::Const, _>(count, pg_sys::NodeTag::T_Const);
+                if count.is_some_and(|count| (*count).constvalue.value() as i64 > 0) {
+                    (*query).limitCount = std::ptr::null_mut();
+                }
+            }
         }
         if let Some(query) = node::cast(found, pg_sys::NodeTag::T_Query) {
             optimize(query, &*context.cast::<Values>());
