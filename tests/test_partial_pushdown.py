@@ -172,3 +172,16 @@ def test_exists_with_a_limit_remains_a_join(db, readings):
     query = "SELECT count(*) FROM devices WHERE NOT EXISTS (SELECT 1 FROM readings WHERE device = id AND v > 26995 LIMIT 1)"
     assert db.execute(query).fetchone() == (5,)
     assert "SubPlan" not in plan(db, query)
+
+
+def test_the_cutoff_does_not_reduce_the_estimate_of_cold_rows(db, readings):
+    assert re.search(r"Foreign Scan.*cost=\S+ rows=10000 ", plan(db, "SELECT v FROM readings"))
+    assert re.search(r"Foreign Scan.*cost=\S+ rows=3333 ", plan(db, "SELECT v FROM readings WHERE at > '2020-01-01 01:00'"))
+
+
+def test_heap_rows_are_sent_rather_than_looked_up_one_by_one(db):
+    db.execute("CREATE TABLE parts AS SELECT i AS id, i % 7 AS stock, repeat('x', 100) AS filler FROM generate_series(1, 20000) AS i")
+    db.execute("CREATE INDEX ON parts (id); ANALYZE parts, t")
+    query = "SELECT count(*) FROM parts WHERE id <= 300 AND stock > (SELECT sum(g) FROM t WHERE t.id = parts.id)"
+    assert db.execute(query).fetchone() == (sum(i % 7 > i % 10 for i in range(1, 301)),)
+    assert "SubPlan" not in plan(db, query)

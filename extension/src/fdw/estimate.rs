@@ -3,11 +3,13 @@
 use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::ident::TableRef;
+use pgrx::pg_sys;
 
 use crate::{
     catalog::{embedded, lake},
     engine::session,
-    pg::xact,
+    pg::{node, xact},
+    tier::{self, bounds::Bound},
 };
 
 thread_local! {
@@ -33,4 +35,24 @@ pub fn table_rows(table: &TableRef) -> Option<f64> {
     let rows = session::with(|s| s.table_stats(table, false)).ok()?.rows as f64;
     KNOWN.with_borrow_mut(|known| known.extend(location.map(|location| (table.clone(), (location, rows)))));
     Some(rows)
+}
+
+/// Estimates the rows of a cold tier without its cutoff, which all of them satisfy. The planner would take the cutoff
+/// and a lower bound on the key for a narrow range, unless the table has been analyzed.
+///
+/// # Safety
+/// The planner has estimated the size of `rel`, which scans the foreign table `relation`.
+pub unsafe fn ignore_cutoff(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo, relation: pg_sys::Oid) {
+    // SAFETY: the relation's conditions are RestrictInfo nodes, which are only read.
+    unsafe {
+        let bound = |info: *mut pg_sys::RestrictInfo| Bound::of_clause((*info).clause.cast()).filter(Bound::is_cold);
+        let mut conditions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
+        let may_have_cutoff = conditions.iter().any(|info| bound(*info).is_some());
+        if let Some(tiered) = may_have_cutoff.then(|| tier::table_of_cold_tier(root, relation)).flatten() {
+            conditions.retain(|info| !bound(*info).is_some_and(|bound| bound.is_cutoff_of(&tiered.cold)));
+            let (others, join) = (node::list(conditions), pg_sys::JoinType::JOIN_INNER);
+            let selectivity = pg_sys::clauselist_selectivity(root, others, 0, join, std::ptr::null_mut());
+            (*rel).rows = pg_sys::clamp_row_est((*rel).tuples * selectivity);
+        }
+    }
 }

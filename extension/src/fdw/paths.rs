@@ -3,7 +3,7 @@
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, pg_guard, pg_sys};
 
-use super::{estimate::table_rows, parallel_path};
+use super::{estimate, parallel_path};
 use crate::{
     catalog::table_uuid,
     convert::target::column_type,
@@ -155,7 +155,7 @@ pub unsafe extern "C-unwind" fn rel_size(
         } else if is_gated {
             None
         } else {
-            table_rows(&cold.table)
+            estimate::table_rows(&cold.table)
         };
         // A past state is often read because the table has been emptied since.
         let known = known.filter(|rows| past.is_none() || *rows > DEFAULT_ROWS);
@@ -164,6 +164,7 @@ pub unsafe extern "C-unwind" fn rel_size(
         (*rel).tuples = tuples;
         // Selectivity needs reltuples and pages in proportion; set_baserel_size_estimates reads rel->tuples.
         pg_sys::set_baserel_size_estimates(root, rel);
+        estimate::ignore_cutoff(root, rel, relation);
         let values = std::mem::take(deparser.values());
         let state =
             RelState { cold, past, remote, keys, rescan_conditions, values, local, why_local, is_gated, condition };
@@ -307,7 +308,7 @@ pub unsafe extern "C-unwind" fn plan(
             locks,
             reads_nothing_else: !locks && reads_nothing_else((*root).parse, (*rel).relid),
             condition,
-            is_part: is_target && (tier::is_part((*root).parse) || tier::reads_cold_tier(root, relation)),
+            is_part: is_target && (tier::is_part((*root).parse) || tier::table_of_cold_tier(root, relation).is_some()),
             empty_aggregate: None,
             is_partial: false,
             not_pushed_down: crate::pushdown::reason_not_pushed_down(relation).or_else(|| state.why_local.clone()),

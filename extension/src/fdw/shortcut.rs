@@ -54,7 +54,7 @@ pub unsafe fn without_cutoff(deparser: &mut TableScan, rel: *mut pg_sys::RelOptI
         // Another condition on the key reads the column anyway.
         if !has_bounds
             || pg_sys::bms_is_member(attribute, used)
-            || !tier::reads_cold_tier(deparser.root, deparser.relation)
+            || tier::table_of_cold_tier(deparser.root, deparser.relation).is_none()
         {
             return None;
         }

@@ -203,7 +203,7 @@ unsafe fn add_aggregate_path(
             reads_nothing_else: false,
             is_part: false,
             empty_aggregate,
-            is_partial: tier::reads_cold_tier(root, deparser.relation),
+            is_partial: tier::table_of_cold_tier(root, deparser.relation).is_some(),
             not_pushed_down: None,
         };
         let mut private = PgList::<std::ffi::c_void>::from_pg(plan::pack(&plan));

@@ -18,9 +18,11 @@ const ROWS_PER_PAGE: f64 = 5.0;
 
 /// Up to this size (64 MiB), sending is cheap enough to be worth any join that it may save.
 const MODERATE_PAGES: u32 = 8192;
-/// Sending a page takes about as long as fetching and processing this many cold rows. It allows for the underestimate of
-/// a cold tier's rows, whose cutoff the planner takes for a selective condition.
+/// Sending a page takes about as long as fetching and processing this many cold rows.
 const COLD_ROWS_PER_PAGE: f64 = 10.0;
+
+/// A request to the engine, which costs 1000, takes about as long as sending 250 pages.
+const REQUEST_COST_PER_PAGE: f64 = 4.0;
 
 /// Whether the local plan is cheaper than sending this many pages. `saves_join` says that the engine needs them for a join.
 ///
@@ -29,11 +31,20 @@ const COLD_ROWS_PER_PAGE: f64 = 10.0;
 pub unsafe fn is_better(local: *mut pg_sys::PlannedStmt, pages: u32, saves_join: bool) -> bool {
     // SAFETY: `local` is a valid plan, which is only read.
     unsafe {
+        let scans = scans(local);
+        let rows_read = |is_counted: fn(Tag) -> bool| -> f64 {
+            scans.iter().filter(|scan| is_counted(scan.type_)).map(|scan| total_rows(scan)).sum()
+        };
+        // The plan's cost includes every execution of a scan that depends on outer rows, but its row count does not.
+        let repeats_requests = scans.iter().any(|scan| scan.type_ == Tag::T_ForeignScan && !scan.extParam.is_null());
+        if repeats_requests && (*(*local).planTree).total_cost > f64::from(pages) * REQUEST_COST_PER_PAGE {
+            return false;
+        }
         match saves_join && pages <= MODERATE_PAGES {
-            true => f64::from(pages) * ROWS_PER_PAGE > rows_read(local, |_| true),
+            true => f64::from(pages) * ROWS_PER_PAGE > rows_read(|_| true),
             false => {
                 f64::from(pages) * COLD_ROWS_PER_PAGE
-                    > rows_read(local, |tag| matches!(tag, Tag::T_ForeignScan | Tag::T_CustomScan))
+                    > rows_read(|tag| matches!(tag, Tag::T_ForeignScan | Tag::T_CustomScan))
             }
         }
     }
@@ -63,13 +74,20 @@ pub unsafe fn pages_to_send(heap: &Heap, params: pg_sys::ParamListInfo) -> u32 {
     heap.pages.min((rows / ROWS_PER_HEAP_PAGE) as u32).max(SMALL_HEAP_PAGES + 1)
 }
 
-/// Returns the estimated number of rows that the plan's scans of some kinds produce.
-unsafe fn rows_read(planned: *mut pg_sys::PlannedStmt, is_counted: fn(Tag) -> bool) -> f64 {
+/// The estimate of a parallel scan is that of one process.
+fn total_rows(scan: &pg_sys::Plan) -> f64 {
+    // SAFETY: the setting is a plain variable of this process.
+    let workers = if scan.parallel_aware { unsafe { pg_sys::max_parallel_workers_per_gather } } else { 0 };
+    scan.plan_rows * f64::from(workers + 1)
+}
+
+/// Returns the leaves of a plan.
+unsafe fn scans<'a>(planned: *mut pg_sys::PlannedStmt) -> Vec<&'a pg_sys::Plan> {
     // SAFETY: all nodes belong to a valid plan, and tags are checked before the casts.
     unsafe {
         let mut open = node::members::<pg_sys::Plan>((*planned).subplans);
         open.push((*planned).planTree);
-        let mut rows = 0.0;
+        let mut leaves = Vec::new();
         while let Some(plan) = open.pop() {
             if plan.is_null() {
                 continue;
@@ -86,10 +104,10 @@ unsafe fn rows_read(planned: *mut pg_sys::PlannedStmt, is_counted: fn(Tag) -> bo
                 Tag::T_SubqueryScan => open.push((*plan.cast::<pg_sys::SubqueryScan>()).subplan),
                 _ => {}
             }
-            if open.len() == known && is_counted((*plan).type_) {
-                rows += (*plan).plan_rows;
+            if open.len() == known {
+                leaves.push(&*plan);
             }
         }
-        rows
+        leaves
     }
 }

@@ -7,6 +7,7 @@
 
 use pgrx::{is_a, pg_sys};
 
+use super::view::Side;
 use crate::pg::node;
 
 /// B-tree strategy numbers, as in `access/stratnum.h`.
@@ -58,6 +59,15 @@ impl Bound {
 
     pub fn key(&self) -> *mut pg_sys::Var {
         self.key
+    }
+
+    /// Whether this is the condition by which a tiered table's view restricts its cold tier.
+    pub fn is_cutoff_of(&self, cold: &Side) -> bool {
+        // SAFETY: both nodes are valid, and are only read.
+        let is_same = |cutoff: *mut pg_sys::Const| unsafe {
+            (*self.key).varattno == cold.key && pg_sys::equal(self.cutoff.cast(), cutoff.cast())
+        };
+        self.below && cold.cutoff().is_some_and(is_same)
     }
 
     /// Whether both bounds describe the same side of the same cutoff.

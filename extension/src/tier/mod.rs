@@ -37,7 +37,7 @@ use pgrx::pg_sys;
 
 pub use key_order::may_read_in_turn;
 pub use merge_conflict::OtherActions;
-pub use reads::{is_split, reads_cold_tier, sides};
+pub use reads::{is_split, sides, table_of_cold_tier};
 pub use route::{is_routed_insert, is_view};
 pub use view::Tiered;
 

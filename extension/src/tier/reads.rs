@@ -33,25 +33,17 @@ pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// Whether a query or one of its outer queries reads the tiered table that has this cold table.
+/// Returns the tiered table that has this cold table, if a query or one of its outer queries reads it.
 ///
 /// # Safety
 /// `root` is a valid PlannerInfo.
-pub unsafe fn reads_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> bool {
-    let mut root = root;
+pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> Option<view::Tiered> {
     // SAFETY: the planner's nodes are only read.
     unsafe {
-        while !root.is_null() {
-            let reads = node::members::<pg_sys::RangeTblEntry>((*(*root).parse).rtable).into_iter().any(|entry| {
-                (*entry).relkind as u8 == b'v'
-                    && view::Tiered::of_view((*entry).relid).is_some_and(|tiered| tiered.cold.relation == cold)
-            });
-            if reads {
-                return true;
-            }
-            root = (*root).parent_root;
-        }
-        false
+        std::iter::successors(root.as_ref(), |root| root.parent_root.as_ref())
+            .flat_map(|root| node::members::<pg_sys::RangeTblEntry>((*root.parse).rtable))
+            .filter(|entry| (**entry).relkind as u8 == b'v')
+            .find_map(|entry| view::Tiered::of_view((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
     }
 }
 
