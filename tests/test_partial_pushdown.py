@@ -148,7 +148,8 @@ def test_workers_evaluate_a_function_whose_inputs_rarely_repeat(db):
 
 
 def test_a_subquery_with_a_linguistic_order_leaves_the_rest_pushed_down(db):
-    query = """SELECT g, count(*) FROM t JOIN (SELECT g, avg(id) FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2) AS top USING (g) GROUP BY 1"""
+    top = 'SELECT g, avg(id) FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2'
+    query = f"SELECT g, count(*) FROM t JOIN ({top}) AS top USING (g) GROUP BY 1"
     assert sorted(db.execute(query)) == [(0, 1000), (1, 1000)]
     assert engine_rows(db, query) == 12
 

@@ -14,7 +14,8 @@ WITH member AS (
     WHERE refclassid = 'pg_extension'::regclass AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'coldfront') AND deptype = 'e'
 ), relation AS (SELECT c.* FROM member JOIN pg_class c ON classid = 'pg_class'::regclass AND objid = c.oid)
 SELECT 'member ' || pg_describe_object(classid, objid, 0) || coalesce(' — ' || obj_description(objid, classid::regclass::text), '') FROM member
-UNION ALL SELECT pg_get_functiondef(objid) FROM member JOIN pg_proc p ON p.oid = objid WHERE classid = 'pg_proc'::regclass
+UNION ALL SELECT pg_get_functiondef(objid) FROM member JOIN pg_proc p ON p.oid = objid WHERE classid = 'pg_proc'::regclass AND prokind <> 'a'
+UNION ALL SELECT a::text FROM member JOIN pg_aggregate a ON a.aggfnoid = objid WHERE classid = 'pg_proc'::regclass
 UNION ALL SELECT format('rights: %s %s', objid::regprocedure, p.proacl) FROM member JOIN pg_proc p ON p.oid = objid WHERE classid = 'pg_proc'::regclass
 UNION ALL SELECT format('relation %s %s %s', oid::regclass, relkind, relreplident) FROM relation
 UNION ALL SELECT format('rights: %s %s', oid::regclass, relacl) FROM relation
