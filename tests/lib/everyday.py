@@ -380,8 +380,8 @@ def is_same(expected: object, found: object, tolerance: float, exact: bool) -> b
     if exact:
         return repr(expected) == repr(found)
     if isinstance(expected, timedelta):
-        # PostgreSQL's average of intervals is less precise than DuckDB's.
-        return abs(expected - found) <= timedelta(milliseconds=100)
+        # DuckDB's own average of intervals is wrong by up to a microsecond for each row.
+        return abs(expected - found) <= timedelta(seconds=1)
     if isinstance(expected, dict):
         return expected == json.loads(found)
     return expected == found or str(expected) == str(found)
