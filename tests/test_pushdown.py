@@ -38,6 +38,7 @@ OTHERS = """
     CREATE FUNCTION choose(test boolean, i int) RETURNS int LANGUAGE sql IMMUTABLE RETURN CASE WHEN test THEN i END;
     CREATE FUNCTION rows_from(low int) RETURNS TABLE (g int, a int) LANGUAGE sql STABLE AS 'SELECT g, a FROM t WHERE id >= low';
     CREATE FUNCTION secrets() RETURNS SETOF int LANGUAGE sql STABLE AS 'SELECT a FROM secret';
+    CREATE VIEW first_names AS SELECT s FROM t ORDER BY s LIMIT 2;
     CREATE VIEW newest AS SELECT id FROM t ORDER BY id DESC;
     CREATE VIEW guarded AS SELECT sum(a * 100000000) FILTER (WHERE a < 20) AS total FROM t"""
 GUARDED = "SELECT sum(a * 100000000) FILTER (WHERE a < 20) FROM t"
@@ -82,7 +83,7 @@ def app(tmp_path_factory):
                 create(db, archiver, mode, table)
             db.execute(f"SET check_function_bodies = off; {OTHERS}")
             db.execute(f"GRANT USAGE ON SCHEMA {mode} TO app; GRANT ALL ON ALL TABLES IN SCHEMA {mode} TO app")
-            db.execute("CREATE VIEW secret AS SELECT * FROM r")
+            db.execute("CREATE VIEW secret AS SELECT * FROM r; CREATE VIEW secret_names AS SELECT s FROM t ORDER BY s LIMIT 2")
         db.execute("SET ROLE app")
         yield db
 

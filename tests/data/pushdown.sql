@@ -242,6 +242,8 @@ PREPARE p(text) AS SELECT count(*) FROM t JOIN h ON h.g = t.g WHERE $1 = 'all' O
 
 -- case: a subquery with a small limit stays in PostgreSQL
 SELECT s, count(*) FROM t JOIN (SELECT s, sum(n) FROM t GROUP BY s ORDER BY s LIMIT 3) AS top USING (s) GROUP BY 1 ORDER BY 1
+SELECT sum(id) FROM t JOIN first_names USING (s)
+SELECT sum(id) FROM t JOIN secret_names USING (s) -- 42501
 SELECT count(s) FROM t FULL JOIN (SELECT s, n FROM t ORDER BY s LIMIT 3) AS top USING (s)
 SELECT sum(t.id) FROM t, (SELECT s FROM t ORDER BY s DESC LIMIT 2 OFFSET 1) AS top WHERE t.s = top.s
 WITH c AS (SELECT s FROM t) SELECT sum(t.id) FROM t, (SELECT s FROM c ORDER BY s LIMIT 2) AS top WHERE t.s = top.s

@@ -259,7 +259,8 @@ unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_
     // SAFETY: `entry` is valid, and only its copy and new nodes are modified.
     unsafe {
         let entry = node::copy(entry);
-        (*entry).lateral = false;
+        // The privileges on a view are checked through the range table of the pushed-down query.
+        ((*entry).lateral, (*entry).perminfoindex) = (false, 0);
         let row = node::row(columns);
         let query = select_from(entry);
         (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
