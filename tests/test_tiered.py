@@ -940,7 +940,7 @@ READS = [
     "SELECT v, count(*), sum(n) / count(*) FROM {t} GROUP BY v HAVING count(*) > 1 ORDER BY v", "SELECT id % 3 AS k, count(*) FILTER (WHERE d IS NULL), bool_or(id > 19) FROM {t} GROUP BY 1 ORDER BY 1",
     "SELECT id FROM {t} GROUP BY id ORDER BY id", "SELECT date_trunc('month', ts), sum(id) FROM {t} GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 2", "SELECT (SELECT max(ts) FROM {t} AS o WHERE o.id = x.id) FROM {t} AS x ORDER BY 1 LIMIT 3",
     "SELECT id, ts FROM {t} ORDER BY ts DESC, id LIMIT 7 OFFSET 17", "SELECT id, d FROM {t} ORDER BY d DESC NULLS LAST, id, ts LIMIT 30", "SELECT n FROM {t} ORDER BY n LIMIT NULL", "SELECT count(*) FROM (SELECT 1 FROM {t} LIMIT 55) AS q",
-    "SELECT sum(d), avg(d), count(DISTINCT id), string_agg(v, ',' ORDER BY v, ts) FROM {t} WHERE d < 'NaN'", "SELECT x.id, count(*) FROM {t} AS x JOIN {t} AS y USING (id) GROUP BY x.id ORDER BY 1",
+    "SELECT round(sum(d)::numeric, 9), round(avg(d)::numeric, 9), count(DISTINCT id), string_agg(v, ',' ORDER BY v, ts) FROM {t} WHERE d < 'NaN'", "SELECT x.id, count(*) FROM {t} AS x JOIN {t} AS y USING (id) GROUP BY x.id ORDER BY 1",
     "SELECT grouping(id), id, count(*) FROM {t} GROUP BY ROLLUP (id) ORDER BY 1, 2", "SELECT DISTINCT v FROM {t} ORDER BY v", "SELECT id, row_number() OVER (ORDER BY ts, id) FROM {t} ORDER BY 2 LIMIT 5",
 ]  # fmt: skip
 

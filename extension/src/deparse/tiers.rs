@@ -96,6 +96,17 @@ impl Statement {
         Ok((Template::format(&format!("({{}}) AS {alias}"), &[&sql]), Source::Tiers(tiers)))
     }
 
+    /// Returns the cutoff condition of a tiered table with hot rows in the query at level `at`, if the statement reads no
+    /// other cold table.
+    pub fn only_cutoff(&self, at: usize) -> Option<*mut pg_sys::Node> {
+        self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
+            Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
+                tiers.table.cold_condition(index)
+            }
+            _ => None,
+        })
+    }
+
     /// Returns the restrictions of the view as conditions on the hot table.
     unsafe fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<*mut pg_sys::Node> {
         // SAFETY: the conditions are copies, and refer only to columns of the view.

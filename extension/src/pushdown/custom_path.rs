@@ -56,10 +56,10 @@ pub struct PushdownPlan {
     /// The user's relations, for messages.
     pub relations: String,
     pub rows: Option<f64>,
-    /// The index of a run-time value that must be true for the scan to return rows.
+    /// The index of a run-time value that must be true for the scan to need the lake.
     pub condition: Option<usize>,
-    /// If `condition` is false, PostgreSQL computes the row that the query returns without input.
-    pub always_has_row: bool,
+    /// If `condition` is false, PostgreSQL computes the rows that the query returns without the lake.
+    pub has_rows_without_lake: bool,
     /// The SQL has a fallible expression.
     pub is_fallible: bool,
     /// Why PostgreSQL has to finish the aggregation.
@@ -191,7 +191,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
             exact_values: pushed.exact_values.clone(),
             is_read_fully: pushed.is_blocking || (!(*query).limitCount.is_null() && !pushed.keeps_order),
             is_custom: false,
-            always_has_row: pushed.always_has_row,
+            has_rows_without_lake: pushed.has_rows_without_lake,
             is_fallible: pushed.is_fallible,
             unfinished: pushed.unfinished.clone(),
             is_blocking: pushed.is_blocking,

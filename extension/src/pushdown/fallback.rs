@@ -144,7 +144,7 @@ pub unsafe fn restrict(query: *mut pg_sys::Query, clauses: *mut pg_sys::List, re
 
 /// The fallback of one scan.
 pub struct Fallback {
-    /// There is no cause if the query has no input.
+    /// There is no cause if the query has no cold rows.
     pub cause: Option<FallbackCause>,
     executor: *mut pg_sys::QueryDesc,
 }
@@ -167,7 +167,8 @@ impl Fallback {
         let executor = unsafe {
             PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                 let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
-                let known = if pushed.is_custom { params } else { std::ptr::null_mut() };
+                // Without a cause, the values of the parameters let the planner remove the cold tier.
+                let known = if pushed.is_custom || cause.is_none() { params } else { std::ptr::null_mut() };
                 let plan = super::plan_fallback(node::copy(query), text, known, cause, pushed.is_fallible);
                 for privileges in node::members::<pg_sys::RTEPermissionInfo>((*plan).permInfos) {
                     if (*privileges).checkAsUser == pg_sys::InvalidOid {

@@ -72,13 +72,13 @@ pub struct PushedQuery {
     pub is_fallible: bool,
     /// The plan's dependencies on the functions whose bodies the SQL contains.
     pub inlined_functions: *mut pg_sys::List,
-    /// The query returns a row even if it has no input.
-    pub always_has_row: bool,
+    /// The query may return rows even if `condition` is false, because it has hot rows or no GROUP BY.
+    pub has_rows_without_lake: bool,
     /// Why PostgreSQL has to finish the aggregation, if the query only prepares it.
     pub unfinished: Option<String>,
     /// The number of tables and subqueries.
     pub sources: usize,
-    /// The index of a run-time value that must be true for the query to have input.
+    /// The index of a run-time value that must be true for the query to have cold rows.
     pub condition: Option<usize>,
 }
 
@@ -179,8 +179,9 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
             _ => None,
         };
         let sources = statement.sources() - statement.in_tiered;
-        let always_has_row = is_grouped && ((*query).groupClause.is_null() || has_sets);
-        let condition = if statement.reads_tier { one_time_condition(query) } else { None };
+        let cutoff = statement.only_cutoff(at);
+        let has_rows_without_lake = cutoff.is_some() || (is_grouped && ((*query).groupClause.is_null() || has_sets));
+        let condition = if statement.reads_tier || cutoff.is_some() { one_time_condition(query, cutoff) } else { None };
         let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
         Ok(PushedQuery {
             condition,
@@ -200,7 +201,7 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
             reads_tier: statement.reads_tier,
             sends_hot_rows: statement.sends_hot_rows,
             is_fallible: statement.is_fallible,
-            always_has_row,
+            has_rows_without_lake,
             unfinished: None,
             sources,
             has_new_sub_selects: statement.has_new_sub_selects,
@@ -213,12 +214,17 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
     }
 }
 
-/// Derives a condition without columns that must hold for a query of one cold tier to find rows.
-unsafe fn one_time_condition(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Node> {
+/// Derives a condition without columns that must hold for a query to find rows in its cold tier. Unless `cutoff` is
+/// given, it is among the query's conditions.
+unsafe fn one_time_condition(
+    query: *mut pg_sys::Query,
+    cutoff: Option<*mut pg_sys::Node>,
+) -> Option<*mut pg_sys::Node> {
     // SAFETY: `query` is a valid Query, and its conditions are only read.
     unsafe {
         let clauses = joins::conjuncts((*(*query).jointree).quals);
-        let bound = clauses.iter().find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
+        let bound =
+            cutoff.iter().chain(&clauses).find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
         let one_time_condition: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
         (!one_time_condition.is_empty())
             .then(|| node::copy(pg_sys::make_ands_explicit(node::list(one_time_condition))).cast())

@@ -155,7 +155,7 @@ impl PushdownScan {
             }
             if !self.node.may_have_rows() {
                 // The foreign scan in PostgreSQL's plan finds the same, and leaves the lake alone.
-                if self.plan.always_has_row {
+                if self.plan.has_rows_without_lake {
                     self.run_in_postgresql(None);
                 }
                 return Ok(());

@@ -186,9 +186,7 @@ unsafe fn read_only_tier(query: *mut Query, tier: usize) -> Option<*mut RangeTbl
         (*entry).subquery = side;
         if tier == 1 {
             // Beside the user's conditions, the cutoff shows when the lake is not needed at all.
-            let cold = Tiered::of_view((*entry).relid)?.cold;
-            let key = cold.attributes.iter().position(|attribute| *attribute == cold.key)?;
-            let cutoff = quals::condition_on_column(&cold.with_key_at(key as i16 + 1), index);
+            let cutoff = Tiered::of_view((*entry).relid)?.cold_condition(index)?;
             (*(*reader).jointree).quals = pg_sys::make_and_qual(cutoff, (*(*reader).jointree).quals);
             (*(*side).jointree).quals = std::ptr::null_mut();
         }

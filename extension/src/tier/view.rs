@@ -105,6 +105,12 @@ impl Tiered {
         }
     }
 
+    /// Returns the cold tier's cutoff condition on the view, which has the range table index `varno`.
+    pub fn cold_condition(&self, varno: i32) -> Option<*mut pg_sys::Node> {
+        let key = self.cold.attributes.iter().position(|attribute| *attribute == self.cold.key)?;
+        Some(super::quals::condition_on_column(&self.cold.with_key_at(key as i16 + 1), varno))
+    }
+
     /// Returns the user-visible `schema.name`.
     pub fn name(&self) -> String {
         catalog::qualified_name(self.view)
