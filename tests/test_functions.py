@@ -132,6 +132,8 @@ def variants(entry, name):
         return [*VARIANTS[name], "_float8", "_numeric", "_bool"]
     if name == "anyelement" and "enum" in entry.properties:
         return ["anyenum"]
+    if "scalar" in entry.properties:
+        return ["int2", "int8", "anyenum"]
     return ["text", "formatted"] if entry.signature.startswith("cast(text") else VARIANTS.get(name, [name])
 
 

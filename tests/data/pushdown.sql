@@ -258,6 +258,7 @@ SELECT sum(a) FROM secrets() AS a -- 42501
 
 -- case: expressions with several columns or values
 SELECT g, (array_agg(n ORDER BY id DESC))[1], (array_agg(a ORDER BY at NULLS FIRST))[1], (array_agg(s ORDER BY id) FILTER (WHERE id > 3))[1] FROM t GROUP BY g ORDER BY g -- pushed
+SELECT json_agg(s || E'"\\\n\x01é/' ORDER BY id), jsonb_agg(nullif(s, 'ab') ORDER BY id DESC), json_agg(a ORDER BY id) FILTER (WHERE id < 0) FROM t -- pushed
 SELECT count(*), max(e.key COLLATE "C"), min(e.value COLLATE "C") FROM t, jsonb_each_text(('{"b": null, "aa": 1.0, "c": "' || s || '", "aa": [1]}')::jsonb) AS e -- pushed
 SELECT sum(value::int) FROM t, jsonb_each(('{"a": ' || id || ', "b": 2}')::jsonb) -- pushed
 SELECT count(*) FROM far, jsonb_each(j) -- 22023

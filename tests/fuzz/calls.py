@@ -103,7 +103,7 @@ def argument_lists(entry: Entry, is_aggregate: bool) -> Iterator[dict[int, str]]
         elif entry.restrictions(number):
             choices[number] = [CONSTANTS[name]]
         else:
-            forms = ["<enum>"] if "enum" in entry.properties else types.get(name, [f"<{name}>"])
+            forms = ["<enum>"] if "enum" in entry.properties else types.get("anynonarray" if "scalar" in entry.properties else name, [f"<{name}>"])
             if entry.signature.startswith("cast(text") and entry.parameters[1] in FORMATTED:
                 forms = [FORMATTED[entry.parameters[1]]]
             choices[number] = [re.sub(r"<(\w+)>", rf"(<\g<1>{number}>)", one) for one in forms]

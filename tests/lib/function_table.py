@@ -21,6 +21,7 @@ REQUIREMENTS = {
     "discrete": "no floating-point type",
     "ordered": "`ORDER BY` or `DISTINCT`",
     "enum": "an enum",
+    "scalar": "an integer, a string, a UUID or an enum",
     "defaults": "no further arguments",
 }
 NAMES = "abcd"

@@ -145,6 +145,7 @@ impl Entry {
         let last = call.arguments.last().map(|argument| argument.ty);
         let holds = |property: &&str| match *property {
             "fallible" | "raises" | "readable" => true,
+            "scalar" => last.is_some_and(array::is_element),
             "enum" => last.is_some_and(enumeration::is_enum),
             "deterministic" => {
                 call.collation == pg_sys::InvalidOid && !self.has_strings(call)
@@ -187,7 +188,9 @@ impl Entry {
 
     fn result_type(&self, call: &Call) -> Shippable<ColumnType> {
         match self.parameters().nth(self.first_polymorphic()) {
-            Some("anyelement" | "anycompatible") => Ok(call.arguments[self.first_polymorphic()].ty),
+            Some("anyelement" | "anycompatible") if !self.has("scalar") => {
+                Ok(call.arguments[self.first_polymorphic()].ty)
+            }
             _ if call.result == pg_sys::NUMERICOID => Ok(NUMERIC_TEXT),
             _ => convert::column_type(call.result, -1).or_else(|why| not_shippable(why.to_string())),
         }
