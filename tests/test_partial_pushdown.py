@@ -186,3 +186,9 @@ def test_heap_rows_are_sent_rather_than_looked_up_one_by_one(db):
     query = "SELECT count(*) FROM parts WHERE id <= 300 AND stock > (SELECT sum(g) FROM t WHERE t.id = parts.id)"
     assert db.execute(query).fetchone() == (sum(i % 7 > i % 10 for i in range(1, 301)),)
     assert "SubPlan" not in plan(db, query)
+
+
+def test_an_unsupported_condition_is_applied_before_a_self_join(db):
+    query = "SELECT count(*) FROM t AS a JOIN t AS b USING (g) WHERE opaque(b.id) = 2"
+    assert db.execute(query).fetchone() == (0,)
+    assert "Custom Scan" not in plan(db, query)

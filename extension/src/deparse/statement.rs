@@ -204,6 +204,11 @@ impl Statement {
         self.levels.iter().map(|level| level.sources.iter().flatten().count()).sum()
     }
 
+    pub fn reads_a_table_twice(&self) -> bool {
+        let sources = self.levels.iter().flat_map(|level| level.sources.iter().flatten());
+        sources.filter(|source| matches!(source, Source::Table { .. })).count() > self.tables.len()
+    }
+
     /// Returns an alias that is unique within the statement.
     pub fn alias(&mut self, letter: char) -> String {
         self.aliases += 1;

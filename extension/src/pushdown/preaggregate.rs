@@ -95,12 +95,17 @@ pub unsafe fn divide(query: *mut Query, options: Options) -> Option<(*mut Query,
         let mut statement = Statement::new(Shape::check(lower).ok()?, options);
         let at = statement.enter(lower, None);
         statement.with_clause(at).and_then(|_| statement.relations(at)).ok()?;
+        let is_self_join = statement.reads_a_table_twice();
         let mut trial = Trial { statement, at, has_raising_input: input_may_raise(lower) };
 
         let conditions = joins::conjuncts((*(*lower).jointree).quals);
         let is_shippable: Vec<bool> =
             conditions.iter().map(|one| trial.statement.condition(*one, at).is_ok()).collect();
         let is_filtered = is_shippable.contains(&false);
+        // A self-join often multiplies the rows, so PostgreSQL should filter them first.
+        if is_filtered && is_self_join {
+            return None;
+        }
         // A condition that stays in PostgreSQL may guard one that can fail.
         let goes_down =
             |(one, is_shippable): &(*mut Node, bool)| *is_shippable && !(is_filtered && trial.may_raise(*one));
