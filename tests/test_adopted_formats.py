@@ -41,3 +41,28 @@ def test_an_orc_table_is_refused(stack, catalog):
         assert db.execute("SELECT * FROM orc").fetchall() == []
         db.execute("SELECT coldfront.release_iceberg_table('public', 'orc')")
     catalog.purge_table("formats.orc")
+
+
+MALFORMED = [
+    '{"a": 1, "b": tru}', '{"a": 1 "b": 2}', '{"a", 1}', '{"a": 1,}', '{"a": 1} x', '{"a": 1, "b": [1}}', '{"a": 01}', '{"a": 1, "b": "\\x"}',
+    '{"a": 1, "b": "\n"}', '{"a": 1, "b": "\\ud800"}', '{"a": 1, "b": NaN}', '[1, 2', '[1, nope]', "nope", '"open', "", '\u00a0{"a": 1}',
+]  # fmt: skip
+JSON_USES = [
+    "j ->> 'a'", "j -> 0", "j ->> -9", "j #>> '{}'", "j #> '{a}'", "j['a']", "j ? 'a'", "j ?| '{}'", """j @> '{"a": 1}'""", "j @> '{}'", "j <@ '[1]'",
+    "j = '1'", "j < '1'", "j @? '$.a'", "j @? '$[0]'", "j @@ '$.a == 1'", "jsonb_typeof(j)", "j::text",
+]  # fmt: skip
+
+
+def test_malformed_json_raises_an_error_in_the_engine_too(stack, catalog):
+    rows = pa.table({"id": range(len(MALFORMED)), "j": MALFORMED})
+    catalog.create_table("formats.malformed", rows.schema).append(rows)
+    with stack.connect() as db:
+        db.execute("""SELECT coldfront.adopt_iceberg_table('public', 'malformed', 'formats', p_types => '{"j": "jsonb"}')""")
+        for use in JSON_USES:
+            query = f"SELECT count({use}) FROM malformed WHERE id = "
+            assert "coldfront_json" in str(db.execute(f"EXPLAIN {query} 0").fetchall()), use
+            # The first use tries every text. The others differ only in how they treat objects, arrays and scalars.
+            for number in range(len(MALFORMED)) if use == JSON_USES[0] else (0, 12, 13):
+                fails(db, f"{query} {number}", "22P02")
+        db.execute("SELECT coldfront.release_iceberg_table('public', 'malformed')")
+    catalog.purge_table("formats.malformed")

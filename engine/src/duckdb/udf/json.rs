@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::{
     checked,
-    json_scan::{each_member, elements, string},
+    json_scan::{each_member, elements, string, valid},
     scalar::function,
 };
 use crate::duckdb::{Connection, Error};
@@ -17,26 +17,24 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_json_field", |json: &str, key: &str| -> &str { member(json, key) });
     function!(c, c"coldfront_json_field_text", |json: &str, key: &str| -> Cow<str> { field_text(json, key) });
     function!(c, c"coldfront_json_element", |json: &str, position: i32| -> &str { item(json, position) });
-    function!(c, c"coldfront_json_text", |json: &str| -> Cow<str> { as_text(json.trim()) });
-    function!(c, c"coldfront_json_output", |json: &str| -> String { output(json.trim()) });
+    function!(c, c"coldfront_json_text", |json: &str| -> Cow<str> { as_text(valid(json)?) });
+    function!(c, c"coldfront_json_output", |json: &str| -> String { output(valid(json)?) });
     // These serve the type `json`, which keeps the text of a value.
     function!(c, c"coldfront_json_plain", |json: &str| -> &str { plain(json) });
     function!(c, c"coldfront_json_item", |json: &str, position: i32| -> &str {
-        if json.starts_with('[') { item(json, position) } else { Ok(None) }
+        if json.starts_with('[') { item(json, position) } else { valid(json).map(|_| None) }
     });
     function!(c, c"coldfront_json_verbatim", |json: &str| -> Cow<str> {
-        if json.starts_with(['"', 'n']) { as_text(json) } else { Ok(Some(json.into())) }
+        if valid(json)?.starts_with(['"', 'n']) { as_text(json) } else { Ok(Some(json.into())) }
     });
-    function!(c, c"coldfront_parse_json", |text: &str| -> &str {
-        serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(invalid).and_then(|_| plain(text))
-    });
+    function!(c, c"coldfront_parse_json", |text: &str| -> &str { valid(text) });
     Ok(())
 }
 
 /// Trims a document. It must have no escaped NUL or surrogate, for which PostgreSQL may raise an error.
 fn plain(json: &str) -> Result<&str, String> {
     let has_special = json.split("\\u").skip(1).any(|code| code.starts_with("0000") || code.starts_with(['d', 'D']));
-    checked(!has_special, json.trim(), "this escape sequence in JSON")
+    checked(!has_special, json.trim_matches([' ', '\t', '\n', '\r']), "this escape sequence in JSON")
 }
 
 /// `json ->> key`
@@ -44,14 +42,10 @@ fn field_text<'a>(json: &'a str, key: &str) -> Result<Option<Cow<'a, str>>, Stri
     member(json, key)?.map_or(Ok(None), as_text)
 }
 
-fn invalid(error: serde_json::Error) -> String {
-    format!("invalid JSON: {error}")
-}
-
 /// `json -> key`. Returns `None` if the key is missing or the value is not an object.
 pub(super) fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, String> {
     if !json.trim_start().starts_with('{') {
-        return Ok(None);
+        return valid(json).map(|_| None);
     }
     let mut found = None;
     // If a key is duplicated, the last value wins.
@@ -81,14 +75,14 @@ pub(super) fn members<'a>(json: &'a str) -> Result<Vec<(Cow<'a, str>, &'a str)>,
 /// `json -> position`. A negative position counts from the end.
 pub(super) fn item(json: &str, position: i32) -> Result<Option<&str>, String> {
     match json.trim_start().as_bytes().first() {
-        Some(b'{') => return Ok(None),
+        Some(b'{') => return valid(json).map(|_| None),
         Some(b'[') => {}
         // PostgreSQL treats a scalar as an array of one element.
-        _ => return Ok(matches!(position, 0 | -1).then_some(json.trim())),
+        _ => return valid(json).map(|scalar| matches!(position, 0 | -1).then_some(scalar)),
     }
     let length = if position < 0 { elements(json)?.try_fold(0, |count, item| item.map(|_| count + 1))? } else { 0 };
     let Ok(at) = usize::try_from(i64::from(position) + length) else { return Ok(None) };
-    elements(json)?.enumerate().find(|(n, item)| *n == at || item.is_err()).map(|(_, item)| item).transpose()
+    elements(json)?.enumerate().try_fold(None, |found, (n, item)| item.map(|item| found.or((n == at).then_some(item))))
 }
 
 /// Converts a value as `->>` does: a string loses its quotes, null becomes NULL, and the rest is printed as jsonb.

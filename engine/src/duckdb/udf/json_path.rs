@@ -27,15 +27,19 @@ pub(super) fn register(c: &Connection) -> std::result::Result<(), Error> {
         query(json, path).map(|found| found.first().copied())
     });
     function!(c, c"coldfront_json_match", |json: &str, predicate: &str| -> bool {
-        PREDICATE.with_borrow_mut(|last| holds(parsed(last, predicate, jsonpath::predicate)?, json.trim(), json.trim()))
+        let json = json_scan::valid(json)?;
+        PREDICATE.with_borrow_mut(|last| holds(parsed(last, predicate, jsonpath::predicate)?, json, json))
     });
     Ok(())
 }
 
 fn query<'a>(json: &'a str, path: &str) -> Result<Vec<&'a str>> {
-    let (json, mut found) = (json.trim(), Vec::new());
+    let mut found = Vec::new();
     PATH.with_borrow_mut(|last| {
-        select(parsed(last, path, jsonpath::path)?, json, json, &mut |value| {
+        let path = parsed(last, path, jsonpath::path)?;
+        // The search for a member scans the whole document.
+        let json = if let [Step::Member(_), ..] = path.steps[..] { json } else { json_scan::valid(json)? };
+        select(path, json, json, &mut |value| {
             found.push(value);
             Ok(())
         })

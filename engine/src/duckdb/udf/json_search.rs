@@ -5,7 +5,8 @@ use std::{borrow::Cow, cmp::Ordering};
 use super::{
     array, checked,
     json::{self, DEPTH_MAX},
-    json_scan, number_order,
+    json_scan::{self, valid},
+    number_order,
     scalar::function,
     unsupported,
 };
@@ -15,7 +16,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_json_path", |json: &str, steps: &str| -> &str { path(json, steps) });
     function!(c, c"coldfront_json_step", |json: &str, key: &str| -> &str { step(json, key) });
     function!(c, c"coldfront_json_order", |json: &str, other: &str| -> i32 {
-        order(json.trim(), other.trim()).map(|order| order as i32)
+        order(valid(json)?, valid(other)?).map(|order| order as i32)
     });
     function!(c, c"coldfront_json_keys", |json: &str| -> Vec<Option<Cow<str>>> {
         json::members(json).map(|all| all.into_iter().map(|(key, _)| Some(key)).collect::<Vec<_>>())
@@ -31,17 +32,21 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
         exist(json, keys).map(|found| !found.contains(&false))
     });
     function!(c, c"coldfront_json_contains", |json: &str, other: &str| -> bool {
-        contains(json.trim(), other.trim(), 0)
+        // The comparison of two objects scans both of them completely.
+        let are_scanned = json.starts_with('{') && other.starts_with("{\"");
+        if are_scanned { contains(json, other, 0) } else { contains(valid(json)?, valid(other)?, 0) }
     });
-    function!(c, c"coldfront_json_equals", |json: &str, other: &str| -> bool { equals(json.trim(), other.trim(), 0) });
-    function!(c, c"coldfront_json_type", |json: &str| -> &str { Ok(kind(json)) });
+    function!(c, c"coldfront_json_equals", |json: &str, other: &str| -> bool {
+        equals(valid(json)?, valid(other)?, 0)
+    });
+    function!(c, c"coldfront_json_type", |json: &str| -> &str { valid(json).map(kind) });
     function!(c, c"coldfront_json_length", |json: &str| -> i32 { items(json).map(|all| all.len() as i32) });
     function!(c, c"coldfront_json_items", |json: &str| -> Vec<Option<&str>> {
         items(json).map(|all| all.into_iter().map(Some).collect::<Vec<_>>())
     });
     // It returns the text of a scalar for a cast, which fails unless the value has the named type.
     function!(c, c"coldfront_json_scalar", |json: &str, wanted: &str| -> &str {
-        checked(kind(json) == wanted, json.trim(), "this cast of a jsonb value")
+        checked(kind(json) == wanted, valid(json)?, "this cast of a jsonb value")
     });
     Ok(())
 }
@@ -63,7 +68,11 @@ fn items(json: &str) -> Result<Vec<&str>, String> {
 
 /// `json #> steps`
 fn path<'a>(mut json: &'a str, steps: &str) -> Result<Option<&'a str>, String> {
-    for key in array::elements(steps)? {
+    let mut keys = array::elements(steps)?.peekable();
+    if keys.peek().is_none_or(Option::is_none) {
+        json = valid(json)?;
+    }
+    for key in keys {
         let Some(found) = key.map_or(Ok(None), |key| step(json, &key))? else { return Ok(None) };
         json = found;
     }
@@ -74,8 +83,8 @@ fn step<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, String> {
     match kind(json) {
         "object" => json::member(json, key),
         "array" if key.starts_with(char::is_whitespace) => unsupported("this array index"),
-        "array" => key.parse().map_or(Ok(None), |position| json::item(json, position)),
-        _ => Ok(None),
+        "array" => key.parse().map_or_else(|_| valid(json).map(|_| None), |position| json::item(json, position)),
+        _ => valid(json).map(|_| None),
     }
 }
 
@@ -100,12 +109,13 @@ fn exists(json: &str, key: &str) -> Result<bool, String> {
     Ok(match kind(json) {
         "object" => json::member(json, key)?.is_some(),
         "array" => items(json)?.into_iter().any(is_key),
-        _ => is_key(json.trim()),
+        _ => is_key(valid(json)?),
     })
 }
 
 fn exist(json: &str, keys: &str) -> Result<Vec<bool>, String> {
-    array::elements(keys)?.flatten().map(|key| exists(json, &key)).collect()
+    let found: Vec<bool> = array::elements(keys)?.flatten().map(|key| exists(json, &key)).collect::<Result<_, _>>()?;
+    if found.is_empty() { valid(json).map(|_| found) } else { Ok(found) }
 }
 
 /// Whether `test` holds for all of `values`.
