@@ -14,6 +14,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
 
+import fresh_cluster  # noqa: E402
 from archive import Archiver  # noqa: E402
 from compact import Compactor  # noqa: E402
 from gate import Gate  # noqa: E402
@@ -56,6 +57,7 @@ def stack(request):
         if pids and not psutil.pid_exists(pids[0]):
             shutil.rmtree(left, ignore_errors=True)
     made = Stack(SCRATCH / f"stack-{os.getpid()}", settings={"fsync": "off"})
+    fresh_cluster.init(made.pg)
     with made:
         yield made
         if request.session.testsfailed:
@@ -66,6 +68,7 @@ def stack(request):
 def private_stack():
     """A stack that the test may break."""
     made = Stack(SCRATCH / f"private-{os.getpid()}-{next(_numbers)}", settings={"fsync": "off"})
+    fresh_cluster.init(made.pg)
     with made:
         yield made
 
@@ -76,6 +79,7 @@ def own_stack(request):
     file, failed = request.module, request.session.testsfailed
     settings = {"fsync": "off", **getattr(file, "STACK_SETTINGS", {})}
     made = Stack(SCRATCH / f"{file.__name__}-{os.getpid()}", settings=settings)
+    fresh_cluster.init(made.pg)
     with made:
         yield made
         made.keep = request.session.testsfailed > failed

@@ -20,7 +20,7 @@ import lake
 import probe
 from probe import (
     Running, create, describe, fails, fill, insert_in_engine, left_over, limit, new_objects, nothing_staged,
-    wait_for_engine, waits_for,
+    wait_for_engine, waits_for, write_small_files,
 )  # fmt: skip
 from stack import free_port, wait_until
 
@@ -49,6 +49,7 @@ def pg(own_stack, gates):
         create(db, "c", "unread", "id bigint, v text")
         fill(db, "c", "unread", "SELECT range, md5(range::VARCHAR) FROM range(1000)")
         create(db, "c", "a", "id bigint, v text")
+        write_small_files(db, "c", "a")
         db.execute("INSERT INTO c.a VALUES (1, 'one'), (2, 'two')")
         db.execute("CREATE TABLE c.heap (id bigint)")
     return own_stack

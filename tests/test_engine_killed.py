@@ -19,7 +19,7 @@ import pytest
 
 from probe import (
     Running, create, describe, drop, engine, engines_of, fails, fill, in_time, insert_in_engine, is_gone,
-    kill_engine, left_over, limit, new_objects, nothing_staged, postmaster, wait_for_engine, waits_for, within,
+    kill_engine, left_over, limit, new_objects, nothing_staged, postmaster, wait_for_engine, waits_for, within, write_small_files,
 )  # fmt: skip
 from stack import wait_until
 
@@ -30,7 +30,7 @@ STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "512"}
 ROWS = int(os.environ.get("ROWS", 600_000))
 LOST = "58000"
 # An engine that lived this long starts again at once; one that died sooner waits a little longer each time.
-HEALTHY_AFTER_S = 5.0
+HEALTHY_AFTER_S = 2.1
 MANY = "SELECT g, md5(g::text) FROM (SELECT generate_series(1, 50000000)) AS s (g)"
 
 
@@ -43,6 +43,7 @@ def pg(own_stack, gates):
         create(db, "k", "unread", "id bigint, v text")
         fill(db, "k", "unread", "SELECT range, md5(range::VARCHAR) FROM range(1000)")
         create(db, "k", "a", "id bigint, v text")
+        write_small_files(db, "k", "a")
         create(db, "k", "b", "id bigint, v text")
         db.execute("INSERT INTO k.a VALUES (1, 'one'), (2, 'two'), (3, 'three')")
         db.execute("INSERT INTO k.b VALUES (10, 'ten')")
@@ -183,14 +184,16 @@ def test_a_large_insert_from_a_cold_table(pg, db):
 
 def test_a_copy(pg, db):
     known = lake.objects("", pg.environment())
-    killed = None
+    last_row = None
     with pytest.raises(psycopg.Error) as caught, db.cursor() as cursor, cursor.copy("COPY k.a FROM STDIN") as copy:
         row = 0
-        while killed is None or time.monotonic() < killed + 30:
+        while last_row is None or row < last_row:
             copy.write("".join(f"{n}\t{os.urandom(24).hex()}\n" for n in range(row, row + 5000)))
             row += 5000
-            if killed is None and row % 50_000 == 0 and new_objects(pg, known):
-                killed = kill_engine(pg)
+            if last_row is None and row % 50_000 == 0 and new_objects(pg, known):
+                kill_engine(pg)
+                # The client learns of the error only when it ends the COPY. These rows fill several more batches.
+                last_row = row + 100_000
     is_lost(caught.value)
     next_statement_works(db, time.monotonic())
 

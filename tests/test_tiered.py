@@ -8,7 +8,7 @@ import subprocess
 import lake
 import psycopg
 import pytest
-from archive import COLUMNS, Archiver, about_to_cut_over, bound, content, make, month, partitions
+from archive import COLUMNS, Archiver, about_to_cut_over, bound, content, fill, make, month, partitions
 from probe import Running, describe, fails, waits_for
 from stack import wait_until
 
@@ -44,11 +44,16 @@ def db(pg, gates):
 @pytest.fixture
 def events(db, archiver):
     """Rows 1 to 20 of each of five months, of which the last two are hot; a heap twin beside it."""
-    name = make(db, "s", "events", [-4, -3, -2, -1, 0], rows=20)
+    name = make(db, "s", "events", [-1, 0], rows=20)
+    # One partition takes one export and one cutover. The lake still has a file for each month.
+    db.execute(f"CREATE TABLE s.old PARTITION OF {name} FOR VALUES FROM ('{bound(db, -4)}') TO ('{bound(db, -1)}')")
+    for offset in (-4, -3, -2):
+        fill(db, name, offset, 20)
     db.execute(f"CREATE TABLE s.twin AS TABLE {name}")
-    archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "1")
+    archiver.call("register", "--table", name, "--period", "monthly", "--hot-period", "1 month", "--premake", "1")
     archiver.run(name)
     assert db.execute("SELECT count(*) FROM s._events").fetchone() == (40,)
+    assert db.execute("""SELECT (coldfront._lake_growth('"ice"."s"."events"'))[1]""").fetchone() == (3,)
     return "s.events"
 
 

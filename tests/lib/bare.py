@@ -8,6 +8,7 @@ import shutil
 import sys
 from pathlib import Path
 
+import fresh_cluster
 import psycopg
 from probe import Running, waits_for
 from stack import Postgres
@@ -19,7 +20,7 @@ class Bare:
     """`with Bare(directory) as bare: bare.connect()`; its directory is kept when that fails."""
 
     def __init__(self, directory: Path, **settings: str) -> None:
-        self.dir = directory
+        self.dir, self.keep = directory, False
         self.dir.mkdir(parents=True, exist_ok=True)
         name = hashlib.sha256(str(directory.resolve()).encode()).hexdigest()[:12]
         # A socket's name may not be long, whatever the directory's is.
@@ -52,6 +53,7 @@ class Bare:
         self.run_dir.mkdir(exist_ok=True)
         if self.pg.account is not None:
             os.chown(self.run_dir, self.pg.account.pw_uid, self.pg.account.pw_gid)
+        fresh_cluster.init(self.pg)
         self.pg.start()
         self.pg.ensure_database()
         with self.connect() as db:
@@ -61,7 +63,7 @@ class Bare:
     def __exit__(self, kind: type | None, error: BaseException | None, trace: object) -> None:
         self.pg.kill()
         shutil.rmtree(self.run_dir, ignore_errors=True)
-        if kind is None:
+        if kind is None and not self.keep:
             shutil.rmtree(self.dir, ignore_errors=True)
         else:
             print(f"cluster kept in {self.dir}", file=sys.stderr)

@@ -28,6 +28,11 @@ def create(db: psycopg.Connection, schema: str, table: str, definition: str, par
     db.execute("SELECT coldfront.create_iceberg_table(%s, %s, %s::jsonb, %s)", [schema, table, described, partition])
 
 
+def write_small_files(db: psycopg.Connection, schema: str, table: str) -> None:
+    """Makes a large INSERT complete a data file after each row group, instead of after millions of rows."""
+    db.execute("SELECT coldfront.raw_query(%s)", [f"ALTER TABLE ice.{schema}.{table} SET ('write.target-file-size-bytes' = '1048576')"])
+
+
 def drop(stack: Stack, schema: str, table: str) -> None:
     """On a connection of its own, for tests that may have broken theirs."""
     with stack.connect() as db:
