@@ -49,6 +49,7 @@ def test_invalid_options_change_nothing(t):
     }.items():
         for option in options:
             fails(t.db, f"ALTER TABLE t SET ({option})", state)
+    assert "sort_by" in fails(t.db, "ALTER TABLE t SET (partition_by = 'u')", "22023").diag.message_hint
     assert layout(t) == ([], [])
 
 

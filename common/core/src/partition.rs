@@ -135,7 +135,12 @@ fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
             sqlstate::INVALID_PARAMETER,
             format!("partition term \"{text}\" does not apply to the type of column \"{}\"", term.column),
             match transform {
-                "" | "truncate" => "Write bucket(n, column).",
+                "" | "truncate" if matches!(ty, ColumnType::Uuid | ColumnType::Float4 | ColumnType::Float8) => {
+                    "Other engines would miss rows in such partitions. Partition by another column, and use sort_by \
+                     to prune files by this one."
+                }
+                "" | "bucket" => "Partition by another column.",
+                "truncate" => "Write bucket(n, column).",
                 _ => "Time transforms need a timestamp or date column (hour: a timestamp).",
             },
         ));
