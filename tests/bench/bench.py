@@ -1,6 +1,7 @@
 """Side-by-side measurements of decoupled tables: every number is a ratio of two runs in one process on one machine.
 
     bench.py [writes|scan|point|all]      rows and seconds by BENCH_ROWS, BENCH_SCAN_ROWS, BENCH_SECONDS
+    bench.py catalogs                     the embedded lake against a REST catalog; TPC-H's scale by BENCH_SCALE
 
 Pairs alternate, and the median of the rounds counts, so that a busy machine hits both sides alike.
 Prints a table and writes JSON under .local/bench/.
@@ -19,7 +20,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+import queries  # noqa: E402
 import single_rows  # noqa: E402
+from bare import Bare  # noqa: E402
 from stack import LOCAL, PG_HOME, Stack  # noqa: E402
 
 ROWS = int(os.environ.get("BENCH_ROWS", 1_000_000))
@@ -144,6 +147,37 @@ def point(stack: Stack, directory: Path) -> dict:
             "ratio": loaded / without, "goal": 0.99, "other_tps": without, "ours_tps": loaded}
 
 
+def catalogs(stack: Stack, directory: Path) -> list[dict]:
+    """TPC-H and single-row statements on the write path lake, in the embedded lake and on a REST catalog."""
+    suite = queries.suite("tpch")
+    with Bare(directory / "embedded") as bare, stack.connect() as rest, bare.connect() as embedded:
+        for server, connection in ((stack, rest), (bare, embedded)):
+            queries.load(server, suite, directory)
+            create_cold(connection, "small")
+            connection.execute("INSERT INTO small " + SOURCE.format(n=100_000))
+            connection.execute("SET search_path = lake, public")
+
+        def compare(statements: list[str]) -> tuple[float, float]:
+            def total(connection) -> float:
+                return sum(timed(connection, statement) for statement in statements)
+
+            return alternate(lambda: total(rest), lambda: total(embedded))
+
+        for number, query in suite.queries.items():
+            answers = [sorted(map(str, connection.execute(query))) for connection in (rest, embedded)]
+            assert answers[0] == answers[1] or "LIMIT" in query.upper(), f"query {number} has different answers"
+        times = [compare([query]) for query in suite.queries.values()]
+        measured = {f"TPC-H at scale {queries.SCALE:g}, geometric mean": tuple(map(statistics.geometric_mean, zip(*times)))}
+        for what, statement in {
+            "reads by key": "SELECT * FROM small WHERE id = {}",
+            "single-row INSERTs": "INSERT INTO small VALUES (-{}, now(), 0, 'new')",
+            "UPDATEs by key": "UPDATE small SET v = v + 1 WHERE id = {}",
+        }.items():
+            measured[f"50 {what}"] = compare([statement.format(1000 * n) for n in range(1, 51)])
+    return [{"what": f"{what}, embedded lake", "against": "REST catalog and S3", "ratio": other / ours, "goal": 1.0, "other_s": other, "ours_s": ours}
+            for what, (other, ours) in measured.items()]
+
+
 def main(what: str) -> int:
     directory = LOCAL / "bench" / f"run-{os.getpid()}"
     results = []
@@ -155,7 +189,9 @@ def main(what: str) -> int:
             results.append(scan(stack))
         if what in ("point", "all"):
             results.append(point(stack, directory))
-    report(results, "decoupled")
+        if what == "catalogs":
+            results += catalogs(stack, directory)
+    report(results, "catalogs" if what == "catalogs" else "decoupled")
     return 0
 
 

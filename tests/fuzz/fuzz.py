@@ -28,6 +28,7 @@ import psycopg
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from archive import bound  # noqa: E402
+from bare import Bare  # noqa: E402
 from leave import leave  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 
@@ -235,6 +236,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(0, 2**31))
     parser.add_argument("--mode", choices=list(MODES), help="all of them if left out")
     parser.add_argument("--key", choices=KEYS, help="type of the partition column; if left out, all for a tiered table")
+    parser.add_argument("--catalog", choices=["rest", "embedded"], default="rest", help="for the statements; queries always use the embedded lake")
     parser.add_argument("--verbose", action="store_true")
     queries.add_arguments(parser)
     arguments = parser.parse_args()
@@ -261,7 +263,8 @@ def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
         tables = [(mode, arguments.key) for mode in MODES]
     # Drains come between statements: one in a transaction with one snapshot is a conflict that a heap does not have.
     settings = {"fsync": "off", "coldfront.drain_ms": "0"}
-    with Stack(LOCAL / "tests" / f"fuzz-{os.getpid()}", settings=settings) as stack:
+    directory = LOCAL / "tests" / f"fuzz-{os.getpid()}"
+    with Bare(directory, **settings) if arguments.catalog == "embedded" else Stack(directory, settings=settings) as stack:
         stack.connect().execute(f"CREATE SCHEMA fuzz; SET search_path = fuzz; {MADE}")
         for mode, key in tables:
             if arguments.mode not in (None, mode):

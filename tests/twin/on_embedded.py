@@ -1,0 +1,28 @@
+"""Calls run.py with this program's arguments, on a temporary server with the embedded lake."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "lib"))
+
+from bare import Bare  # noqa: E402
+from stack import LOCAL, PG_HOME  # noqa: E402
+
+
+def main() -> int:
+    os.umask(0o022)  # PostgreSQL's user has to pass through our directories.
+    with Bare(LOCAL / "tests" / f"twin-embedded-{os.getpid()}", fsync="off") as bare:
+        pg = bare.pg
+        address = {"PGHOST": "127.0.0.1", "PGPORT": str(pg.port), "PGUSER": pg.user, "PGDATABASE": pg.dbname, "PG_BIN": str(PG_HOME / "bin")}
+        status = subprocess.run([sys.executable, HERE / "run.py", *sys.argv[1:]], env={**os.environ, "TWIN_DSN": "", **address}).returncode
+        bare.keep = status != 0
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
