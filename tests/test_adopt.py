@@ -277,3 +277,13 @@ def test_conditions_find_padded_values_of_other_programs(db, made):
     for condition in ("c = 'ab'", "c IN ('ab', 'x')", "c = 'ab' AND id + 0 > 0"):
         assert db.execute(f"SELECT id FROM {name} WHERE {condition} ORDER BY id").fetchall() == [(1,), (2,)]
     assert db.execute(f"SELECT c, count(*) FROM {name} GROUP BY c ORDER BY c").fetchall() == [("ab   ", 2), ("b    ", 1)]
+
+
+@pytest.mark.parametrize("window", ["0", "7d"])
+def test_drop_table_keeps_the_files_of_an_adopted_table(db, made, window):
+    name, table = made(PLAIN, rows(1))
+    adopt(db, name, ", p_writable => true")
+    db.execute(f"SET coldfront.recovery_window = '{window}'; DROP TABLE {name}")
+    assert db.execute("SELECT purge_after FROM coldfront.dropped_tables WHERE table_name = %s", [name]).fetchall() == [(None,)]
+    db.execute("SELECT coldfront.undrop_table(current_schema(), %s)", [name])
+    assert db.execute(f"SELECT * FROM {name} ORDER BY id").fetchall() == by_pyiceberg(table) != []

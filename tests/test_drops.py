@@ -138,10 +138,10 @@ def test_only_the_files_that_the_metadata_names_are_removed(bare: Bare) -> None:
             os.chown(path, bare.pg.data.stat().st_uid, -1)
         for table in "sales", "sales_old":
             db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, 'shop', true)", [table])
-        db.execute("DROP TABLE sales_old")
+        db.execute("SELECT coldfront.drop_iceberg_table('public', 'sales_old', true)")
         assert files(directory) == of_new
         assert db.execute("SELECT sum(id) FROM sales").fetchone() == (6,)
-        db.execute("DROP TABLE sales")
+        db.execute("SELECT coldfront.drop_iceberg_table('public', 'sales', true)")
         assert files(directory) == {file for file in of_new if file.suffix == ".parquet"} != set()
 
 

@@ -163,8 +163,8 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "rollback_table(regclass,bigint,timestamp with time zone,boolean)", "_rollback_table(oid,bigint,timestamp with time zone,boolean)",
         "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip
-    pure = ["_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
-    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history])]
+    pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
+    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"
         " 'duckdb'::regnamespace) AND c.relkind IN ('r', 'v', 'f', 'S', 'm', 'p') AND (has_table_privilege('p_nobody', c.oid, 'SELECT')"

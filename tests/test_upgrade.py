@@ -117,3 +117,12 @@ def test_an_update_asks_the_lake_which_tables_it_has(stack, database, release):
         db.execute(register, [name, f'"ice"."old"."{name}"', f"old.{name}"])
     db.execute("ALTER EXTENSION coldfront UPDATE")
     assert dict(db.execute("SELECT table_name, table_uuid FROM coldfront.tiered_views")) == {"gone": None, table.name()[1]: str(table.metadata.table_uuid)}
+
+
+def test_an_updated_server_publishes_only_columns_that_its_peers_have(database):
+    db = database(RELEASES[-1])
+    db.execute("CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks WITH (publish = 'insert')")
+    published = "SELECT attnames FROM pg_publication_tables WHERE pubname = 'coldfront_news' AND tablename = 'claim_acks'"
+    before = db.execute(published).fetchall()
+    db.execute("ALTER EXTENSION coldfront UPDATE")
+    assert db.execute(published).fetchall() == before

@@ -75,6 +75,16 @@ $$;
 CREATE OR REPLACE TRIGGER announce INSTEAD OF INSERT OR UPDATE OR DELETE ON coldfront.storage_secret
     FOR EACH ROW EXECUTE FUNCTION coldfront._on_secret_change();
 
+-- Overloads that differ only in their argument names, or in optional arguments, would be ambiguous. One of them therefore
+-- declares an argument of this type: PostgreSQL prefers text, and chooses it only if the other does not fit the call.
+DO $$
+BEGIN
+    IF pg_catalog.to_regtype('coldfront.overload_text') IS NULL THEN
+        CREATE DOMAIN coldfront.overload_text AS pg_catalog.text;
+    END IF;
+END
+$$;
+
 -- Validates the arguments of an S3 credential and returns its payload.
 CREATE OR REPLACE FUNCTION coldfront._s3_secret(key text, secret text, endpoint text, region text, url_style text, use_ssl boolean) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -98,7 +108,16 @@ CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._store_secret('storage', coldfront._s3_secret(key, secret, endpoint, region, url_style, use_ssl));
 $$;
-COMMENT ON FUNCTION coldfront.set_storage_secret IS 'Sets the S3 credentials of the lake''s object store';
+COMMENT ON FUNCTION coldfront.set_storage_secret(text, text, text, text, text, boolean) IS 'Sets the S3 credentials of the lake''s object store';
+
+CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
+    p_key_id coldfront.overload_text, p_secret text, p_endpoint text DEFAULT NULL, p_region text DEFAULT 'us-east-1',
+    p_url_style text DEFAULT 'path', p_use_ssl boolean DEFAULT NULL) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront.set_storage_secret(p_key_id::text, p_secret, p_endpoint, p_region, p_url_style, p_use_ssl);
+$$;
+COMMENT ON FUNCTION coldfront.set_storage_secret(coldfront.overload_text, text, text, text, text, boolean) IS
+    'Sets the S3 credentials of the lake''s object store, with the argument names of ColdFront on pg_duckdb';
 
 CREATE OR REPLACE FUNCTION coldfront.set_storage_secret_azure(connection_string text) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$

@@ -267,17 +267,35 @@ BEGIN
     PERFORM coldfront._create_decoupled(p_schema, p_table, p_columns, p_partition_cols, NULL);
 END
 $$;
-COMMENT ON FUNCTION coldfront.create_iceberg_table IS
+COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS
     'Creates an Iceberg table, and a view of the same name through which it is read and written';
 
+-- This is an overload because privileges, dumps and stored expressions name the signature above.
+CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
+    p_schema coldfront.overload_text, p_table text, p_columns jsonb, p_partition_cols text[] DEFAULT NULL, p_write_path text DEFAULT 'lake')
+    RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF (p_write_path IN ('lake', 'wal')) IS NOT TRUE THEN
+        RAISE EXCEPTION 'coldfront: p_write_path of %.% must be "lake" or "wal"', p_schema, p_table USING ERRCODE = '22023';
+    END IF;
+    PERFORM coldfront._create_decoupled(p_schema, p_table, p_columns, p_partition_cols, NULL);
+    IF p_write_path = 'wal' THEN
+        PERFORM coldfront.set_write_path(p_schema, p_table, 'wal');
+    END IF;
+END
+$$;
+COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS
+    'Creates an Iceberg table and its view on the given write path';
+
 -- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
--- the files for the recovery window.
+-- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
 CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry    coldfront.tiered_views;
     v_spared   boolean;
-    v_purge    boolean := coalesce(p_purge, coldfront._recovery_window() = '0');
+    v_expires  boolean;
+    v_purge    boolean;
     v_is_kept  boolean := false;
     v_behavior text := CASE WHEN p_cascade THEN 'CASCADE' ELSE 'RESTRICT' END;
 BEGIN
@@ -299,9 +317,14 @@ BEGIN
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
+    v_expires := p_purge IS NULL AND NOT EXISTS (SELECT FROM pg_foreign_table
+        WHERE ftrelid = format('coldfront_cold.%I', v_entry.foreign_table)::regclass AND 'padded=true' = ANY (ftoptions));
+    v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_spares(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT (v_spared OR v_purge) THEN
         v_is_kept := coldfront._keep_relation(v_entry, p_expires => p_purge IS NULL);
+        UPDATE coldfront.kept_table SET expires = v_expires WHERE table_uuid = (SELECT uuid FROM coldfront._identify(v_entry.iceberg_table))
+           AND p_purge IS NULL AND NOT v_expires;
     END IF;
     -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -315,7 +338,7 @@ BEGIN
         RAISE NOTICE 'coldfront: dropped %.% and its Iceberg table%', p_schema, p_table,
             CASE WHEN v_purge THEN '; the catalog removes the stored objects'
                  WHEN NOT v_is_kept THEN ''
-                 WHEN p_purge IS NULL THEN '; its files are kept for ' || current_setting('coldfront.recovery_window')
+                 WHEN v_expires THEN '; its files are kept for ' || current_setting('coldfront.recovery_window')
                  ELSE '; its files are kept until coldfront.purge_dropped_table() is called' END;
     ELSE
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was already missing from the catalog', p_schema, p_table, v_entry.iceberg_table;

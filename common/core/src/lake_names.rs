@@ -30,13 +30,64 @@ fn tables_in(sql: &str, is_wanted: fn(&str) -> bool) -> Vec<TableRef> {
 /// Makes `sql` use another attachment of the lake. Views and macros outlive it, so they keep the usual name.
 pub fn with_catalog(sql: &str, catalog: &str) -> String {
     let rewrite = |statement: &str| {
-        let is_modifier = |word: &&str| is_any(word, &["create", "or", "replace", "temp", "temporary", "recursive"]);
-        match words(statement).find(|word| !is_modifier(word)) {
-            Some(word) if is_any(word, &["view", "macro", "function"]) => statement.to_owned(),
-            _ => rename(statement, &mut |_, _| catalog.to_owned()),
-        }
+        if is_stored(statement) { statement.to_owned() } else { rename(statement, &mut |_, _| catalog.to_owned()) }
     };
     statements(sql).into_iter().map(rewrite).collect()
+}
+
+/// Whether a statement creates a view or a macro.
+fn is_stored(statement: &str) -> bool {
+    let is_modifier = |word: &&str| is_any(word, &["create", "or", "replace", "temp", "temporary", "recursive"]);
+    words(statement).find(|word| !is_modifier(word)).is_some_and(|word| is_any(word, &["view", "macro", "function"]))
+}
+
+/// A relation of PostgreSQL, written as `pglocal.schema.table`. Unquoted names are folded to lower case.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LocalUse {
+    pub schema: String,
+    pub table: String,
+    /// The statement reads the relation when it runs, rather than changing it or storing its name.
+    pub is_query: bool,
+}
+
+/// The keywords that can follow a table in FROM. Any other word there is its alias.
+const AFTER_TABLE: &str = "anti asof cross except fetch full group having inner intersect join left limit natural offset \
+    on order pivot positional qualify returning right select semi tablesample union unpivot using when where window";
+
+/// Replaces each relation of PostgreSQL with the query that `rows` returns for it.
+pub fn replace_local<E>(sql: &str, mut rows: impl FnMut(LocalUse) -> Result<String, E>) -> Result<String, E> {
+    let mut out = String::with_capacity(sql.len());
+    for statement in statements(sql) {
+        let (tokens, mut copied) = (scan(statement), 0);
+        let text = |at: usize| tokens.get(at).map(|(token, from, to)| (*token, &statement[*from..*to]));
+        let name = |at: usize| match text(at)? {
+            (Token::Word, word) => Some(word.to_ascii_lowercase()),
+            other => identifier(other),
+        };
+        for at in 0..tokens.len() {
+            let before = |distance: usize| text(at.checked_sub(distance)?);
+            if !is(text(at + 1), Token::Dot) || !is(text(at + 3), Token::Dot) || is(before(1), Token::Dot) {
+                continue;
+            }
+            let (Some("pglocal"), Some(schema), Some(table)) = (name(at).as_deref(), name(at + 2), name(at + 4)) else {
+                continue;
+            };
+            let alias = quote::ident(&table);
+            out.push_str(&statement[copied..tokens[at].1]);
+            copied = tokens[at + 4].2;
+            if is(text(at + 5), Token::Dot) {
+                out.push_str(&alias);
+                continue;
+            }
+            let is_target = ["into", "update", "table", "truncate", "copy"].iter().any(|word| is_word(before(1), word))
+                || is_word(before(2), "delete");
+            let query = rows(LocalUse { schema, table, is_query: !is_target && !is_stored(statement) })?;
+            let has_alias = name(at + 5).is_some() && !AFTER_TABLE.split(' ').any(|word| is_word(text(at + 5), word));
+            out.push_str(&if has_alias { format!("({query})") } else { format!("({query}) AS {alias}") });
+        }
+        out.push_str(&statement[copied..]);
+    }
+    Ok(out)
 }
 
 /// The text of a session's raw `PREPARE` statements, by their lower-case names.

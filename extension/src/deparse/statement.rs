@@ -91,6 +91,8 @@ pub struct Statement {
     pub is_fallible: bool,
     /// The range table index and the OID of the relation, if the expressions belong to a foreign scan.
     pub scanned: Option<(pg_sys::Index, pg_sys::Oid)>,
+    /// The column names, if the scanned relation is a function. It has no OID then.
+    pub function_columns: Vec<String>,
     /// Carries the parameters that are known while the statement is planned.
     pub root: *mut pg_sys::PlannerInfo,
     pub shape: Shape,
@@ -153,6 +155,7 @@ impl Statement {
             options,
             is_fallible: false,
             scanned: None,
+            function_columns: Vec::new(),
             sends_hot_rows: false,
             reads_tier: false,
             in_tiered: 0,
@@ -245,7 +248,10 @@ impl Statement {
             }
             match self.scanned {
                 Some((index, relation)) if (*var).varno as pg_sys::Index == index && (*var).varlevelsup == 0 => {
-                    return iceberg_column(None, relation, (*var).varattno);
+                    return match self.function_columns.get((*var).varattno as usize - 1) {
+                        Some(name) => function_column(name, &*var),
+                        None => iceberg_column(None, relation, (*var).varattno),
+                    };
                 }
                 Some(_) => return not_shippable("a column of another relation"),
                 None => {}
@@ -308,6 +314,14 @@ unsafe fn underlying_expression(entry: *mut pg_sys::RangeTblEntry, attribute: i1
             crate::pg::compat::group_expressions(entry)?
         };
         Some(pg_sys::list_nth(list, i32::from(attribute) - 1).cast())
+    }
+}
+
+/// Deparses a column of raw engine SQL. Its text need not have the form in which the lake stores other types as text.
+fn function_column(name: &str, var: &pg_sys::Var) -> Shippable<Expr> {
+    match ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod) {
+        Ok(ColumnType::Interval) | Err(_) => not_shippable("a column that the engine returns as text"),
+        Ok(ty) => Ok(Expr::column(Template::text(&quote::ident(name)), ty, Decimals::Fixed)),
     }
 }
 

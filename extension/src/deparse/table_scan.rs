@@ -35,6 +35,13 @@ impl TableScan {
         Self { root, relation, relid, statement }
     }
 
+    /// Like [`Self::new`] for a function that returns the rows of engine SQL. Only [`Self::clause`] applies to it.
+    pub fn of_function(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, columns: Vec<String>) -> Self {
+        let mut scan = Self::new(root, relid, pg_sys::InvalidOid, Vec::new());
+        scan.statement.function_columns = columns;
+        scan
+    }
+
     /// The expressions that the executor evaluates. A template refers to them by their positions.
     pub fn values(&mut self) -> &mut Vec<*mut pg_sys::Node> {
         &mut self.statement.values

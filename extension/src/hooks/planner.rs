@@ -7,7 +7,7 @@ use crate::{
     deparse::time_travel,
     pg::{compat, planner},
     pushdown::{
-        self, Candidates, cursor, custom_path,
+        self, Candidates, cursor, custom_path, raw_calls,
         table_functions::{self, Inlined},
     },
     tier::route::Routed,
@@ -27,7 +27,10 @@ unsafe extern "C-unwind" fn plan(
         // The steps below treat the body of a function in FROM like a subquery, and a past state of a table like the
         // table itself.
         let (inlined, level) = match time_travel::may_have_calls(query) {
-            true => (table_functions::inline(query, params), time_travel::begin(query)),
+            true => {
+                raw_calls::check_text_casts(query, params);
+                (table_functions::inline(query, params), time_travel::begin(query))
+            }
             false => (Inlined::NONE, 0),
         };
         // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
@@ -57,7 +60,7 @@ unsafe extern "C-unwind" fn plan(
     }
 }
 
-/// Gives each pushed-down query its custom scan path.
+/// Gives each pushed-down query its custom scan path, and passes conditions to the functions that run engine SQL.
 unsafe extern "C-unwind" fn paths(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
@@ -71,6 +74,8 @@ unsafe extern "C-unwind" fn paths(
         }
         if custom_path::is_pushed_query(&*entry) {
             custom_path::replace_paths(root, rel, entry);
+        } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && !(*rel).baserestrictinfo.is_null() {
+            raw_calls::push_conditions(root, rel, entry);
         }
     }
 }

@@ -16,6 +16,7 @@ mod fallback;
 mod fallback_plan;
 mod heap_rows;
 mod preaggregate;
+pub mod raw_calls;
 mod root;
 mod scan;
 pub mod table_functions;

@@ -103,7 +103,8 @@ pub fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
     Ok(format!("({})", items.join(", ")))
 }
 
-fn render(value: Option<Datum>, ty: ColumnType) -> Result<String> {
+/// Renders a value as a literal.
+pub fn render(value: Option<Datum>, ty: ColumnType) -> Result<String> {
     let Some(datum) = value else { return Ok(format!("CAST(NULL AS {})", ty.storage_type())) };
     // SAFETY: the planner derived `ty` from the type of the expression.
     unsafe { literal::render(ty, datum) }.ok_or_else(|| {

@@ -14,8 +14,9 @@ use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
     convert::text_rows,
-    engine::{query::collect, session, transaction::Write, write},
+    engine::{heap_catalog, query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
+    gucs,
     pg::{catalog, io, locks, privilege, xact},
     txn::{self, joint},
 };
@@ -65,6 +66,7 @@ fn _exec_iceberg_with_claim(table_ref: &str, sql: &str) -> i64 {
     txn::refuse_read_only(table_ref);
     lake::require_configured().or_raise();
     txn::lock_table(&table);
+    let sql = &heap_catalog::resolve(sql).or_raise();
     let changed = write::exec(sql, &table).map_err(|e| explain_existing(e, &table)).or_raise();
     i64::try_from(changed).unwrap_or(i64::MAX)
 }
@@ -220,13 +222,23 @@ fn ensure_attached() {
 }
 
 #[pg_extern]
+fn ensure_pg_attached() {
+    heap_catalog::attach();
+}
+
+#[pg_extern]
+fn _iceberg_async_active() -> bool {
+    gucs::async_parquet()
+}
+
+#[pg_extern]
 fn raw_query(sql: &str) {
     thread_local! {
         static PREPARED: RefCell<PreparedStatements> = RefCell::default();
     }
     // A statement that fails must not change the list.
     let mut prepared = PREPARED.with_borrow(Clone::clone);
-    let sql = &prepared.expand(sql);
+    let sql = &heap_catalog::resolve(&prepared.expand(sql)).or_raise();
     let run = |sql: &str| collect(sql, Scope::Write, RAW_ROWS_SHOWN + 1, text_rows::rows).or_raise();
     let rows = run(sql).or_else(|| {
         let query = sql.trim_end().trim_end_matches(';');
@@ -243,11 +255,15 @@ fn raw_query(sql: &str) {
     pgrx::notice!("{}", lines.join("\n"));
 }
 
+/// Returns the scope of a raw query. At REPEATABLE READ and SERIALIZABLE, a transaction reads the state that it writes to.
+pub fn read_scope() -> Scope {
+    let in_transaction = xact::uses_transaction_snapshot() || session::with(|s| s.txn.write_count() > 0);
+    if in_transaction { Scope::Write } else { Scope::Read(0) }
+}
+
 #[pg_extern]
 fn query(sql: &str) -> SetOfIterator<'static, AnyElement> {
-    // At REPEATABLE READ and SERIALIZABLE, a transaction reads the same state that it writes to.
-    let in_transaction = xact::uses_transaction_snapshot() || session::with(|s| s.txn.write_count() > 0);
-    let scope = if in_transaction { Scope::Write } else { Scope::Read(0) };
+    let (sql, scope) = (heap_catalog::resolve(sql).or_raise(), read_scope());
     let plain = format!("SELECT * FROM ({sql}) AS q");
     let rows = match collect(&plain, scope, usize::MAX, text_rows::objects) {
         Ok(Some(rows)) => rows,
@@ -268,7 +284,7 @@ fn iceberg_scan(table: &str) -> SetOfIterator<'static, AnyElement> {
 }
 
 /// Quotes the parts of a dotted name; parts may be quoted already.
-fn quoted_path(path: &str) -> Result<String> {
+pub fn quoted_path(path: &str) -> Result<String> {
     let mut parts = vec![String::new()];
     let mut quoted = false;
     let mut chars = path.chars().peekable();

@@ -1,0 +1,158 @@
+//! `typed_query()` and `typed_scan()`, which return the rows of raw engine SQL with the columns that the caller declares.
+//! The planner passes the conditions of the calling query in the second argument ([`crate::pushdown::raw_calls`]).
+
+use arrow_array::RecordBatch;
+use coldfront_core::{quote, sqlstate, types::ColumnType};
+use pgrx::{
+    AnyElement, PgMemoryContexts, pg_extern, pg_getarg, pg_guard,
+    pg_sys::{self, Datum},
+};
+
+use super::engine::{quoted_path, read_scope};
+use crate::{
+    convert::{self, read, target::Target},
+    deparse::statement::{type_name, value_type},
+    engine::{heap_catalog, query::collect},
+    error::{Error, OrRaise, Result},
+    pg::{catalog, compat, io},
+    scan::fill,
+};
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_typed_query() -> &'static pg_sys::Pg_finfo_record {
+    &super::VERSION_1
+}
+
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub unsafe extern "C-unwind" fn coldfront_typed_query(info: pg_sys::FunctionCallInfo) -> Datum {
+    // SAFETY: the function is declared with two text arguments, and returns a set of records.
+    unsafe { materialize(info, |sql| heap_catalog::resolve(sql).map(|sql| format!("({sql}\n)"))) }.or_raise()
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_typed_scan() -> &'static pg_sys::Pg_finfo_record {
+    &super::VERSION_1
+}
+
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub unsafe extern "C-unwind" fn coldfront_typed_scan(info: pg_sys::FunctionCallInfo) -> Datum {
+    // SAFETY: the function is declared with two text arguments, and returns a set of records.
+    unsafe { materialize(info, quoted_path) }.or_raise()
+}
+
+/// Fills the call's tuplestore. `source` turns the first argument into an item of FROM.
+///
+/// # Safety
+/// `info` describes a call with two text arguments.
+unsafe fn materialize(info: pg_sys::FunctionCallInfo, source: impl Fn(&str) -> Result<String>) -> Result<Datum> {
+    // SAFETY: `InitMaterializedSRF` raises an error unless the caller accepts a tuplestore and has declared its columns.
+    let (result, argument, condition) = unsafe {
+        pg_sys::InitMaterializedSRF(info, pg_sys::MAT_SRF_USE_EXPECTED_DESC);
+        let result = &*(*info).resultinfo.cast::<pg_sys::ReturnSetInfo>();
+        (result, pg_getarg::<String>(info, 0), pg_getarg::<String>(info, 1))
+    };
+    // SAFETY: the result has a valid tuple descriptor.
+    let columns = unsafe { declared_columns(result.setDesc) }?;
+    let Some(argument) = argument else { return Ok(Datum::null()) };
+    let sql = select(&columns, &source(&argument)?, condition.as_deref().unwrap_or("TRUE"));
+    let store = |batch: &RecordBatch| {
+        let mut memory = PgMemoryContexts::new("coldfront typed rows");
+        // SAFETY: the batch has the declared columns, and the tuplestore copies the values before they are freed.
+        unsafe { memory.switch_to(|_| store_batch(result, &columns, batch)) }.map(|()| Vec::<()>::new())
+    };
+    collect(&sql, read_scope(), usize::MAX, store)?.expect("every column is cast to a supported type");
+    Ok(Datum::null())
+}
+
+/// # Safety
+/// `row` is a valid tuple descriptor.
+unsafe fn declared_columns(row: pg_sys::TupleDesc) -> Result<Vec<Target>> {
+    let declared = |at: i32| {
+        // SAFETY: `row` is valid, `at` is below `natts`, and the column's type exists.
+        let (column, name, is_domain) = unsafe {
+            let column = &*compat::attribute(row, at);
+            let is_domain = pg_sys::getBaseType(column.atttypid) != column.atttypid;
+            (column, catalog::text(column.attname.data.as_ptr()), is_domain)
+        };
+        // The engine would not enforce a length, a precision of seconds or the constraints of a domain.
+        let is_exact =
+            |ty: &ColumnType| !is_domain && (column.atttypmod < 0 || matches!(ty, ColumnType::Numeric { .. }));
+        match convert::column_type(column.atttypid, column.atttypmod).ok().filter(is_exact) {
+            Some(ty) => Ok(Target { attribute: at as i16 + 1, ty, name }),
+            None => Err(Error::refused(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                format!(
+                    "coldfront: column \"{name}\" cannot be read with this declaration of {}",
+                    type_name(column.atttypid)
+                ),
+                "Declare a type that Iceberg tables support, but not a domain. Only numeric may have a modifier.",
+            )),
+        }
+    };
+    // SAFETY: `row` is valid.
+    (0..unsafe { (*row).natts }).map(declared).collect()
+}
+
+/// DuckDB removes a cast to the type that a column has already, so the condition can still prune files.
+fn select(columns: &[Target], source: &str, condition: &str) -> String {
+    let cast = |column: &Target| {
+        let name = quote::ident(&column.name);
+        let value = format!("q.{name}");
+        let value = match column.ty {
+            ColumnType::Json | ColumnType::Jsonb => format!(
+                "CASE WHEN typeof({value}) = 'VARCHAR' THEN CAST({value} AS VARCHAR) ELSE {} END",
+                ColumnType::Nested.to_wire(&value)
+            ),
+            ColumnType::Bpchar => format!("rtrim(CAST({value} AS VARCHAR), ' ')"),
+            ty => convert::nested::read(ty, &value),
+        };
+        format!("CAST({value} AS {}) AS {name}", column.ty.storage_type())
+    };
+    let casts: Vec<String> = columns.iter().map(cast).collect();
+    let outputs: Vec<String> = columns.iter().map(|column| column.ty.to_wire(&quote::ident(&column.name))).collect();
+    format!("SELECT {} FROM (SELECT {} FROM {source} AS q) WHERE {condition}", outputs.join(", "), casts.join(", "))
+}
+
+/// # Safety
+/// `columns` describe the rows of the result's tuplestore.
+unsafe fn store_batch(result: &pg_sys::ReturnSetInfo, columns: &[Target], batch: &RecordBatch) -> Result<()> {
+    let converted = batch.columns().iter().zip(columns).map(|(array, c)| read::column(array, c.ty, -1, &c.name));
+    let converted = converted.collect::<Result<Vec<_>>>()?;
+    for row in 0..batch.num_rows() {
+        let (mut values, mut nulls): (Vec<Datum>, Vec<bool>) =
+            converted.iter().map(|column| (column.datums[row], column.nulls.get(row) == Some(&true))).unzip();
+        // SAFETY: there is a value of the declared type for each column.
+        unsafe {
+            pg_sys::tuplestore_putvalues(result.setResult, result.setDesc, values.as_mut_ptr(), nulls.as_mut_ptr())
+        };
+    }
+    Ok(())
+}
+
+fn literal_type(type_oid: pg_sys::Oid) -> ColumnType {
+    value_type(type_oid).unwrap_or_else(|| {
+        let message = format!("coldfront: cannot send a value of type {} to the engine", type_name(type_oid));
+        Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message).raise()
+    })
+}
+
+/// Renders a run-time value of a condition.
+#[pg_extern]
+fn _engine_literal(value: Option<AnyElement>, info: pg_sys::FunctionCallInfo) -> String {
+    // SAFETY: PostgreSQL passes valid call information.
+    let ty = literal_type(unsafe { pg_sys::get_fn_expr_argtype((*info).flinfo, 0) });
+    fill::render(value.map(|value| value.datum()), ty).or_raise()
+}
+
+/// Renders an array as the list of an IN condition.
+#[pg_extern]
+fn _engine_list(array: Option<AnyElement>, info: pg_sys::FunctionCallInfo) -> String {
+    // SAFETY: PostgreSQL passes valid call information, and the argument is declared as an array.
+    let (element, values) = unsafe {
+        let element = pg_sys::get_base_element_type(pg_sys::get_fn_expr_argtype((*info).flinfo, 0));
+        (element, array.map_or(vec![None], |array| io::array_elements(array.datum())))
+    };
+    fill::list(&values, literal_type(element)).or_raise()
+}
