@@ -164,6 +164,8 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
+    operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
+    pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"

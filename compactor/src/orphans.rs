@@ -175,6 +175,7 @@ impl Referenced {
         for url in statistics.chain(metadata.partition_statistics_iter().map(|s| &s.statistics_path)) {
             self.names.add(url);
         }
+        coldfront_lake::vectors::files(metadata).for_each(|url| self.names.add(url));
         let history = retention::history(work, policy, metadata).await?;
         history.files().iter().for_each(|url| self.names.add(url));
         let older = retention::snapshots(&history.entries)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coldfront_lake::{history, write};
+use coldfront_lake::{history, vectors, write};
 use iceberg::spec::{SortField, TableMetadata};
 
 use crate::cli::{PolicyArgs, Task};
@@ -90,7 +90,7 @@ impl Policy {
             let field = metadata.current_schema().field_id_by_name(name).map(write::ascending);
             field.ok_or_else(|| Error::Refused(format!("there is no column \"{name}\" to sort by")))
         });
-        fields.collect()
+        vectors::order(metadata).map(Ok).into_iter().chain(fields).collect()
     }
 
     pub fn new(args: &PolicyArgs, configured: &Configured, metadata: &TableMetadata) -> Result<Self> {
@@ -122,7 +122,7 @@ impl Policy {
             min_input_files,
             delete_ratio: args.delete_ratio.or(configured.delete_ratio).unwrap_or(DELETE_RATIO),
             delete_files: args.delete_files.or(configured.delete_files).unwrap_or(DELETE_FILES).max(1),
-            table_order: write::table_order(metadata).to_vec(),
+            table_order: write::table_order(metadata),
             sort_by: match args.sort_by.is_empty() {
                 true => configured.sort_columns(metadata).0,
                 false => args.sort_by.clone(),

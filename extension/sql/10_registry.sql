@@ -16,6 +16,8 @@ CREATE TABLE IF NOT EXISTS coldfront.tiered_views (
     table_uuid      text,
     PRIMARY KEY (schema_name, table_name)
 );
+-- The vector columns that have a cluster column in the Iceberg table.
+ALTER TABLE coldfront.tiered_views ADD COLUMN IF NOT EXISTS vec_columns text[] NOT NULL DEFAULT '{}';
 COMMENT ON TABLE coldfront.tiered_views IS 'Relations that store some or all of their rows in Iceberg';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.tiered_views', '');
 GRANT SELECT ON coldfront.tiered_views TO PUBLIC;

@@ -101,6 +101,7 @@ DECLARE
     v_definition text;
     v_select     text;
     v_nested     text[];
+    v_vectors    text[];
     v_column     text;
     v_check      text;
 BEGIN
@@ -118,6 +119,13 @@ BEGIN
     SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null), coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
       INTO v_names, v_types, v_required, v_nested
       FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}')) AS c;
+    -- The cluster columns of vector indexes stay hidden.
+    v_vectors := ARRAY(SELECT v.name FROM unnest(v_names, v_types) WITH ORDINALITY AS v (name, type, number)
+                        WHERE CASE WHEN v_types[array_position(v_names, '_cf_vec_list_' || v.name)] = 'integer'
+                                   THEN coldfront._iceberg_storage_type(v.type) = 'FLOAT[]' END ORDER BY v.number);
+    SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null) INTO v_names, v_types, v_required
+      FROM unnest(v_names, v_types, v_required) AS c (name, type, not_null)
+     WHERE c.name NOT IN (SELECT '_cf_vec_list_' || unnest(v_vectors));
     SELECT k INTO v_unknown FROM jsonb_object_keys(p_types) AS k WHERE k <> ALL (v_names) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown USING ERRCODE = '42703';
@@ -147,8 +155,8 @@ BEGIN
                || CASE WHEN t.dimensions IS NOT NULL THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions) ELSE '' END,
                ', ' ORDER BY t."position")
       INTO v_select, v_definition FROM coldfront._column_types(v_names, v_types) AS t;
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, table_uuid)
-    VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref));
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, table_uuid, vec_columns)
+    VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref), v_vectors);
     INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (v_ref, '{}') ON CONFLICT DO NOTHING;
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L, padded ''true'')',
         v_foreign, v_definition, v_namespace, p_table, p_schema || '.' || p_table);

@@ -98,6 +98,7 @@ BEGIN
     UPDATE coldfront.kept_table
        SET definition = jsonb_build_object('statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
+               'vectors', coldfront._describe_vectors(v_entry),
                'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold]))
      WHERE table_uuid = p_uuid;
 END
@@ -172,6 +173,7 @@ BEGIN
     SELECT * FROM jsonb_populate_record(NULL::coldfront.maintenance_config,
                       nullif(p.definition -> 'maintenance', 'null') || jsonb_build_object('schema_name', p.schema_name, 'table_name', p_name)) AS m
      WHERE m.table_name IS NOT NULL;
+    PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
     PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %', quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM

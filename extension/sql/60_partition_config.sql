@@ -85,6 +85,8 @@ BEGIN
      WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     UPDATE coldfront.maintenance_config SET schema_name = NEW.schema_name, table_name = NEW.table_name
      WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
+    UPDATE coldfront.vector_config SET schema_name = NEW.schema_name, table_name = NEW.table_name
+     WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     RETURN NULL;
 END
 $$;
@@ -98,6 +100,7 @@ BEGIN
     DELETE FROM coldfront.lake_token WHERE iceberg_table = OLD.iceberg_table;
     DELETE FROM coldfront.archive_watermark WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     DELETE FROM coldfront.maintenance_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
+    DELETE FROM coldfront.vector_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     RETURN NULL;
 END
 $$;

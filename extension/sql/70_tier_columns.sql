@@ -141,6 +141,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
             USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
     END IF;
+    PERFORM coldfront._follow_vector_column(p_entry.iceberg_table, p_old, p_new);
     PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
     EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
     IF v_delta IS NOT NULL THEN
@@ -167,6 +168,7 @@ BEGIN
     filled := '{}';
     FOR v_column IN SELECT c.name FROM coldfront._columns(p_cold) AS c
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_hot) AS h WHERE h.name = c.name) LOOP
+        PERFORM coldfront._follow_vector_column(p_ref, v_column.name, NULL);
         IF v_last IS NULL AND NOT EXISTS (SELECT FROM coldfront._columns(p_hot) JOIN coldfront._columns(p_cold) AS c USING (name)) THEN
             -- The engine does not drop the last column, so one stays until the new ones have been added.
             v_last := gen_random_uuid();

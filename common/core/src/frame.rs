@@ -75,6 +75,8 @@ pub enum Kind {
     Progress = 23,
     /// JSON [`crate::ident::TableRef`]. Response: `Done`, with the JSON number of bytes that were cached.
     Prewarm = 24,
+    /// JSON [`crate::vector::Inspection`]. Response: `Done`, with a JSON object.
+    Vectors = 40,
     /// JSON [`StreamId`]. It lets other connections fetch from the stream, which then stays open after its end.
     /// Response: `Done`, with the JSON key of the stream.
     Share = 25,
@@ -129,6 +131,7 @@ impl TryFrom<u8> for Kind {
             Stage,
             Progress,
             Prewarm,
+            Vectors,
             Share,
             FetchShared,
             Protocol,

@@ -24,6 +24,7 @@ pub mod regex;
 pub mod sqlstate;
 pub mod types;
 pub mod upkeep;
+pub mod vector;
 pub mod watermark;
 pub mod write;
 pub mod zone;

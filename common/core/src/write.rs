@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ident::TableRef;
+use crate::{ident::TableRef, vector::Training};
 
 /// One statement's change to one table. It is applied completely or not at all, and adds at most one snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,10 @@ pub enum Action {
     Truncate,
     /// Adds a snapshot with the contents of an earlier one. It must be the request's only action on rows.
     Restore(Restore),
+    /// Trains a vector index, and rewrites all rows in the order of their clusters. It must be the only action.
+    TrainVectors(Training),
+    /// Removes the vector index of the named column, and its cluster column, if they exist.
+    DropVectorIndex(String),
     SetProperties(HashMap<String, String>),
     /// Adds an optional list or struct column, for which DuckDB has no statement. The type is in the format of table
     /// metadata, and its field IDs are ignored.
@@ -60,6 +64,7 @@ impl Action {
                 | Self::Delete(_)
                 | Self::Truncate
                 | Self::Restore(_)
+                | Self::TrainVectors(_)
         )
     }
 }

@@ -20,6 +20,7 @@ pub mod partition_schema;
 pub mod read;
 pub mod rest;
 pub mod store;
+pub mod vectors;
 pub mod verify;
 pub mod view;
 pub mod write;

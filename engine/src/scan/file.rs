@@ -56,7 +56,7 @@ impl OpenFile {
         Ok((!is_empty).then_some(opened))
     }
 
-    /// Skips the row groups that Bloom filters exclude, and reads ahead in those that DuckDB is not going to prune.
+    /// Skips the row groups that a probe or Bloom filters exclude, and reads ahead in those that DuckDB is not going to prune.
     async fn plan_row_groups(&mut self) -> Result<()> {
         let (execution, footer) = (self.execution.clone(), self.footer.clone());
         let ids = execution.scan.leaf_ids(&footer);
@@ -66,6 +66,12 @@ impl OpenFile {
         let mut groups: Vec<(usize, &RowGroup)> = footer.row_groups.iter().enumerate().collect();
         groups
             .retain(|(_, group)| predicates.iter().all(|(predicate, leaf)| may_match(predicate, &group.chunks[*leaf])));
+
+        if let Some(probe) = &execution.scan.probe {
+            for (_, group) in groups.extract_if(.., |(_, group)| !probe.needs_row_group(group, &ids)) {
+                Arc::make_mut(self.skipped.get_or_insert_default()).insert_range(group.rows.clone());
+            }
+        }
 
         // Only our own Bloom filters are trusted. The only candidate of a lookup almost certainly has the row.
         let uses_bloom_filters = footer.checksums.is_some() && (groups.len() > 1 || execution.file_count > 1);

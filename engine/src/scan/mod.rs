@@ -9,6 +9,7 @@ mod cursor;
 mod deletes;
 mod file;
 mod prewarm;
+mod probe;
 mod pruning;
 mod read_ahead;
 mod schema;
@@ -35,6 +36,7 @@ use crate::error::failure;
 use crate::storage::{Counters, Footer, Objects, TableIo};
 use cursor::Cursor;
 use deletes::{DeleteIndex, SharedGroup};
+pub use probe::{Probe, read_centroids};
 use pruning::Predicates;
 use schema::FieldIds;
 use snapshot::{DataFile, Snapshot};
@@ -56,6 +58,8 @@ pub struct Scan {
     staged: Vec<Arc<DataFile>>,
     /// If this is set, the scan only looks for such files, and returns no rows.
     pub whole_files: Option<WholeFiles>,
+    /// If this is set, the scan may skip the rows of other clusters.
+    pub probe: Option<Probe>,
     columns: Vec<Column>,
     field_ids: OnceLock<FieldIds>,
     delete_index: OnceCell<Arc<DeleteIndex>>,
@@ -112,6 +116,7 @@ impl Scan {
             tombstones: Tombstones::new(),
             staged: Vec::new(),
             whole_files: None,
+            probe: None,
             field_ids: OnceLock::new(),
             delete_index: OnceCell::new(),
             delete_groups: Mutex::default(),
@@ -126,6 +131,9 @@ impl Scan {
     async fn data_files(&self, predicates: &Predicates) -> coldfront_lake::Result<Vec<Arc<DataFile>>> {
         let mut files = self.snapshot.data_files(&self.io, predicates).await?;
         files.extend(self.staged.iter().filter(|file| predicates.may_match_file(file, &[])).cloned());
+        if let Some(probe) = &self.probe {
+            files.retain(|file| probe.needs_file(file));
+        }
         Ok(files)
     }
 
@@ -158,6 +166,9 @@ impl TableScan for Scan {
         if let Some(files) = &self.whole_files {
             self.io.objects.wait_for(caller, files.find(self, &predicates))?;
             return Ok(Some(vec![None; aggregates.len()]));
+        }
+        if self.probe.is_some() {
+            return Ok(None);
         }
         self.io.objects.wait_for(caller, self.aggregate_metadata(&predicates, aggregates))
     }

@@ -21,6 +21,7 @@ mod shared_streams;
 mod staged_input;
 mod stream;
 mod streams;
+mod vectors;
 mod worker;
 mod writes;
 

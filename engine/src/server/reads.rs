@@ -14,7 +14,7 @@ use super::scopes::Transaction;
 use super::session::SessionInputs;
 use crate::duckdb::ResultStream;
 use crate::error;
-use crate::scan::{self, Scan, WholeFiles};
+use crate::scan::{self, Probe, Scan, WholeFiles};
 use crate::storage::Counters;
 
 /// Marks a query that has no rows in some snapshot.
@@ -44,7 +44,23 @@ impl Transaction {
             self.call(request, |connection| connection.execute(&count.sql))?;
             return Ok((self.call(request, |connection| connection.stream(&files.query()))?, None));
         }
-        let query = scan::rewrite(sql, |used| self.scan(request, inputs, used))?;
+        self.read_clusters(request, inputs, sql, delivery, None)
+    }
+
+    /// Starts a query that applies a probe to one of its tables.
+    pub fn read_clusters(
+        &mut self,
+        request: &Request,
+        inputs: &SessionInputs,
+        sql: &str,
+        delivery: Delivery,
+        probe: Option<(&TableRef, &Probe)>,
+    ) -> Result<(ResultStream, Option<Arc<Counters>>), Failure> {
+        let query = scan::rewrite(sql, |used| {
+            let mut scan = self.scan(request, inputs, used)?;
+            scan.probe = probe.filter(|(table, _)| **table == used.table).map(|(_, probe)| probe.clone());
+            Ok(scan)
+        })?;
         let rows = self.call(request, |connection| match delivery {
             Delivery::Ahead => connection.stream_ahead(&query.sql),
             _ => connection.stream_query(&query.sql),

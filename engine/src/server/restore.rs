@@ -7,7 +7,7 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::Restore;
 use coldfront_core::{quote, sqlstate};
-use coldfront_lake::commit::{Change, restore};
+use coldfront_lake::commit::{Change, NewFile, restore};
 use coldfront_lake::deletes::positions::referenced_data_file;
 use coldfront_lake::history;
 use iceberg::TableUpdate;
@@ -70,14 +70,25 @@ impl Transaction {
             let names: Vec<String> = paths.into_iter().map(quote::literal).collect();
             sql += &format!(" WHERE filename IN ({})", names.join(", "));
         }
+        change.added = self.copy_rows(request, inputs, table, &sql)?;
+        change.restored.clear();
+        change.truncate = !is_partial;
+        Ok(())
+    }
+
+    /// Writes the rows of a query, which has all columns of the table, to new data files.
+    pub fn copy_rows(
+        &mut self,
+        request: &Request,
+        inputs: &SessionInputs,
+        table: &TableRef,
+        sql: &str,
+    ) -> Result<Vec<NewFile>, Failure> {
         let metadata = self.table_metadata(request, table)?;
         let fields = metadata.current_schema().as_struct().fields();
         let columns: Vec<String> = fields.iter().map(|field| field.name.clone()).collect();
         let writer = self.lake.writer(table, metadata, &columns, None)?;
-        let (mut rows, _) = self.read(request, inputs, &sql, Delivery::Streamed)?;
-        change.added = writer.write_all(|| self.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())?;
-        change.restored.clear();
-        change.truncate = !is_partial;
-        Ok(())
+        let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
+        writer.write_all(|| self.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())
     }
 }

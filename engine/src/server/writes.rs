@@ -8,6 +8,7 @@ use coldfront_core::write::{Action, RowIds, Rows, Write, Written};
 use coldfront_core::{quote, sqlstate};
 use coldfront_lake::commit::NewFile;
 use coldfront_lake::deletes::positions::Positions;
+use coldfront_lake::vectors::cluster_column;
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
 
@@ -56,6 +57,8 @@ impl Transaction {
                     .map_err(|cause| error::conflict(cause.message()))?,
                 Action::Truncate => change.truncate = true,
                 Action::Restore(restore) => self.restore(request, &session.inputs, table, restore)?,
+                Action::TrainVectors(training) => change = self.train(request, &session.inputs, table, training)?,
+                Action::DropVectorIndex(column) => self.lake.drop_vector_index(table, column, &is_canceled)?,
                 Action::SetProperties(properties) => {
                     updates.push(TableUpdate::SetProperties { updates: properties.clone() })
                 }
@@ -113,8 +116,11 @@ impl Transaction {
     fn new_versions(&mut self, context: &Context<'_>, rows: &Rows, old: &Positions) -> Result<Vec<NewFile>, Failure> {
         let Context { session, request, table, metadata } = context;
         let mut writer = self.lake.writer(table, metadata.clone(), &rows.columns, None)?;
-        let names = metadata.current_schema().as_struct().fields().iter().map(|field| field.name.clone());
-        let unchanged: Vec<String> = names.filter(|name| !writer.columns.contains(name)).collect();
+        let fields = metadata.current_schema().as_struct().fields().iter();
+        let (changed, mut unchanged): (Vec<_>, Vec<_>) = fields.partition(|field| writer.columns.contains(&field.name));
+        // A new vector must not keep the cluster of the old one.
+        unchanged.retain(|field| !changed.iter().any(|vector| cluster_column(metadata, vector) == Some(*field)));
+        let unchanged: Vec<String> = unchanged.into_iter().map(|field| field.name.clone()).collect();
         if unchanged.is_empty() || old.is_empty() {
             return self.insert(context, rows);
         }
@@ -175,10 +181,12 @@ impl Transaction {
 /// Returns whether DuckDB may have to run a statement for this request.
 pub fn needs_connection(write: &Write, metadata: &TableMetadata) -> bool {
     metadata.format_version() == FormatVersion::V3
-        || write
-            .actions
-            .iter()
-            .any(|action| matches!(action, Action::Restore(_) | Action::Update(_) | Action::Delete(RowIds::Query(_))))
+        || write.actions.iter().any(|action| {
+            matches!(
+                action,
+                Action::Restore(_) | Action::TrainVectors(_) | Action::Update(_) | Action::Delete(RowIds::Query(_))
+            )
+        })
 }
 
 fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {

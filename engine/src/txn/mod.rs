@@ -12,6 +12,7 @@ mod raw;
 mod restore;
 mod rows;
 mod table;
+mod vectors;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

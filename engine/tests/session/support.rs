@@ -201,6 +201,7 @@ impl Client {
             scope,
             sql,
             shortcut: None,
+            search: None,
             is_raw: true,
             tracked: Vec::new(),
             uncommitted: Vec::new(),

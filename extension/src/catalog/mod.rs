@@ -10,3 +10,4 @@ pub mod registry;
 pub mod relocation;
 pub mod server_identity;
 pub mod table_uuid;
+pub mod vectors;

@@ -28,6 +28,7 @@ mod interval;
 pub mod joins;
 pub mod literal;
 pub mod local_rows;
+pub mod nearest;
 mod number;
 pub mod operators;
 pub mod query;

@@ -13,6 +13,8 @@ pub enum Piece {
     Value(usize, ColumnType),
     /// The n-th run-time value, an array whose elements have this type, as a parenthesised list.
     Values(usize, ColumnType),
+    /// The n-th run-time value, a vector of this type that is the operand of a distance.
+    Vector(usize, ColumnType),
     /// A LIMIT clause for the sum of two run-time values, which are a query's LIMIT and OFFSET.
     Limit {
         count: usize,
@@ -112,11 +114,22 @@ impl Template {
         self.0.iter().any(|piece| matches!(piece, Piece::Table(table) | Piece::Source { table, .. } if *table == name))
     }
 
+    /// Returns how often the statement reads a table, in any state.
+    pub fn uses(&self, table: &TableRef) -> usize {
+        let name = table.to_string();
+        let reads = |piece: &&Piece| match piece {
+            Piece::Table(read) | Piece::Source { table: read, .. } => *read == name,
+            Piece::Past { table: read, .. } => read == table,
+            _ => false,
+        };
+        self.0.iter().filter(reads).count()
+    }
+
     /// Formats the template for display, with placeholders such as `$1`.
     pub fn display(&self) -> String {
         let piece = |piece: &Piece| match piece {
             Piece::Text(text) | Piece::Table(text) | Piece::When { when: When::Short, text } => text.clone(),
-            Piece::Value(n, _) => format!("${}", n + 1),
+            Piece::Value(n, _) | Piece::Vector(n, _) => format!("${}", n + 1),
             Piece::Values(n, _) => format!("(${})", n + 1),
             Piece::Limit { count, offset: None } => format!(" LIMIT ${}", count + 1),
             Piece::Limit { count, offset: Some(offset) } => format!(" LIMIT ${} + ${}", count + 1, offset + 1),

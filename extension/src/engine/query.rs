@@ -65,6 +65,7 @@ fn read_batches(
             scope,
             sql: sql.to_owned(),
             shortcut: None,
+            search: None,
             is_raw,
             tracked: Vec::new(),
             uncommitted: Vec::new(),

@@ -115,6 +115,7 @@ pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
             scope: Scope::Read(snapshot),
             sql: "SELECT 1".into(),
             shortcut: Some(shortcut),
+            search: None,
             is_raw: false,
             tracked: Vec::new(),
             uncommitted: Vec::new(),

@@ -90,6 +90,7 @@ impl Scan for ForeignScan {
             _ => None,
         };
         Ok(Request {
+            search: None,
             sql,
             shortcut,
             delivery: if plan.is_partial { Delivery::Ahead } else { Delivery::Streamed },

@@ -4,6 +4,7 @@
 
 mod checks;
 pub mod maintenance;
+pub mod vectors;
 
 use std::{
     cell::Cell,
@@ -257,6 +258,7 @@ fn positive(value: i32) -> Option<i32> {
 /// Defines all settings. Runs once, when the library is loaded.
 pub fn init() {
     maintenance::init();
+    vectors::init();
     let checked = |name: &'static CStr,
                    short: &'static CStr,
                    setting: &'static GucSetting<Option<CString>>,

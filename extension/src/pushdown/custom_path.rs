@@ -24,6 +24,7 @@ use crate::{
         constants::is_known,
         heap::Heap,
         literal,
+        nearest::Probing,
         shape::Shape,
         template::{Piece, Template},
     },
@@ -49,6 +50,7 @@ const ROW_COST: f64 = 0.005;
 pub struct PushdownPlan {
     pub sql: Template,
     pub outputs: Vec<Output>,
+    pub probing: Option<Probing>,
     pub tables: Vec<TableRef>,
     /// OIDs of their foreign tables.
     pub foreign_tables: Vec<u32>,
@@ -103,6 +105,7 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         (*query).rteperminfos = node::list(permissions);
         let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
         (*from).fromlist = node::list([node::table_ref(ROWS)]);
+        (*from).quals = pushed.thresholds;
         (*query).jointree = from;
         (*query).targetList = pushed.targets;
         (*query).cteList = std::ptr::null_mut();
@@ -182,6 +185,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
         let planned = PushdownPlan {
             sql: pushed.sql.clone(),
             outputs: pushed.outputs.clone(),
+            probing: pushed.probing.clone(),
             tables: pushed.tables.clone(),
             foreign_tables: pushed.foreign_tables.clone(),
             heaps: pushed.heaps.iter().map(HeapRows::new).collect(),

@@ -19,6 +19,7 @@ mod preaggregate;
 pub mod raw_calls;
 mod root;
 mod scan;
+mod search;
 pub mod table_functions;
 
 use std::cell::RefCell;

@@ -18,6 +18,7 @@ use crate::{
         functions,
         heap::Heap,
         joins,
+        nearest::{Deparsed, Nearest, Probing},
         query::refuse_query,
         shape::Shape,
         statement::{Options, Statement},
@@ -51,6 +52,9 @@ pub struct PushedQuery {
     pub exact_values: Vec<(usize, ColumnType)>,
     /// The target list over these columns.
     pub targets: *mut pg_sys::List,
+    /// A condition over these columns that PostgreSQL applies to the result of a vector search, or null.
+    pub thresholds: *mut pg_sys::Node,
+    pub probing: Option<Probing>,
     pub values: Vec<*mut pg_sys::Node>,
     /// The values include subqueries that the original query did not have.
     pub has_new_sub_selects: bool,
@@ -103,15 +107,25 @@ struct Targets<'a> {
 /// # Safety
 /// `query` is a valid Query that the planner owns.
 pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<PushedQuery> {
+    // SAFETY: the query is valid, and a translation that fails leaves it unchanged.
+    unsafe {
+        let search = Nearest::of(query).and_then(|nearest| translate(query, options, Some(nearest)).ok());
+        search.map_or_else(|| translate(query, options, None), Ok)
+    }
+}
+
+unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option<Nearest>) -> Shippable<PushedQuery> {
     // SAFETY: all nodes belong to the valid query, and only copies are modified.
     unsafe {
         refuse_query(query)?;
         let mut statement = Statement::new(Shape::check(query)?, options);
         let at = statement.enter(query, None);
         let with = statement.with_clause(at)?;
-        let body = match (*query).setOperations.is_null() {
-            true => statement.body(at)?,
-            false => statement.set_operations(at)?,
+        let search = nearest.map(|nearest| statement.search(&nearest, &with, at)).transpose()?;
+        let body = match &search {
+            Some(search) => search.body.clone(),
+            None if (*query).setOperations.is_null() => statement.body(at)?,
+            None => statement.set_operations(at)?,
         };
         let mut targets = Targets {
             statement: &mut statement,
@@ -124,6 +138,7 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
             why: None,
             is_conditional: false,
         };
+        let thresholds = search.as_ref().map_or(Ok(std::ptr::null_mut()), |search| targets.of_search(search))?;
         let mut list = Vec::new();
         // Whether the engine computes every output expression completely.
         let mut are_all_direct = true;
@@ -161,8 +176,12 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
             sql.push("TRUE");
         }
         sql.append(body);
-        if !keeps_order {
-            match statement.order_by(query, at, is_distinct.then_some(&known[..])) {
+        if let Some(search) = &search {
+            sql.append(statement.order_by(query, at, None, Some(&search.key))?);
+            sql.append(statement.limit(query, false)?);
+            keeps_order = true;
+        } else if !keeps_order {
+            match statement.order_by(query, at, is_distinct.then_some(&known[..]), None) {
                 Ok(order) => {
                     sql.append(order);
                     // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
@@ -174,7 +193,7 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
         let has_sets = !(*query).groupingSets.is_null();
         let is_grouped = (*query).hasAggs || !(*query).groupClause.is_null() || has_sets;
         let rows = match constant_limit(query) {
-            Some(limit) if !keeps_order => Some(limit),
+            Some(limit) if !keeps_order || search.is_some() => Some(limit),
             _ if is_grouped && (*query).groupClause.is_null() && !has_sets => Some(1.0),
             _ => None,
         };
@@ -184,6 +203,9 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
         let condition = if statement.reads_tier || cutoff.is_some() { one_time_condition(query, cutoff) } else { None };
         let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
         Ok(PushedQuery {
+            // A probe applies to every scan of its table.
+            probing: search.and_then(|search| search.probing).filter(|probing| sql.uses(&probing.table) == 1),
+            thresholds,
             condition,
             inlined_functions: statement.inlined_functions(),
             sql,
@@ -257,17 +279,21 @@ unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
 
 impl Statement {
     /// Returns the ORDER BY clause of the outermost query. With DISTINCT, the sort
-    /// keys must be output columns, so they are written as column numbers.
+    /// keys must be output columns, so they are written as column numbers. `first` replaces the first key.
     unsafe fn order_by(
         &mut self,
         query: *mut pg_sys::Query,
         at: usize,
         distinct: Option<&[(*mut pg_sys::Node, usize)]>,
+        first: Option<&Template>,
     ) -> Shippable<Template> {
         // SAFETY: the sort clauses refer to the target list of the same valid query.
         unsafe {
             let (mut sql, mut terms) = (Template::default(), 0);
-            for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause) {
+            if let Some(first) = first {
+                (sql, terms) = (Template::format(" ORDER BY {}", &[first]), 1);
+            }
+            for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause).into_iter().skip(terms) {
                 let entry = pg_sys::get_sortgroupclause_tle(clause, (*query).targetList);
                 let expression: *mut pg_sys::Node = (*entry).expr.cast();
                 if constants::is_known(expression) {
@@ -308,6 +334,19 @@ unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
 }
 
 impl Targets<'_> {
+    /// Adds the columns that PostgreSQL needs to finish a vector search, and returns the thresholds over them.
+    unsafe fn of_search(&mut self, search: &Deparsed) -> Shippable<*mut pg_sys::Node> {
+        // SAFETY: the expressions belong to the valid query.
+        unsafe {
+            if let Some((vector, value)) = &search.returned {
+                self.column(*vector, value.clone())?;
+            }
+            let thresholds = search.thresholds.iter().map(|threshold| Ok(self.target(*threshold)?.0));
+            let thresholds = node::list(thresholds.collect::<Shippable<Vec<_>>>()?);
+            Ok(if thresholds.is_null() { thresholds.cast() } else { pg_sys::make_ands_explicit(thresholds).cast() })
+        }
+    }
+
     /// Rewrites an output expression in terms of the scan's columns. Also returns whether the result is a plain column
     /// or has the same value for all rows.
     unsafe fn target(&mut self, expression: *mut pg_sys::Node) -> Shippable<(*mut pg_sys::Node, bool)> {

@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 use super::{
     custom_path::PushdownPlan,
     fallback::{self, Fallback},
-    fallback_plan,
+    fallback_plan, search,
 };
 use crate::{
     catalog::lake,
@@ -71,7 +71,9 @@ impl Scan for PushdownScan {
             (true, false) => Delivery::Streamed,
         };
         let is_spooled = self.plan.is_fallible;
-        Ok(Request { sql, delivery, is_spooled, outputs: self.plan.outputs.clone(), ..Request::default() })
+        let search = self.plan.probing.as_ref().map(|probing| search::request(probing, &self.node, &bindings));
+        let search = search.transpose()?.flatten();
+        Ok(Request { sql, search, delivery, is_spooled, outputs: self.plan.outputs.clone(), ..Request::default() })
     }
 }
 

@@ -37,6 +37,9 @@ impl Explain {
         if let Some(taken) = stats.shortcut.filter(|_| has_shortcut) {
             self.text(c"Engine Shortcut Taken", if taken { "yes" } else { "no" });
         }
+        if let Some(clusters) = stats.clusters {
+            self.number(c"Engine Clusters Probed", clusters.into());
+        }
         if let Some(scans) = stats.scans {
             self.number(c"Engine Files", scans.files);
             self.number(c"Engine Files Pruned", scans.files_pruned);

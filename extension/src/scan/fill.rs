@@ -1,10 +1,11 @@
 //! Turns a template into engine SQL by filling in table versions and run-time values.
 
-use coldfront_core::{quote, sqlstate, types::ColumnType};
+use coldfront_core::{quote, sqlstate, types::ColumnType, vector};
 use pgrx::pg_sys::Datum;
 
 use super::node::ScanNode;
 use crate::{
+    convert,
     delta::{Overlay, Source},
     deparse::{
         literal::{self, LIST_MAX},
@@ -60,6 +61,12 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                 sql.push_str(&unsafe { local_rows::send(rows, columns) }?);
             }
             Piece::Value(n, ty) => sql.push_str(&render(node.value(*n), *ty)?),
+            Piece::Vector(n, ty) => {
+                // The engine rejects a NULL element, and PostgreSQL then deals with the array.
+                let text =
+                    node.value(*n).map(|array| vector(array, *ty).map_or("[NULL]".into(), |all| vector::format(&all)));
+                sql.push_str(&format!("CAST({} AS FLOAT[])", text.map_or("NULL".into(), |text| quote::literal(&text))));
+            }
             Piece::Values(n, ty) => {
                 let elements = match node.value(*n) {
                     // SAFETY: the expression is an array of the element type.
@@ -86,6 +93,18 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
         }
     }
     Ok(sql)
+}
+
+/// Returns the elements of the value of a [`Piece::Vector`], if they form a plain list of finite numbers.
+pub fn vector(value: Datum, ty: ColumnType) -> Option<Vec<f32>> {
+    // SAFETY: the planner derived `ty` from the type of the expression, which is `real[]` unless it is a vector.
+    let elements = unsafe {
+        io::real_elements(match ty {
+            ColumnType::Vector { type_oid } => convert::vector_to_reals(value, type_oid).ok()?,
+            _ => value,
+        })
+    };
+    elements?.into_iter().map(|element| element.filter(|x| x.is_finite())).collect()
 }
 
 /// Renders a list such as `(a, b, NULL)`. An empty list becomes a subquery, because the engine does not accept `()`.

@@ -3,6 +3,7 @@
 use coldfront_core::{
     allocator,
     frame::{Delivery, Kind, Query, Scope, Shortcut},
+    vector::Search,
 };
 
 use super::{
@@ -39,6 +40,7 @@ pub trait Scan {
 pub struct Request {
     pub sql: String,
     pub shortcut: Option<Shortcut>,
+    pub search: Option<Search>,
     pub delivery: Delivery,
     pub is_spooled: bool,
     pub outputs: Vec<Output>,
@@ -92,7 +94,8 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         note_heads(scan.node(), choices)?;
     }
     let versions = pinned(scan.node(), choices, access);
-    let Request { sql, shortcut, delivery, is_spooled, outputs, with_row_ids, writes } = scan.request(&versions)?;
+    let Request { sql, shortcut, search, delivery, is_spooled, outputs, with_row_ids, writes } =
+        scan.request(&versions)?;
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
 
     let node = scan.node();
@@ -111,8 +114,19 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     let (stream, schema) = session::with(|s| {
         s.send_context(scope, &sql)?;
         let (stream, release) = (s.new_stream(), s.take_released());
-        let query =
-            Query { stream, scope, sql, shortcut, is_raw: false, delivery, is_spooled, tracked, uncommitted, release };
+        let query = Query {
+            stream,
+            scope,
+            sql,
+            shortcut,
+            search,
+            is_raw: false,
+            delivery,
+            is_spooled,
+            tracked,
+            uncommitted,
+            release,
+        };
         let call = |c: &mut Connection| c.call(Kind::Query, Kind::Schema, &query, Interrupts::Serve);
         let response = if scope == Scope::Write { s.write_call(call) } else { call(s.connection()?) };
         response.map(|frame| (stream, frame.payload))

@@ -28,6 +28,8 @@ pub struct ScanStats {
     pub scans: Option<ScanCounts>,
     /// Whether the engine took the plan's shortcut at least once. This is unknown until a stream ends.
     pub shortcut: Option<bool>,
+    /// The clusters that approximate searches have probed.
+    pub clusters: Option<u32>,
 }
 
 impl ScanStats {
@@ -36,6 +38,9 @@ impl ScanStats {
             *self.scans.get_or_insert_default() += scans;
         }
         *self.shortcut.get_or_insert(false) |= end.shortcut;
+        if let Some(clusters) = end.clusters {
+            self.clusters = Some(self.clusters.unwrap_or(0).saturating_add(clusters));
+        }
     }
 
     /// Only the engine knows how much all processes have fetched.

@@ -17,6 +17,7 @@ mod tables;
 mod typed_rows;
 mod unguarded;
 mod upkeep;
+mod vectors;
 mod watermark;
 
 /// The version-1 calling convention record, for functions that cannot use `#[pg_extern]`.

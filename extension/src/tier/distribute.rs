@@ -13,9 +13,12 @@ use super::{
     quals, reads,
     view::Tiered,
 };
-use crate::pg::{
-    compat,
-    node::{self, Step},
+use crate::{
+    catalog::vectors,
+    pg::{
+        compat,
+        node::{self, Step},
+    },
 };
 
 /// Distributes a query if it reads one tiered table and no other cold rows, and reduces the number of rows.
@@ -105,13 +108,11 @@ unsafe fn is_ordinary(query: *mut Query) -> bool {
 
 /// Whether the rest of a query gives the same rows in both branches, and does not read the lake.
 unsafe fn is_repeatable(query: *mut Query) -> bool {
-    let mut foreign_tables = 0;
     // SAFETY: the cast follows a check of the tag, and a range table holds entries.
     unsafe {
         let has_obstacle = node::walk(query.cast(), &mut |found, _| {
             let Some(inner) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
             let entries = node::members::<RangeTblEntry>((*inner).rtable);
-            foreign_tables += entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count();
             let is_unstable = |entry: &*mut RangeTblEntry| {
                 (**entry).rtekind == pg_sys::RTEKind::RTE_CTE || !(**entry).tablesample.is_null()
             };
@@ -125,11 +126,30 @@ unsafe fn is_repeatable(query: *mut Query) -> bool {
         });
         // A correlated subquery stays intact, so that it can be pushed down with its outer query.
         !has_obstacle
-            && foreign_tables == 1
+            && foreign_tables(query) == 1
             && !node::is_deep(query.cast())
             && node::outer_references(query) == 0
             && !pg_sys::contain_volatile_functions(query.cast())
     }
+}
+
+/// Counts the foreign tables of a query. A subquery that fetches the query vector of a search is worth repeating, so it
+/// does not count.
+unsafe fn foreign_tables(query: *mut Query) -> usize {
+    let mut count = 0;
+    // SAFETY: the cast follows a check of the tag, and a range table holds entries.
+    unsafe {
+        let operands = vectors::sorting_distance(query).into_iter().flat_map(|(_, operands)| operands);
+        let lookups = node::list(operands.filter(|operand| (**operand).type_ == Tag::T_SubLink));
+        node::walk(query.cast(), &mut |found, _| {
+            if let Some(inner) = node::cast::<Query, _>(found, Tag::T_Query) {
+                let entries = node::members::<RangeTblEntry>((*inner).rtable);
+                count += entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count();
+            }
+            if pg_sys::list_member(lookups, found.cast()) { Step::Past } else { Step::Into }
+        });
+    }
+    count
 }
 
 /// Finds the view of a tiered table such that each row of the query's input derives from exactly one of its rows. Returns

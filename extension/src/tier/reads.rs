@@ -10,7 +10,7 @@ use super::{
     values::Values,
     view,
 };
-use crate::{error::OrRaise, pg::node};
+use crate::{catalog::vectors, error::OrRaise, pg::node};
 
 /// A cheap test of whether a query might read a tiered table.
 ///
@@ -171,7 +171,13 @@ unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &vi
         // A single tier needs no help unless rows are locked: without its own LIMIT, the tier would lock all matching
         // rows.
         let locks = !(*query).rowMarks.is_null();
-        if !locks && (!both || node::is_deep(query.cast())) { None } else { split_limit(query, varno, tiered, both) }
+        if !locks && (!both || node::is_deep(query.cast())) {
+            return None;
+        }
+        // The cold tier of a vector search should read only the columns that are used.
+        vectors::sorting_distance(query)
+            .and_then(|_| distribute(query))
+            .or_else(|| split_limit(query, varno, tiered, both))
     }
 }
 

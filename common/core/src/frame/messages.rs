@@ -178,6 +178,9 @@ pub struct Query {
     pub sql: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortcut: Option<Shortcut>,
+    /// The query may skip the clusters of one table that are far from a vector.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<crate::vector::Search>,
     /// DuckDB's Iceberg extension reads the tables. Otherwise they may appear only in FROM clauses, and the engine scans them.
     #[serde(default)]
     pub is_raw: bool,
@@ -365,6 +368,9 @@ pub struct End {
     /// The query's shortcut was run.
     #[serde(default)]
     pub shortcut: bool,
+    /// The number of clusters that an approximate search probed.
+    #[serde(default)]
+    pub clusters: Option<u32>,
 }
 
 /// What the scans of a query have done.

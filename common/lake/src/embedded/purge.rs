@@ -20,7 +20,9 @@ impl Files {
         }
         let history = self.metadata_history(&location)?;
         let (mut lists, mut history_files) = (BTreeSet::new(), BTreeSet::new());
-        let mut data = BTreeSet::new();
+        let properties = current["properties"].as_object().into_iter().flatten();
+        let centroids = properties.filter(|(key, _)| key.starts_with(crate::vectors::CENTROIDS_PREFIX));
+        let mut data: BTreeSet<_> = centroids.filter_map(|(_, url)| Some(self.resolve(url.as_str()?))).collect();
         for file in &history.with_snapshots {
             let Some((metadata, files)) = unless_lost(self.json_with_history(file))? else { continue };
             history_files.extend(files);

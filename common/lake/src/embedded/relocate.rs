@@ -62,6 +62,9 @@ impl Files {
             }
         }
         let mut properties = metadata["properties"].as_object().cloned().unwrap_or_default();
+        for (_, url) in properties.iter_mut().filter(|(key, _)| key.starts_with(crate::vectors::CENTROIDS_PREFIX)) {
+            *url = self.resolve(url.as_str().unwrap_or_default()).into();
+        }
         properties.remove(DATA_PATH);
         properties.insert(METADATA_PATH.to_owned(), directory.into());
         properties.insert(RELOCATED_FROM.to_owned(), location.into());

@@ -55,7 +55,14 @@ pub fn column_id(column: &ColumnDescriptor) -> Option<i32> {
 
 /// Returns the memory that the rows of a batch use, without the rest of the buffers that they may be a slice of.
 pub fn slice_bytes(batch: &RecordBatch) -> usize {
-    batch.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum()
+    batch.columns().iter().map(array_bytes).sum()
+}
+
+fn array_bytes(array: &ArrayRef) -> usize {
+    // Arrow counts all elements of the list from which a slice was taken.
+    let Some(list) = array.as_list_opt::<i32>() else { return array.to_data().get_slice_memory_size().unwrap_or(0) };
+    let (first, end) = (list.offsets()[0] as usize, list.offsets()[list.len()] as usize);
+    size_of::<i32>() * list.len() + array_bytes(&list.values().slice(first, end - first))
 }
 
 /// Finds a top-level column by its field ID.

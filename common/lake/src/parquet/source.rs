@@ -42,6 +42,11 @@ impl Source {
         if size > WHOLE_MAX_BYTES {
             return Self::open_footer(io, url, size).await;
         }
+        Self::open_whole(io, url).await
+    }
+
+    /// Opens a file by fetching all of it.
+    pub async fn open_whole(io: &Arc<dyn ObjectIo>, url: &str) -> Result<Self> {
         let file = io.get(url).await?;
         checksum::verify_file(url, &file)?;
         let (size, footer) = (file.len() as u64, parse_footer(url, &file)?);

@@ -7,6 +7,8 @@ use std::io::Write;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int32Type;
 use arrow_schema::SchemaRef;
 use iceberg::spec::TableMetadata;
 use parquet::arrow::ArrowSchemaConverter;
@@ -26,10 +28,13 @@ use super::row_group::RowGroup;
 use super::{adapt, bloom, dictionary, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
+use crate::vectors;
 
 /// An encoded row group ends when it reaches either limit.
 pub const ROW_GROUP_ROWS: usize = 245_760;
 pub const ROW_GROUP_BYTES: usize = 64 * 1024 * 1024;
+/// A row group of at least this size also ends with a cluster of vectors, because a search reads whole row groups.
+const CLUSTER_GROUP_BYTES: usize = 256 * 1024;
 /// The size limits of dictionaries. Numeric columns with more values are mostly keys or timestamps, which a dictionary
 /// does not make smaller, especially if the alternative is delta encoding.
 const NUMBERS_DICTIONARY_BYTES: usize = 256 * 1024;
@@ -98,6 +103,8 @@ pub struct Format {
     pub without_dictionary: Vec<usize>,
     /// The Bloom filters that table properties turn on or off, by field ID.
     bloom_filters: HashMap<i32, bool>,
+    /// The ID of the cluster column by which the rows are sorted.
+    cluster_field: Option<i32>,
 }
 
 impl Format {
@@ -114,6 +121,7 @@ impl Format {
             delta_encoding: metadata.properties().get(DELTA_PROPERTY).and_then(flag).unwrap_or(delta_encoding),
             without_dictionary: Vec::new(),
             bloom_filters: bloom_filters.collect(),
+            cluster_field: vectors::order(metadata).map(|order| order.source_id),
         }
     }
 
@@ -184,6 +192,8 @@ pub struct FileWriter {
     /// The first rows of the next row group, which is started when there are enough to choose its Bloom filters.
     sample: Sample,
     row_group: Option<RowGroup>,
+    /// The cluster of the last row, and the size of the clustered rows in the current row group.
+    cluster: (Option<i32>, usize),
     /// Unknown once a row group has been copied.
     nan_counts: Option<HashMap<i32, u64>>,
 }
@@ -209,7 +219,18 @@ impl FileWriter {
         let what = format!("could not write {url}");
         let file = format.writer(Sink::default(), &[], ROW_GROUP_ROWS).in_parquet(&what)?;
         let (sample, nan_counts) = (Sample::default(), Some(HashMap::new()));
-        Ok(Self { io: Arc::clone(io), url, what, format, file, upload: None, sample, row_group: None, nan_counts })
+        Ok(Self {
+            io: Arc::clone(io),
+            url,
+            what,
+            format,
+            file,
+            upload: None,
+            sample,
+            row_group: None,
+            cluster: (None, 0),
+            nan_counts,
+        })
     }
 
     /// Estimates the size of the file so far.
@@ -218,6 +239,23 @@ impl FileWriter {
     }
 
     pub async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        let column = self.format.cluster_field.and_then(|id| adapt::column(batch, id));
+        let Some(clusters) = column.and_then(|(values, _)| values.as_primitive_opt::<Int32Type>()) else {
+            return self.append(batch).await;
+        };
+        let (row_bytes, mut start) = (adapt::slice_bytes(batch) / batch.num_rows().max(1), 0);
+        for (row, cluster) in clusters.iter().enumerate() {
+            if cluster != self.cluster.0 && self.cluster.1 >= CLUSTER_GROUP_BYTES {
+                self.append(&batch.slice(start, row - start)).await?;
+                self.end_row_group().await?;
+                start = row;
+            }
+            self.cluster = (cluster, self.cluster.1 + row_bytes);
+        }
+        self.append(&batch.slice(start, batch.num_rows() - start)).await
+    }
+
+    async fn append(&mut self, batch: &RecordBatch) -> Result<()> {
         let mut offset = 0;
         while offset < batch.num_rows() {
             let room = ROW_GROUP_ROWS - self.row_group.as_ref().map_or(self.sample.rows, |group| group.rows);
@@ -259,6 +297,7 @@ impl FileWriter {
 
     /// Ends the current row group, if there is one, and so releases its memory.
     pub async fn end_row_group(&mut self) -> Result<()> {
+        self.cluster.1 = 0;
         if self.sample.rows > 0 {
             self.begin_row_group(self.sample.rows).await.in_parquet(&self.what)?;
         }

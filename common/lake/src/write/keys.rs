@@ -18,6 +18,7 @@ use iceberg::spec::{
 use super::transform;
 use crate::error::{InArrow, InIceberg, LakeError, Result};
 use crate::parquet::adapt;
+use crate::vectors;
 
 const PARTITIONING: &str = "could not compute the partition of a row";
 const SORTING: &str = "could not sort rows";
@@ -118,9 +119,14 @@ fn concat(batches: Vec<RecordBatch>) -> Result<Option<RecordBatch>, ArrowError> 
     batches.first().map(|first| concat_batches(first.schema_ref(), &batches)).transpose()
 }
 
+/// Returns the order of the rows in new files: the clusters of the first vector index, and then the table's sort order.
+pub fn table_order(metadata: &TableMetadata) -> Vec<SortField> {
+    vectors::order(metadata).into_iter().chain(sort_order(metadata).iter().cloned()).collect()
+}
+
 /// Returns the sort order of a table. Spec, "Sorting": writers need not follow it, so one that cannot be computed is
 /// treated as empty.
-pub fn table_order(metadata: &TableMetadata) -> &[SortField] {
+fn sort_order(metadata: &TableMetadata) -> &[SortField] {
     let (fields, schema) = (&metadata.default_sort_order().fields, metadata.current_schema());
     let is_known = |field: &SortField| {
         field.transform != Transform::Unknown && schema.accessor_by_field_id(field.source_id).is_some()

@@ -1,5 +1,6 @@
 //! Writes the data files and delete files of a table. They become part of it through [`crate::commit::build`].
 
+mod clusters;
 mod keys;
 mod spill;
 mod table;

@@ -14,6 +14,7 @@ use iceberg::spec::{SortField, Struct, TableMetadata};
 use parquet::basic::Compression;
 use tokio::task::JoinSet;
 
+use super::clusters::ClusterSorter;
 use super::keys::{self, Partitioner};
 use super::spill::Spill;
 use super::{CONCURRENT_UPLOADS, Partition};
@@ -35,7 +36,7 @@ const OPEN_FILES_MAX: usize = 8;
 const UNSPLIT_FRACTION: usize = 8;
 /// The estimated memory that a column of a batch needs in addition to its values.
 const ARRAY_OVERHEAD_BYTES: usize = 256;
-const SPILLING: &str = "could not use a temporary file for new rows";
+pub(super) const SPILLING: &str = "could not use a temporary file for new rows";
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -63,8 +64,12 @@ pub struct TableWriter {
     format: Format,
     partitioner: Partitioner,
     order: Vec<SortField>,
-    /// Set if `order` is the table's sort order, which then holds throughout each file.
+    /// Whether `order` holds throughout each file.
+    sorts_files: bool,
+    /// Set if `order` is the table's sort order.
     sort_order_id: Option<i32>,
+    /// If the table has vector indexes, rows pass through this before they are queued.
+    clusters: Option<ClusterSorter>,
     unsplit: Vec<RecordBatch>,
     unsplit_bytes: usize,
     /// One queue for each partition, in the order in which the partitions first appeared.
@@ -106,10 +111,11 @@ struct OpenFile {
 impl TableWriter {
     pub fn new(io: Arc<dyn ObjectIo>, metadata: Arc<TableMetadata>, options: Options) -> Result<Self> {
         let codec = if options.archival { writer::zstd() } else { Compression::SNAPPY };
-        let (order, sort_order_id) = match keys::table_order(&metadata) {
-            [] => (options.cluster_by.map(keys::ascending).into_iter().collect(), None),
-            order => (order.to_vec(), metadata.default_sort_order_id().try_into().ok()),
-        };
+        let (mut order, clusters) = (keys::table_order(&metadata), ClusterSorter::new(&metadata, &options));
+        let sorts_files = !order.is_empty();
+        let sort_order_id =
+            metadata.default_sort_order_id().try_into().ok().filter(|_| sorts_files && clusters.is_none());
+        order.extend(options.cluster_by.map(keys::ascending).filter(|_| !sorts_files));
         Ok(Self {
             format: Format::new(&metadata, adapt::arrow_schema(metadata.current_schema())?, codec, options.archival),
             partitioner: Partitioner::new(metadata.default_partition_spec(), metadata.current_schema())?,
@@ -117,7 +123,9 @@ impl TableWriter {
             metadata,
             options,
             order,
+            sorts_files,
             sort_order_id,
+            clusters,
             unsplit: Vec::new(),
             unsplit_bytes: 0,
             queues: Vec::new(),
@@ -143,6 +151,23 @@ impl TableWriter {
             return Err(LakeError::Refused(format!("the Iceberg table has no column \"{}\"", field.name())));
         }
         let batch = adapt::batch(batch, schema, "a batch of new rows")?;
+        let Some(clusters) = &mut self.clusters else { return self.route(batch).await };
+        clusters.add(&self.io, batch).await?;
+        if clusters.is_full() { self.empty_clusters().await } else { Ok(()) }
+    }
+
+    async fn empty_clusters(&mut self) -> Result<()> {
+        while let Some(clusters) = &mut self.clusters
+            && let Some(batches) = clusters.next_rows()?
+        {
+            for batch in batches {
+                self.route(batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn route(&mut self, batch: RecordBatch) -> Result<()> {
         if let Some(partition) = self.partitioner.single(&batch)? {
             self.split().await?;
             return self.enqueue(partition, batch).await;
@@ -157,6 +182,7 @@ impl TableWriter {
 
     /// Writes all queued rows and closes all files. Later rows go to new files.
     pub async fn flush(&mut self) -> Result<()> {
+        self.empty_clusters().await?;
         self.split().await?;
         // Completing the open files first keeps them from being evicted before their last rows are written.
         while let Some(queue) = self.open.first().map(|file| file.queue) {
@@ -203,7 +229,7 @@ impl TableWriter {
             self.queues.len() - 1
         });
         self.is_clustered &= queue + 1 == self.queues.len();
-        let run_rows = if self.sort_order_id.is_some() { SORTED_RUN_ROWS } else { ROW_GROUP_ROWS };
+        let run_rows = if self.sorts_files { SORTED_RUN_ROWS } else { ROW_GROUP_ROWS };
         while batch.num_rows() > 0 {
             let rows = &mut self.queues[queue].rows;
             let part = batch.slice(0, batch.num_rows().min(run_rows - rows.count));
@@ -263,9 +289,7 @@ impl TableWriter {
             return Ok(());
         }
         let run = keys::sort(self.dequeue(queue)?, &self.order)?;
-        if self.sort_order_id.is_some()
-            && self.open.iter().any(|file| file.queue == queue && file.last_key > run.first_key)
-        {
+        if self.sorts_files && self.open.iter().any(|file| file.queue == queue && file.last_key > run.first_key) {
             self.close_file(queue).await?;
         }
         let writer = match self.take_file(queue) {

@@ -4,6 +4,7 @@
 //! then runs the query itself.
 
 mod array;
+mod distance;
 mod exact;
 mod float;
 mod integer;
@@ -29,6 +30,7 @@ use super::{Connection, Error};
 pub(super) fn register(connection: &Connection) -> Result<(), Error> {
     let modules = [
         array::register,
+        distance::register,
         exact::register,
         float::register,
         integer::register,

@@ -197,6 +197,31 @@ impl<T: Argument> Argument for Vec<T> {
     }
 }
 
+/// The elements of a list of floats, which are not copied. This is `None` if one of them is NULL.
+pub struct Floats<'a>(pub Option<&'a [f32]>);
+
+impl SqlType for Floats<'_> {
+    fn logical() -> ffi::duckdb_logical_type {
+        Vec::<f32>::logical()
+    }
+}
+
+impl Argument for Floats<'_> {
+    unsafe fn read(vector: ffi::duckdb_vector, data: *mut c_void, row: usize) -> Self {
+        // SAFETY: the entries of a flat list vector are ranges of its flat child vector, whose mask has a bit for each.
+        unsafe {
+            let entry = *data.cast::<ffi::duckdb_list_entry>().add(row);
+            let (start, length) = (entry.offset as usize, entry.length as usize);
+            if length == 0 {
+                return Self(Some(&[]));
+            }
+            let Column { data, validity, .. } = Column::<f32>::new(ffi::duckdb_list_vector_get_child(vector));
+            let is_complete = validity.is_null() || (start..start + length).all(|at| is_valid(validity, at));
+            Self(is_complete.then(|| std::slice::from_raw_parts(data.cast::<f32>().add(start), length)))
+        }
+    }
+}
+
 impl<T: SqlType> SqlType for Option<T> {
     fn logical() -> ffi::duckdb_logical_type {
         T::logical()

@@ -15,6 +15,7 @@ mod rollback;
 mod stats;
 mod undo;
 mod upkeep;
+mod vectors;
 mod write;
 
 pub use close::close_stream;
@@ -31,6 +32,7 @@ pub use rollback::rollback;
 pub use stats::stats;
 pub use undo::undo;
 pub use upkeep::upkeep;
+pub use vectors::vectors;
 pub use write::{stage, write};
 
 use std::sync::Arc;

@@ -56,10 +56,19 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
         Some(Shortcut { table, unless, sql }) if !transaction.has_row(request, &inputs, table, unless)? => Some(sql),
         _ => None,
     };
-    let (live, counters) = transaction.read(request, &inputs, shortcut.unwrap_or(&query.sql), query.delivery)?;
+    let sql = shortcut.unwrap_or(&query.sql);
+    let probe =
+        query.search.as_ref().map(|search| transaction.probe_for(request, &inputs, search)).transpose()?.flatten();
+    let (live, counters) = match query.search.as_ref().zip(probe.as_ref()) {
+        Some((search, probe)) => {
+            transaction.read_clusters(request, &inputs, sql, query.delivery, Some((&search.table, probe)))?
+        }
+        None => transaction.read(request, &inputs, sql, query.delivery)?,
+    };
     let (mut stream, schema) =
         Stream::new(query.scope, live).map_err(|e| stream_failure(worker.instance.as_deref(), request, &e))?;
     (stream.end.shortcut, stream.counters) = (shortcut.is_some(), counters);
+    stream.end.clusters = probe.map(|probe| probe.clusters() as u32);
     Ok((stream, schema))
 }
 

@@ -1,0 +1,60 @@
+//! Adds vector indexes to a table's metadata, and removes them.
+
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::vector::CLUSTER_PREFIX;
+use coldfront_lake::vectors::{self, Centroids, Index};
+use iceberg::TableUpdate;
+use iceberg::spec::{NestedFieldRef, Schema, TableMetadataBuilder};
+
+use super::table::{self, invalid};
+use super::{Change, IsCanceled, LakeTransaction};
+
+impl LakeTransaction {
+    /// Begins a new generation of a column's index. Existing rows count as unassigned until they are written again.
+    pub fn set_vector_index(
+        &mut self,
+        table: &TableRef,
+        vector: &NestedFieldRef,
+        centroids: &Centroids,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<(), Failure> {
+        let metadata = self.table(table, is_canceled)?;
+        let (cluster_field, mut updates) = match vectors::cluster_column(&metadata, vector) {
+            Some(existing) => (existing.id, Vec::new()),
+            None => {
+                let name = format!("{CLUSTER_PREFIX}{}", vector.name);
+                (metadata.last_column_id() + 1, table::add_nested(table, &metadata, &name, &"int".into())?)
+            }
+        };
+        let index = Index::next(&metadata, vector.id, cluster_field);
+        let index = index.ok_or_else(|| invalid(table, "its vector index has been trained too often"))?;
+        let io = self.staging.io(table, &metadata, None);
+        self.instance.objects.wait(is_canceled, index.write(&io, &metadata, centroids))?;
+        updates.push(TableUpdate::SetProperties { updates: index.properties() });
+        let (current, updates) = table::apply(table, &metadata, updates)?;
+        self.changes.push(Change::Update { table: table.clone(), updates, files: vec![index.url] }, Some(current));
+        Ok(())
+    }
+
+    pub fn drop_vector_index(
+        &mut self,
+        table: &TableRef,
+        column: &str,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<(), Failure> {
+        let metadata = self.table(table, is_canceled)?;
+        let schema = metadata.current_schema();
+        let Some(vector) = schema.as_struct().field_by_name(column) else { return Ok(()) };
+        let Some(cluster) = vectors::cluster_column(&metadata, vector) else { return Ok(()) };
+        let kept = schema.as_struct().fields().iter().filter(|field| field.id != cluster.id).cloned();
+        let schema =
+            Schema::builder().with_fields(kept).with_identifier_field_ids(schema.identifier_field_ids()).build();
+        let updates = vec![
+            TableUpdate::RemoveProperties { removals: vec![vectors::index_property(vector.id)] },
+            TableUpdate::AddSchema { schema: schema.map_err(|error| invalid(table, error.message()))? },
+            TableUpdate::SetCurrentSchema { schema_id: TableMetadataBuilder::LAST_ADDED },
+        ];
+        self.update(table, updates)
+    }
+}

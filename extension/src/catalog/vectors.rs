@@ -1,0 +1,62 @@
+//! Recognizes the distances between vectors, and reads `coldfront.vector_config`.
+
+use coldfront_core::vector::Metric;
+use pgrx::{Spi, pg_sys};
+
+use crate::{
+    gucs,
+    pg::{catalog, node, privilege},
+};
+
+/// Returns the metric and the operands of the first sort key of a query, if that is a distance.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn sorting_distance(query: *mut pg_sys::Query) -> Option<(Metric, [*mut pg_sys::Node; 2])> {
+    // SAFETY: a sort clause refers to the target list, and each cast follows a check of the tag.
+    unsafe {
+        let clause = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
+        let key = pg_sys::get_sortgroupclause_expr(clause, (*query).targetList);
+        let (function, arguments) = match node::cast::<pg_sys::OpExpr, _>(key, pg_sys::NodeTag::T_OpExpr) {
+            Some(operator) => (pg_sys::get_opcode((*operator).opno), (*operator).args),
+            None => node::cast::<pg_sys::FuncExpr, _>(key, pg_sys::NodeTag::T_FuncExpr)
+                .map(|call| ((*call).funcid, (*call).args))?,
+        };
+        Some((metric(function)?, node::members(arguments).try_into().ok()?))
+    }
+}
+
+/// Returns the metric of a function of pgvector or of this extension.
+fn metric(function: pg_sys::Oid) -> Option<Metric> {
+    if function.to_u32() < pg_sys::FirstNormalObjectId {
+        return None;
+    }
+    // SAFETY: the function exists, and the lookups return palloc'd names.
+    unsafe {
+        let metric = match catalog::text(pg_sys::get_func_name(function)).as_str() {
+            "cosine_distance" => Metric::Cosine,
+            "l2_distance" => Metric::Euclidean,
+            "negative_inner_product" | "vector_negative_inner_product" | "halfvec_negative_inner_product" => {
+                Metric::NegativeInnerProduct
+            }
+            _ => return None,
+        };
+        let extension = pg_sys::getExtensionOfObject(pg_sys::ProcedureRelationId, function);
+        let is_known =
+            [c"vector", c"coldfront"].iter().any(|name| pg_sys::get_extension_oid(name.as_ptr(), true) == extension);
+        (extension != pg_sys::InvalidOid && is_known).then_some(metric)
+    }
+}
+
+/// Returns the number of clusters that a search reads at least, or `None` if the search has to be exact.
+pub fn probes(foreign_table: pg_sys::Oid, column: &str) -> Option<u32> {
+    if !gucs::vectors::may_probe() || catalog::relation_oid("coldfront", "vector_config") == 0 {
+        return None;
+    }
+    let arguments = [catalog::schema_and_name(foreign_table).1.into(), column.into()];
+    let query = include_str!("../../sql/query/vector_probes.sql");
+    let configured = privilege::as_bootstrap_superuser(|| {
+        Spi::connect(|client| client.select(query, Some(1), &arguments)?.first().get_one::<i32>())
+    });
+    configured.ok().flatten().map(|configured| gucs::vectors::probes().unwrap_or(configured.unsigned_abs()))
+}
