@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-mesh torture-recovery crowd histories fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk remote compact archive turns,$(WHAT))
+BENCHES = $(filter growth bulk remote compact archive turns vectors,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday,$(WHAT)),everyday.py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
 export PROFILE COLDFRONT_CACHE MODE DIR
 
@@ -59,8 +59,8 @@ crowd: install ## check that none of many writers on three servers starves; SECO
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY=
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday
-	@PROFILE=release $(MAKE) install && $(BENCH)
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors
+	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)
 	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_trino.py

@@ -25,7 +25,8 @@ SOURCE = f"""
 SELECT setseed(0.5);
 CREATE TABLE source AS
 SELECT id, timestamptz '2020-01-01' + (id * 37 % 1400) * interval '1 day' AS at, id % 101 AS tag,
-       ARRAY(SELECT (CASE WHEN d % 8 = id % 8 THEN 1 ELSE 0 END + random() / 2) * (1 + id % 3) FROM generate_series(1, {DIMENSIONS}) AS d)::vector({DIMENSIONS}) AS e
+       ARRAY(SELECT (CASE WHEN d % 8 = id % 8 THEN 1 ELSE 0 END + random() / 2) * (1 + id % 3)
+               FROM generate_series(1, {DIMENSIONS}) AS d)::vector({DIMENSIONS}) AS e
   FROM generate_series(1, {ROWS}) AS id;
 INSERT INTO source SELECT id, '2020-06-01', 5, NULL FROM generate_series(-20, -1) AS id;
 INSERT INTO source VALUES (0, '2020-06-01', 0, array_fill(0, ARRAY[{DIMENSIONS}]));
@@ -147,7 +148,8 @@ def test_a_search_reads_few_clusters_and_more_if_it_needs_them(db):
     trained(db, "probes")
     found = status(db, "probes")
     assert (found["prunes"], found["generation"], found["rows_total"], found["rows_unassigned"]) == (True, 1, ROWS + 21, 1)
-    assert found["clusters_occupied"] == found["clusters"] == db.execute("SELECT count(*) FROM coldfront.vector_centroids WHERE table_name = 'probes'").fetchone()[0]
+    (centroids,) = db.execute("SELECT count(*) FROM coldfront.vector_centroids WHERE table_name = 'probes'").fetchone()
+    assert found["clusters_occupied"] == found["clusters"] == centroids
     assert 0.1 < found["probe_fraction"] < 0.7 and found["advice"] is None
     assert probed(db, NEAREST, "probes") == 3
     # Rows of another group are found although they are in none of the nearest clusters.
@@ -180,7 +182,8 @@ def test_writes_keep_the_index_current(bare, db, path, tmp_path):
         "UPDATE {t} SET e = '{q}' WHERE id = 6",
         "UPDATE {t} SET tag = -1 WHERE id % 16 = 3",
         "DELETE FROM {t} WHERE id % 16 = 11",
-        "MERGE INTO {t} AS t USING source AS s ON t.id = s.id + 5000 WHEN NOT MATCHED AND s.id % 4 = 3 THEN INSERT VALUES (s.id + 5000, s.at, s.tag, s.e + '{q}')",
+        "MERGE INTO {t} AS t USING source AS s ON t.id = s.id + 5000 WHEN NOT MATCHED AND s.id % 4 = 3"
+        " THEN INSERT VALUES (s.id + 5000, s.at, s.tag, s.e + '{q}')",
     ):
         with db.transaction():
             assert db.execute(change.format(t=table, q=QUERY)).rowcount == db.execute(change.format(t=twin, q=QUERY)).rowcount
@@ -224,7 +227,8 @@ def test_training_is_transactional_and_overtakes_no_writer(bare, db):
 def test_an_index_follows_its_column_and_its_table(bare, db):
     trained(db, "old")
     names = "SELECT array_agg(r ->> 'column_name') FROM coldfront.query('DESCRIBE ice.public.old') AS r"
-    entry = "SELECT vec_columns, (SELECT array_agg(column_name::text) FROM coldfront.vector_config WHERE table_name = t.table_name) FROM coldfront.tiered_views AS t WHERE table_name = 'new'"
+    configured = "SELECT array_agg(column_name::text) FROM coldfront.vector_config WHERE table_name = t.table_name"
+    entry = f"SELECT vec_columns, ({configured}) FROM coldfront.tiered_views AS t WHERE table_name = 'new'"
     db.execute("ALTER TABLE old RENAME e TO v; ALTER TABLE old RENAME TO new; ALTER TABLE new ADD w vector(2) DEFAULT '[1,2]'")
     assert db.execute(names).fetchone()[0] == ["id", "at", "tag", "v", "_cf_vec_list_v", "w"]
     db.execute("DROP TABLE new")
@@ -292,8 +296,8 @@ def test_adoption_hides_the_clusters_of_another_program(bare, db):
         db.execute("UPDATE theirs SET e = '{-1,0}' WHERE id = 1; UPDATE theirs SET id = 20 WHERE id = 2")
         assert clusters() == {0: 0, 1: None, 20: 2, 3: 3}
         train(db, "theirs")
-        nearest = "SELECT t.id, (SELECT centroid_id FROM coldfront.vector_centroids WHERE table_name = 'theirs' ORDER BY centroid <=> t.e LIMIT 1) FROM theirs AS t"
-        assert clusters() == dict(db.execute(nearest).fetchall())
+        nearest = "SELECT centroid_id FROM coldfront.vector_centroids WHERE table_name = 'theirs' ORDER BY centroid <=> t.e LIMIT 1"
+        assert clusters() == dict(db.execute(f"SELECT t.id, ({nearest}) FROM theirs AS t").fetchall())
     db.execute("SELECT coldfront.release_iceberg_table('public', 'theirs'), coldfront.adopt_iceberg_table('public', 'theirs')")
     assert db.execute("SELECT count(*) FROM coldfront.vector_config WHERE table_name = 'theirs'").fetchone() == (0,)
     fails(db, "CALL coldfront.vector_train('public', 'theirs', 'e')", "25006")
