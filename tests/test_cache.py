@@ -5,15 +5,17 @@ from __future__ import annotations
 import os
 import random
 import subprocess
+import urllib.request
 
 import lake
 import pytest
 from probe import create, fails, fill
 from scans import counts
-from stack import PG_HOME
+from stack import PG_HOME, free_port
 
 pytestmark = pytest.mark.coldfront
-STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "256", "coldfront.engine_cache_size_mb": "24"}
+METRICS = f"127.0.0.1:{free_port()}"
+STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "256", "coldfront.engine_cache_size_mb": "24", "coldfront.engine_metrics_listen": METRICS}
 ROWS = 40_000
 
 
@@ -34,6 +36,11 @@ def segments(pg):
     return sorted((pg.data / "coldfront/pgsql_tmp_cache").iterdir())
 
 
+def metric(name):
+    with urllib.request.urlopen(f"http://{METRICS}/metrics", timeout=5) as answer:
+        return sum(float(line.split()[-1]) for line in answer.read().decode().splitlines() if line.startswith(f"coldfront_engine_cache_{name}"))
+
+
 def restart(pg):
     pg.stop()
     pg.start()
@@ -43,13 +50,14 @@ def test_blocks_are_fetched_once_and_survive_a_restart(pg, gates):
     query, expected = load(pg, "once")
     with pg.connect() as db:
         assert counts(db, query)["requests"] >= 4
+    assert metric("misses_total") >= 4
     before = gates.store.pieces
-    for _ in ("from memory", "from disk"):
+    for tier in ("memory", "disk"):
         with pg.connect() as db:
             found = counts(db, query)
             assert found["requests"] == 0 and found["hits"] >= 4
             assert db.execute(query).fetchone() == expected
-        assert gates.store.pieces == before
+        assert gates.store.pieces == before and metric(f'hits_total{{tier="{tier}"}}') >= 4
         restart(pg)
 
 
