@@ -7,8 +7,11 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from contextlib import contextmanager
 
+import lake
 import psycopg
+import pyarrow as pa
 import pytest
 from archive import Archiver, cutoff, make
 from conftest import SCRATCH
@@ -83,6 +86,9 @@ def test_relations_are_the_same_everywhere(mesh, db):
     assert [session.execute("SELECT array_agg(id ORDER BY id) FROM shop.orders").fetchone()[0] for session in db] == [[0, 1, 2]] * 3
     known = {session.execute("SELECT table_uuid FROM coldfront.tiered_views WHERE schema_name = 'shop'").fetchone() for session in db}
     assert len(known) == 1 and (None,) not in known
+    # Peers that apply a definition in the same microsecond must still stamp their commits with different names.
+    low_bits = "SELECT extract(epoch FROM created_at) * 1000000 % 1024 FROM coldfront.tiered_views WHERE schema_name = 'shop'"
+    assert [db[server].execute(low_bits).fetchone() for server in (0, 2)] == [(1,), (3,)]
     db[2].execute("GRANT SELECT (id), UPDATE ON shop.orders TO mesh_app")
     granted = "SELECT has_table_privilege('mesh_app', 'shop.orders', 'UPDATE') AND has_column_privilege('mesh_app', 'shop.orders', 'id', 'SELECT')"
     for session in db:
@@ -165,6 +171,32 @@ def test_writers_of_all_servers_take_turns(mesh, db, table):
     assert errors == [] and not any(thread.is_alive() for thread in threads)
     for session in db:
         assert session.execute(f"SELECT count(*), max(n), count(DISTINCT n) FROM {table}").fetchone() == (len(threads) * turns,) * 3
+
+
+@contextmanager
+def uploading(session: psycopg.Connection, watcher: psycopg.Connection, table: str):
+    """Runs the block while a COPY that has not taken the write lock is streaming its rows to the engine."""
+    session.execute("SET coldfront.iceberg_async_parquet = on")
+    staging = "SELECT count(*) FROM pg_locks WHERE pid = %s AND locktype = 'advisory' AND mode = 'ShareLock'"
+    with session.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+        copy.write("9\t9\n" * 100_000)
+        wait_until("the upload to begin", lambda: watcher.execute(staging, [session.info.backend_pid]).fetchone()[0])
+        yield
+
+
+def test_others_commit_during_an_upload(mesh, db, table):
+    with mesh.connect(0) as loader:
+        with uploading(loader, db[0], table):
+            for server in (0, 1):
+                db[server].execute(f"SET lock_timeout = '30s'; INSERT INTO {table} VALUES ({server}, 1)")
+            lake.catalog(mesh.stack.environment()).load_table(table).append(pa.table({name: pa.array([5], pa.int32()) for name in ("server", "n")}))
+        expected = [(0, 1), (1, 1), (5, 1), (9, 100_000)]
+        counts = f"SELECT server, count(*) FROM {table} GROUP BY 1 ORDER BY 1"
+        assert db[2].execute(counts).fetchall() == expected
+        # These rows were not checked against the new constraint.
+        with pytest.raises(psycopg.errors.SerializationFailure), uploading(loader, db[0], table):
+            db[1].execute(f"DELETE FROM {table} WHERE server = 9; ALTER TABLE {table} ADD CHECK (n <> 9)")
+        assert db[2].execute(counts).fetchall() == expected[:3]
 
 
 def test_writers_obey_constraints_made_elsewhere(mesh, db, table):

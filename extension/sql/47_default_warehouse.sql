@@ -177,6 +177,7 @@ CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS 
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('SELECT coldfront.%I()', task) FROM (VALUES
         ('_record_identity', (coldfront._recorded_identity()).server <> coldfront._server_id()),
+        ('_start_mesh_repair', coldfront._mesh_needs_repair() OR (p_relocates AND EXISTS (SELECT FROM coldfront.mesh_servers))),
         ('_settle_backup_files', EXISTS (SELECT FROM coldfront.backup_file)),
         ('_relocate_tables', p_relocates AND (EXISTS (SELECT FROM coldfront._misplaced_tables(true)) OR coldfront._has_0_2_layout())),
         ('_mark_inherited_tables', NOT (coldfront._current_identity()).has_marked),

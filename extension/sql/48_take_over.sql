@@ -102,6 +102,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: invalid value "%" for p_keep', p_keep USING ERRCODE = '22023', HINT = 'Valid values are "database" and "lake".';
     END IF;
     PERFORM coldfront._reinstate_lake_table(p_schema, p_table);
+    PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     v_ref := v_entry.iceberg_table;
     IF NOT FOUND THEN
@@ -123,6 +124,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: %.% has changes that have not been drained to its former Iceberg table', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000', HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, and run coldfront.drain() first.';
     END IF;
+    PERFORM coldfront._skip_used_values(v_ref) WHERE coldfront._bakery_armed();
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._give_token(v_ref);
     PERFORM coldfront._take_files(v_ref);

@@ -22,7 +22,7 @@ COMMENT ON TABLE coldfront.claims IS 'Transactions on any server of the mesh tha
 CREATE TABLE IF NOT EXISTS coldfront.claim_acks (
     iceberg_table text COLLATE "C" NOT NULL,
     ticket        bigint NOT NULL,
-    -- The server that sent the acknowledgment.
+    -- The server that sent the acknowledgment. A negated number marks a heartbeat: that server is deferring it.
     node          smallint NOT NULL,
     is_taken_back boolean NOT NULL DEFAULT false
 );
@@ -37,7 +37,7 @@ CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.deferred_acks (
 );
 COMMENT ON TABLE coldfront.deferred_acks IS 'Claims of other servers that are waiting for a claim of this server';
 
--- Peers that did not respond in time, with their last heartbeat.
+-- Peers that did not respond in time, with the "sign" of _mesh_peers() at that time. Any response or new claim removes the row.
 CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.silent_peers (
     node smallint NOT NULL,
     sign bigint NOT NULL
@@ -61,6 +61,8 @@ CREATE OR REPLACE FUNCTION coldfront._node_of(p_ticket bigint) RETURNS integer
 -- These functions run on the loopback connection.
 CREATE OR REPLACE FUNCTION coldfront._insert_claim(p_ref text, p_transaction bigint, p_pid integer) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_insert_claim_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._raise_ticket(p_ticket bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_raise_ticket_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._answer_claim(p_ref text, p_ticket bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_answer_claim_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._release_claim(p_ref text, p_ticket bigint) RETURNS void
@@ -90,6 +92,8 @@ CREATE OR REPLACE FUNCTION coldfront._on_claim_apply() RETURNS trigger
 BEGIN
     IF coldfront._bakery_armed() THEN
         PERFORM coldfront._loopback(format('SELECT coldfront._answer_claim(%L, %s)', NEW.iceberg_table, NEW.ticket));
+        -- A server that makes new claims must not be overtaken without a chance to respond.
+        DELETE FROM coldfront.silent_peers WHERE node = NEW.node AND TG_OP = 'INSERT';
     END IF;
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
@@ -118,6 +122,8 @@ CREATE OR REPLACE FUNCTION coldfront._on_ack_apply() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._node_of(NEW.ticket) = coldfront._node() THEN
+        DELETE FROM coldfront.silent_peers WHERE node = abs(NEW.node);
+        DELETE FROM coldfront.claim_acks WHERE ticket = NEW.ticket AND node = NEW.node AND NEW.node < 0;
         RETURN NEW;
     END IF;
     RETURN NULL;

@@ -1,46 +1,4 @@
--- Mesh membership. Each server publishes its claims and subscribes to those of every peer. A peer's slot on this server
--- is named coldfront_<database>_<node>, and the subscription to it coldfront_<node>. Both are created in separate
--- transactions that commit immediately: creating a slot waits for all transactions that have written, so two servers
--- joining each other would otherwise deadlock.
-
--- Maps node numbers to peer names. This table is not replicated.
-CREATE TABLE IF NOT EXISTS coldfront.mesh_servers (
-    node smallint PRIMARY KEY,
-    name text NOT NULL UNIQUE
-);
-COMMENT ON TABLE coldfront.mesh_servers IS 'The other servers that write the same cold tables';
-
--- Returns this server's node number, or zero if it is not set.
-CREATE OR REPLACE FUNCTION coldfront._node() RETURNS integer
-    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_node_wrapper';
-
--- Runs a statement on another server and returns the first column of its first row.
-CREATE OR REPLACE FUNCTION coldfront._remote(p_dsn text, p_sql text) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_remote_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._slot_name(p_node integer) RETURNS name
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('coldfront_%s_%s', oid, p_node)::name FROM pg_database WHERE datname = current_database();
-$$;
-
--- Returns the subscription to each peer and that peer's slot on this server.
-CREATE OR REPLACE FUNCTION coldfront._mesh_links(OUT node integer, OUT subscription oid, OUT is_enabled boolean, OUT slot name)
-    RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT substr(s.subname, 11)::integer, s.oid, s.subenabled, l.slot_name
-      FROM pg_subscription AS s JOIN pg_database AS d ON d.oid = s.subdbid AND d.datname = current_database()
-      LEFT JOIN pg_replication_slots AS l ON l.slot_name = format('coldfront_%s_%s', d.oid, substr(s.subname, 11))
-     WHERE s.subname ~ '^coldfront_\d+$';
-$$;
-
--- Returns the peers that exchange claims with this server. "sign" is a heartbeat; only changes in its value matter.
-CREATE OR REPLACE FUNCTION coldfront._mesh_peers(OUT node integer, OUT sign bigint, OUT is_gone boolean) RETURNS SETOF record
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT m.node, (extract(epoch FROM coalesce(r.reply_time, l.inactive_since)) * 1000000)::bigint,
-           NOT l.active AND l.inactive_since < clock_timestamp() - current_setting('coldfront.peer_alive_window_ms')::interval
-      FROM coldfront._mesh_links() AS m JOIN pg_replication_slots AS l ON l.slot_name = m.slot
-      LEFT JOIN pg_stat_replication AS r ON r.pid = l.active_pid
-     WHERE m.is_enabled;
-$$;
+-- Joining and leaving a mesh. 52_mesh_links.sql has the slots and subscriptions that connect its members.
 
 CREATE OR REPLACE FUNCTION coldfront.ensure_replicated() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -70,76 +28,33 @@ END
 $$;
 COMMENT ON FUNCTION coldfront.ensure_replicated IS 'Creates the publications through which the servers of a mesh communicate';
 
--- Describes this server to a server that is joining it.
-CREATE OR REPLACE FUNCTION coldfront._introduce() RETURNS jsonb
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_build_object('node', coldfront._node(), 'warehouse', current_setting('coldfront.warehouse'),
-        'ticket', (SELECT last_value FROM coldfront.highest_ticket),
-        'identity', format('%s %s', coldfront._database_id(current_database()), pg_postmaster_start_time()));
-$$;
+-- Earlier versions had these functions.
+DROP FUNCTION IF EXISTS coldfront._mesh_join_here(integer, text, text, text, bigint), coldfront._check_mesh_sequences();
 
--- Creates the slot for a subscribing peer. An existing slot is dropped, because it would replay stale changes.
-CREATE OR REPLACE FUNCTION coldfront._make_slot(p_node integer) RETURNS name
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_slot name := coldfront._slot_name(p_node);
-BEGIN
-    PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = v_slot;
-    PERFORM pg_create_logical_replication_slot(v_slot, 'pgoutput');
-    RETURN v_slot;
-END
-$$;
-
--- The local part of mesh_join, which runs in a separate transaction.
-CREATE OR REPLACE FUNCTION coldfront._mesh_join_here(p_node integer, p_name text, p_dsn text, p_slot text, p_ticket bigint) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM coldfront.ensure_replicated();
-    DELETE FROM coldfront.mesh_servers WHERE node = p_node OR name = p_name;
-    INSERT INTO coldfront.mesh_servers (node, name) VALUES (p_node, p_name);
-    -- New claims of this server must sort after those that the peer has already acknowledged.
-    PERFORM setval('coldfront.highest_ticket', greatest(last_value, p_ticket)) FROM coldfront.highest_ticket;
-    IF p_slot IS NULL THEN
-        EXECUTE format('ALTER SUBSCRIPTION coldfront_%s CONNECTION %L', p_node, p_dsn);
-        EXECUTE format('ALTER SUBSCRIPTION coldfront_%s ENABLE', p_node);
-    ELSE
-        EXECUTE format('CREATE SUBSCRIPTION coldfront_%s CONNECTION %L PUBLICATION coldfront_claims, coldfront_news '
-            'WITH (create_slot = false, slot_name = %L, copy_data = false, origin = none, streaming = off)', p_node, p_dsn, p_slot);
-    END IF;
-END
-$$;
-
--- Raises an error if a different, reachable server already uses this node number.
+-- Raises an error if a different, reachable server already uses this node number. The number of an unreachable server
+-- can be reused.
 CREATE OR REPLACE FUNCTION coldfront._refuse_taken_node(p_node integer, p_name text, p_identity text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_known record;
-    v_other jsonb;
+    v_known jsonb := coldfront._member_at(p_node);
 BEGIN
-    SELECT m.name, s.subconninfo INTO v_known FROM coldfront.mesh_servers AS m
-      JOIN coldfront._mesh_links() AS l ON l.node = m.node JOIN pg_subscription AS s ON s.oid = l.subscription WHERE m.node = p_node;
-    IF NOT FOUND THEN
-        RETURN;
-    END IF;
-    BEGIN
-        v_other := coldfront._remote(v_known.subconninfo, 'SELECT coldfront._introduce()');
-    EXCEPTION WHEN OTHERS THEN
-        RETURN; -- The number of an unreachable server can be reused.
-    END;
-    IF v_other ->> 'identity' <> p_identity AND (v_other ->> 'node')::integer = p_node THEN
-        RAISE EXCEPTION 'coldfront: coldfront.node is % on both server % and server %', p_node, quote_ident(p_name), quote_ident(v_known.name)
+    IF v_known ->> 'identity' <> p_identity THEN
+        RAISE EXCEPTION 'coldfront: coldfront.node is % on both server % and server %', p_node, quote_ident(p_name), quote_ident(v_known ->> 'name')
             USING ERRCODE = '55000', HINT = 'Give each server a unique number between 1 and 1023.';
     END IF;
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.mesh_join(p_name text, p_dsn text) RETURNS void
+-- Raises an error unless this server can join a peer. Returns the peer's _introduce(), or NULL if it is this server.
+CREATE OR REPLACE FUNCTION coldfront._vet_mesh_join(p_name text, p_dsn text) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_self jsonb := coldfront._introduce();
-    v_peer jsonb;
-    v_node integer;
-    v_slot text;
+    -- A copy of a database shares these values with its original, and so its stamps, sequences and undrained rows.
+    c_entries constant text := 'SELECT array_agg(iceberg_table || extract(epoch FROM created_at)) FROM coldfront.tiered_views';
+    v_entries text[];
+    v_self    jsonb := coldfront._introduce();
+    v_peer    jsonb;
+    v_node    integer;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF coalesce(btrim(p_name), '') = '' OR p_dsn IS NULL THEN
@@ -153,9 +68,9 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot join a mesh with an embedded lake'
             USING ERRCODE = '0A000', HINT = 'Servers that share tables need an Iceberg REST catalog. Set coldfront.lakekeeper_endpoint.';
     END IF;
-    v_peer := coldfront._remote(p_dsn, 'SELECT coldfront._introduce()');
+    v_peer := coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront._introduce()');
     IF v_peer ->> 'identity' = v_self ->> 'identity' THEN
-        RETURN;
+        RETURN NULL;
     END IF;
     v_node := v_peer ->> 'node';
     IF v_node IN (0, coldfront._node()) THEN
@@ -167,39 +82,129 @@ BEGIN
             USING ERRCODE = '55000', HINT = 'Set coldfront.warehouse to the same value on all servers of the mesh.';
     END IF;
     PERFORM coldfront._refuse_synchronous_peer('this server', current_setting('synchronous_standby_names'), coldfront._node());
-    PERFORM coldfront._refuse_synchronous_peer(format('server %I', p_name), coldfront._remote(p_dsn, 'SHOW synchronous_standby_names'), v_node, p_dsn);
+    PERFORM coldfront._refuse_synchronous_peer(format('server %I', p_name), coldfront._ask_peer(p_name, p_dsn, 'SHOW synchronous_standby_names'), v_node, p_dsn);
     PERFORM coldfront._refuse_taken_node(v_node, p_name, v_peer ->> 'identity');
-    PERFORM coldfront._remote(p_dsn, 'SELECT coldfront.ensure_replicated()');
-    IF NOT EXISTS (SELECT FROM coldfront._mesh_links() AS m WHERE m.node = v_node) THEN
-        v_slot := coldfront._remote(p_dsn, format('SELECT coldfront._make_slot(%s)', coldfront._node()));
+    IF v_peer -> 'is_standby' = 'true' THEN
+        RAISE EXCEPTION 'coldfront: server % is a standby', quote_ident(p_name) USING ERRCODE = '25006', HINT = 'Use the connection string of its primary.';
+    ELSIF EXISTS (SELECT FROM coldfront.mesh_servers WHERE name = p_name AND node <> v_node) THEN
+        RAISE EXCEPTION 'coldfront: another member of the mesh is already named %', quote_ident(p_name)
+            USING ERRCODE = '42710', HINT = 'Choose another name, or remove that member with coldfront.mesh_leave().';
+    ELSIF coldfront._standing(p_name, p_dsn, v_peer, coldfront._node()) = 'rival' THEN
+        RAISE EXCEPTION 'coldfront: coldfront.node is % on both this server and another peer of server %', coldfront._node(), quote_ident(p_name)
+            USING ERRCODE = '55000', HINT = 'Give each server a unique number between 1 and 1023. To replace the other server, stop it first.';
     END IF;
-    PERFORM coldfront._loopback(format('SELECT coldfront._mesh_join_here(%s, %L, %L, %L, %s)', v_node, p_name, p_dsn, v_slot, v_peer ->> 'ticket'));
-    PERFORM coldfront._loopback(format('SELECT coldfront._set_storage_secrets(%L)', coldfront._remote(p_dsn, 'SELECT coldfront._all_secrets()')));
-    PERFORM coldfront._loopback(format('SELECT coldfront._take_relations(%L)', coldfront._remote(p_dsn, 'SELECT coldfront._all_relations()')));
+    EXECUTE c_entries INTO v_entries;
+    IF NOT EXISTS (SELECT FROM coldfront._mesh_addresses() WHERE node = v_node AND own_node = coldfront._node())
+            AND v_entries && coldfront._ask_peer(p_name, p_dsn, c_entries)::text[] THEN
+        RAISE EXCEPTION 'coldfront: this database and that of server % are copies of each other', quote_ident(p_name)
+            USING ERRCODE = '55000', DETAIL = 'They would generate the same sequence values and drain the same rows.', HINT = 'Create a new member from an empty database.';
+    END IF;
+    RETURN v_peer;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.mesh_join(p_name text, p_dsn text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_node integer := coldfront._vet_mesh_join(p_name, p_dsn) ->> 'node';
+BEGIN
+    IF v_node IS NULL THEN
+        RETURN;
+    END IF;
+    PERFORM coldfront._lock_link(v_node);
+    PERFORM coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront.ensure_replicated()', '10 min');
+    PERFORM coldfront._loopback('SELECT coldfront.ensure_replicated()');
+    -- The comment in the statement keeps it out of the log.
+    PERFORM coldfront._loopback(format('/* mesh_join */ ALTER SUBSCRIPTION coldfront_%s CONNECTION %L', v_node, p_dsn))
+       FROM coldfront._mesh_addresses() WHERE node = v_node AND dsn <> p_dsn;
+    PERFORM coldfront._subscribe(p_name, p_dsn, coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront._introduce()')::jsonb);
+    PERFORM coldfront._loopback(format('ALTER SUBSCRIPTION coldfront_%s ENABLE', v_node)) FROM coldfront._mesh_links() WHERE node = v_node AND NOT is_enabled;
 END
 $$;
 COMMENT ON FUNCTION coldfront.mesh_join IS
     'Connects this server to a peer that writes the same cold tables; call it on every server for every peer (a call for the server itself does nothing)';
 
--- Removes this server's state for a peer. DROP SUBSCRIPTION also drops the remote slot, so it fails if the peer is
--- unreachable.
+-- Calls mesh_join() and releases its lock, for which a peer that is joining this server at the same time may be waiting.
+CREATE OR REPLACE FUNCTION coldfront._join_and_unlock(p_name text, p_dsn text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront.mesh_join(p_name, p_dsn);
+    -- All changes were made on other connections, so the rollback undoes nothing else.
+    RAISE SQLSTATE 'CF001';
+EXCEPTION WHEN SQLSTATE 'CF001' THEN
+    NULL;
+END
+$$;
+
+-- Returns a server and its peers, except this node and those in p_except.
+CREATE OR REPLACE FUNCTION coldfront._members_of(p_name text, p_dsn text, p_except text[], OUT name text, OUT dsn text) RETURNS SETOF record
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT m.name, m.dsn FROM (
+        SELECT 0, p_name, p_dsn
+        UNION ALL SELECT * FROM jsonb_to_recordset(coldfront._ask_peer(p_name, p_dsn, 'SELECT jsonb_agg(a) FROM coldfront._mesh_addresses() AS a')::jsonb)
+                             AS a (node integer, name text, dsn text)) AS m (node, name, dsn)
+     WHERE m.node <> coldfront._node() AND m.name <> ALL (p_except) ORDER BY m.node;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.mesh_join_all(p_name text, p_dsn text, p_own_name text, p_own_dsn text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_own    text := format('%L, %L', p_own_name, p_own_dsn);
+    v_self   text := coldfront._introduce() ->> 'identity';
+    v_joined text[] := '{}';
+    v_member record;
+BEGIN
+    IF coalesce(btrim(p_own_name), '') = '' OR p_own_dsn IS NULL THEN
+        RAISE EXCEPTION 'coldfront: server name and connection string must be specified' USING ERRCODE = '22004';
+    ELSIF pg_current_xact_id_if_assigned() IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: mesh_join_all() cannot run in a transaction that has written'
+            USING ERRCODE = '25001', HINT = 'Call it in a transaction of its own.';
+    ELSIF coldfront._vet_mesh_join(p_name, p_dsn) IS NULL THEN
+        RETURN;
+    END IF;
+    FOR v_member IN SELECT * FROM coldfront._members_of(p_name, p_dsn, v_joined) LOOP
+        BEGIN
+            PERFORM coldfront._vet_mesh_join(v_member.name, v_member.dsn);
+        EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN
+            RAISE EXCEPTION '%', SQLERRM USING ERRCODE = '08001',
+                HINT = format('Every member must be reachable. If it is permanently lost, call coldfront.mesh_leave(%L) on the others.', v_member.name);
+        END;
+        IF v_self IS DISTINCT FROM coldfront._ask_peer(v_member.name, v_member.dsn,
+                format('SELECT coldfront._vet_mesh_join(%s) ->> ''identity''', v_own), 2 * coldfront._peer_window() + '20s') THEN
+            RAISE EXCEPTION 'coldfront: p_own_dsn does not lead from server % to this database', quote_ident(v_member.name)
+                USING ERRCODE = '22023', HINT = 'Specify the connection string with which the other servers reach this one.';
+        END IF;
+    END LOOP;
+    -- The list is read again after each member, so that two servers that join at the same time find each other.
+    LOOP
+        SELECT * INTO v_member FROM coldfront._members_of(p_name, p_dsn, v_joined) LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM coldfront._join_and_unlock(v_member.name, v_member.dsn);
+        PERFORM coldfront._ask_peer(v_member.name, v_member.dsn, format('SELECT coldfront.mesh_join(%s)', v_own), '30 min');
+        v_joined := v_joined || v_member.name;
+    END LOOP;
+END
+$$;
+COMMENT ON FUNCTION coldfront.mesh_join_all IS 'Connects this server and every member of a mesh to each other, given one member and this server''s own name and address';
+
+-- Removes this server's subscription, slot and rows for a peer, without contacting it.
 CREATE OR REPLACE FUNCTION coldfront._mesh_part(p_node integer) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF EXISTS (SELECT FROM coldfront._mesh_links() AS m WHERE m.node = p_node) THEN
-        BEGIN
-            PERFORM coldfront._loopback(format('DROP SUBSCRIPTION coldfront_%s', p_node));
-        EXCEPTION WHEN OTHERS THEN
-            PERFORM coldfront._loopback(format('ALTER SUBSCRIPTION coldfront_%s DISABLE', p_node));
-            PERFORM coldfront._loopback(format('ALTER SUBSCRIPTION coldfront_%s SET (slot_name = NONE)', p_node));
-            PERFORM coldfront._loopback(format('DROP SUBSCRIPTION coldfront_%s', p_node));
-            RAISE WARNING 'coldfront: could not drop the replication slot on unreachable server %', p_node
-                USING HINT = 'If that server returns, call coldfront.mesh_leave() on it with the name of this server.';
-        END;
-    END IF;
-    DELETE FROM coldfront.claims WHERE node = p_node;
-    DELETE FROM coldfront.mesh_servers WHERE node = p_node;
+    PERFORM coldfront._lock_link(p_node);
+    PERFORM coldfront._loopback(format('ALTER SUBSCRIPTION coldfront_%1$s DISABLE; ALTER SUBSCRIPTION coldfront_%1$s SET (slot_name = NONE); DROP SUBSCRIPTION coldfront_%1$s', p_node))
+       FROM coldfront._mesh_links() WHERE node = p_node;
+    PERFORM coldfront._loopback(format('DELETE FROM coldfront.mesh_servers WHERE node = %1$s; SELECT coldfront._forget_claims_of(%1$s)', p_node));
+    PERFORM coldfront._drop_slot(p_node);
 END
+$$;
+
+-- Whether a peer knows another server under this one's number. Such a server must not change anything there.
+CREATE OR REPLACE FUNCTION coldfront._is_replaced_at(p_node integer) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN m.standing IN ('rival', 'copy') THEN true
+                ELSE coldfront._standing(a.name, a.dsn, coldfront._ask_peer(a.name, a.dsn, 'SELECT coldfront._introduce()')::jsonb, a.own_node) IN ('rival', 'copy') END
+      FROM coldfront._mesh_addresses() AS a JOIN coldfront.mesh_servers AS m USING (node) WHERE a.node = p_node;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.mesh_leave(p_name text DEFAULT NULL) RETURNS void
@@ -210,17 +215,21 @@ BEGIN
     IF p_name IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.mesh_servers WHERE name = p_name) THEN
         RAISE EXCEPTION 'coldfront: server % is not a member of the mesh', quote_ident(p_name) USING ERRCODE = '42704', HINT = 'See coldfront.mesh_status().';
     END IF;
-    FOR v_peer IN SELECT m.node, s.subconninfo FROM coldfront.mesh_servers AS m
-                    LEFT JOIN coldfront._mesh_links() AS l ON l.node = m.node LEFT JOIN pg_subscription AS s ON s.oid = l.subscription
-                   WHERE m.name = p_name OR p_name IS NULL LOOP
+    FOR v_peer IN SELECT m.node, m.name, a.dsn, a.own_node FROM coldfront.mesh_servers AS m LEFT JOIN coldfront._mesh_addresses() AS a USING (node)
+                   WHERE m.name = p_name OR p_name IS NULL ORDER BY m.node LOOP
         BEGIN
-            -- Disconnect the peer first, which drops its slot on this server.
-            PERFORM coldfront._remote(v_peer.subconninfo, format('SELECT coldfront._mesh_part(%s)', coldfront._node()));
-        EXCEPTION WHEN OTHERS THEN
-            NULL; -- _mesh_part warns about an unreachable peer.
+            IF NOT coldfront._is_replaced_at(v_peer.node) THEN
+                PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn, format('SELECT coldfront._mesh_part(%s)', v_peer.own_node), 2 * coldfront._peer_window() + '20s');
+                -- A peer that has not been updated keeps the slot.
+                PERFORM coldfront._mesh_part(v_peer.node);
+                PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn, format(
+                    'SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = coldfront._slot_name(%s)', v_peer.own_node));
+                CONTINUE;
+            END IF;
+        EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN
+            RAISE WARNING '%', SQLERRM USING HINT = 'If that server returns, call coldfront.mesh_leave() on it with the name of this server.';
         END;
         PERFORM coldfront._mesh_part(v_peer.node);
-        PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = coldfront._slot_name(v_peer.node);
     END LOOP;
     IF NOT EXISTS (SELECT FROM coldfront._mesh_links()) THEN
         DROP PUBLICATION IF EXISTS coldfront_claims, coldfront_news;
@@ -228,24 +237,3 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.mesh_leave IS 'Disconnects this server from one peer, or from all peers';
-
-CREATE OR REPLACE FUNCTION coldfront.mesh_status()
-    RETURNS TABLE (node integer, name text, last_reply timestamptz, lag_bytes bigint, writers bigint, trouble text)
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT n.node, n.name, r.reply_time, pg_wal_lsn_diff(pg_current_wal_flush_lsn(), l.confirmed_flush_lsn)::bigint,
-           (SELECT count(*) FROM coldfront.claims AS c WHERE c.node = n.node),
-           CASE WHEN n.node = coldfront._node() THEN NULL
-                WHEN m.slot IS NULL THEN 'it has not joined this server: call coldfront.mesh_join() there'
-                WHEN NOT l.active THEN format('it has not been connected since %s', l.inactive_since)
-                WHEN NOT m.is_enabled THEN 'the subscription to it is disabled'
-                WHEN w.pid IS NULL THEN 'this server cannot connect to it; see the server log'
-                WHEN EXISTS (SELECT FROM coldfront._mesh_peers() AS p JOIN coldfront.silent_peers AS s USING (node, sign) WHERE p.node = n.node)
-                THEN 'it does not respond' END
-      FROM (SELECT s.node::integer, s.name FROM coldfront.mesh_servers AS s UNION ALL SELECT coldfront._node(), 'this server') AS n
-      LEFT JOIN coldfront._mesh_links() AS m ON m.node = n.node
-      LEFT JOIN pg_replication_slots AS l ON l.slot_name = m.slot
-      LEFT JOIN pg_stat_replication AS r ON r.pid = l.active_pid
-      LEFT JOIN pg_stat_subscription AS w ON w.subid = m.subscription AND w.worker_type = 'apply'
-     ORDER BY 1;
-$$;
-COMMENT ON FUNCTION coldfront.mesh_status IS 'Lists the servers of the mesh and any problems with them';

@@ -61,3 +61,40 @@ BEGIN
     RETURN v_missing;
 END
 $$;
+
+-- Returns the sequences of a table that are behind values of their own range in the lake, with the highest such value.
+-- A rebuilt server starts its range again, and a failover can lose the last advances of a sequence.
+CREATE OR REPLACE FUNCTION coldfront._lagging_sequences(p_ref text, p_replicas_only boolean, OUT relation regclass, OUT sequence regclass, OUT used bigint, OUT range_end bigint)
+    RETURNS SETOF record LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    c_range constant bigint := 1000000000000;
+    v       record;
+BEGIN
+    FOR v IN SELECT e.foreign_table, r AS relation, s.sequence, s."column", q.seqstart, least(q.seqmax, q.seqstart::numeric - q.seqstart % c_range + c_range - 1) AS range_end
+               FROM coldfront.tiered_views AS e, to_regclass(format('%I.%I', e.schema_name, e.table_name)) AS r,
+                    coldfront._sequences_of(r) AS s, pg_sequence AS q, pg_attribute AS a
+              WHERE e.iceberg_table = p_ref AND e.is_iceberg_only AND q.seqrelid = s.sequence AND q.seqincrement > 0
+                AND (q.seqstart = coldfront._node() * c_range OR NOT p_replicas_only)
+                AND (a.attrelid, a.attname) = (r, s."column") AND a.atttypid = 'bigint'::regtype AND a.attgenerated = '' LOOP
+        SELECT v.relation, v.sequence, v.range_end INTO relation, sequence, range_end;
+        -- On a healthy server the lower limit prunes every file.
+        EXECUTE format('SELECT max(%1$I) FROM coldfront_cold.%2$I WHERE %1$I BETWEEN %3$s AND %4$s', v."column", v.foreign_table,
+                       coalesce(pg_sequence_last_value(v.sequence)::numeric + 1, v.seqstart), v.range_end) INTO used;
+        IF used > coalesce(pg_sequence_last_value(v.sequence), 0) THEN
+            RETURN NEXT;
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Advances those sequences. The margin covers values whose rows were deleted or never drained. An outage is raised, so
+-- that the caller tries again, but a damaged table must not hold up the mesh. The function is SECURITY DEFINER
+-- because take_over() needs no privileges on the table; it reveals nothing and runs no user-defined code.
+CREATE OR REPLACE FUNCTION coldfront._skip_used_values(p_ref text) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM setval(sequence, least(used::numeric + 1000000, range_end)::bigint) FROM coldfront._lagging_sequences(p_ref, false);
+EXCEPTION WHEN undefined_table OR invalid_schema_name OR object_not_in_prerequisite_state OR data_corrupted OR undefined_file THEN
+    RAISE WARNING 'coldfront: could not compare the sequences of % with its rows: %', p_ref, SQLERRM USING HINT = 'Run coldfront.check() before you insert rows.';
+END
+$$;

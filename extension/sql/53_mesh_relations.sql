@@ -148,12 +148,15 @@ DECLARE
     v_description jsonb;
     v_known       jsonb;
     v_trouble     text;
+    v_version     bigint;
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
         RETURN;
     END IF;
-    SELECT description, trouble INTO v_known, v_trouble FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1;
-    IF (v_known ->> 'home')::integer <> coldfront._node() THEN
+    SELECT description, trouble, version INTO v_known, v_trouble, v_version FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1;
+    -- A rebuilt server has the number of the table's home, but only the cold rows.
+    IF (v_known ->> 'home')::integer <> coldfront._node()
+            OR (v_known ? 'home' AND EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND is_iceberg_only AND NOT is_writable)) THEN
         RETURN;
     END IF;
     PERFORM coldfront._number_columns(t.foreign_table) FROM coldfront.tiered_views AS t
@@ -161,8 +164,9 @@ BEGIN
     v_description := coldfront._news_of_relation(p_ref, v_known, v_trouble);
     IF v_description IS DISTINCT FROM v_known THEN
         DELETE FROM coldfront.mesh_relations WHERE iceberg_table = p_ref;
-        INSERT INTO coldfront.mesh_relations (iceberg_table, version, description, trouble)
-            VALUES (p_ref, coldfront._loopback('SELECT coldfront._new_ticket()')::bigint, v_description, v_trouble);
+        -- The known version may come from a server whose clock is ahead.
+        v_version := coldfront._loopback(format('SELECT coldfront._new_ticket() FROM coldfront._raise_ticket(%s)', coalesce(v_version, 0)));
+        INSERT INTO coldfront.mesh_relations (iceberg_table, version, description, trouble) VALUES (p_ref, v_version, v_description, v_trouble);
     END IF;
 END
 $$;
@@ -209,7 +213,7 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_away_from_home() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RAISE EXCEPTION 'coldfront: cannot modify % on this server because it is a tiered table of server %', TG_ARGV[0], TG_ARGV[1]
-        USING ERRCODE = '25006', HINT = 'Run the statement on that server. Other servers can only read the cold rows.';
+        USING ERRCODE = '25006', HINT = 'Run the statement on that server. If it was lost or rebuilt, coldfront.take_over() turns the cold rows into a writable table.';
 END
 $$;
 
@@ -238,8 +242,11 @@ DECLARE
     v_default text;
 BEGIN
     EXECUTE format('CREATE SCHEMA IF NOT EXISTS %I', p_is ->> 'schema');
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable)
-        VALUES (p_is ->> 'schema', p_is ->> 'table', p_ref, p_is ->> 'foreign_table', true, (p_is ->> 'is_writable')::boolean);
+    -- A server's stamps are named after created_at, and two peers can apply a definition in the same microsecond. The low
+    -- ten bits are therefore the node number.
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, created_at)
+        VALUES (p_is ->> 'schema', p_is ->> 'table', p_ref, p_is ->> 'foreign_table', true, (p_is ->> 'is_writable')::boolean,
+                now() - ((extract(epoch FROM now()) * 1000000 - coldfront._node()) % 1024) * interval '1 microsecond');
     IF jsonb_typeof(p_is -> 'tokens') = 'array' THEN
         INSERT INTO coldfront.lake_token (iceberg_table, tokens) SELECT p_ref, ARRAY(SELECT jsonb_array_elements_text(p_is -> 'tokens'))
             ON CONFLICT (iceberg_table) DO UPDATE SET tokens = excluded.tokens, noted_by = excluded.noted_by;
@@ -407,7 +414,13 @@ BEGIN
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        IF v_is ? 'home' AND v_is - v_aside - 'query' = v_was - v_aside - 'query' THEN
+        IF EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND NOT is_iceberg_only) THEN
+            -- No definition may replace a tiered table, not even one of this server that a failover has lost.
+            IF v_is IS NOT NULL AND (v_is ->> 'home')::integer IS DISTINCT FROM coldfront._node() THEN
+                RAISE EXCEPTION 'it is a tiered table on this server, but another server has taken it over';
+            END IF;
+            v_is := NULL;
+        ELSIF v_is ? 'home' AND v_is - v_aside - 'query' = v_was - v_aside - 'query' THEN
             -- Only the cutoff has changed.
             PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s', v_is ->> 'schema', v_is ->> 'table', v_is ->> 'query'));
         ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
@@ -430,6 +443,10 @@ BEGIN
             UPDATE coldfront.tiered_views SET table_uuid = v_is ->> 'table_uuid'
              WHERE iceberg_table = p_ref AND v_is ->> 'table_uuid' IS NOT NULL AND table_uuid IS DISTINCT FROM v_is ->> 'table_uuid';
             v_trouble := coldfront._grant_relation(v_is);
+            -- A table that the apply worker creates is new to the mesh. Any other may have rows of a predecessor.
+            IF v_was IS NULL AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
+                PERFORM coldfront._skip_used_values(p_ref);
+            END IF;
             v_trouble := coalesce(coldfront._follow_write_path(p_ref, v_is, p_may_wait), v_trouble);
         END IF;
     EXCEPTION WHEN OTHERS THEN

@@ -19,10 +19,11 @@ CREATE OR REPLACE FUNCTION coldfront._share_secret(p_purpose text, p_payload jso
 DECLARE
     v_peer record;
 BEGIN
-    FOR v_peer IN SELECT m.name, s.subconninfo FROM coldfront._mesh_links() AS l JOIN pg_subscription AS s ON s.oid = l.subscription
-                    JOIN coldfront.mesh_servers AS m ON m.node = l.node LOOP
+    FOR v_peer IN SELECT * FROM coldfront._mesh_addresses() LOOP
         BEGIN
-            PERFORM coldfront._remote(v_peer.subconninfo, format('SELECT coldfront._set_storage_secrets(%L, true)', jsonb_build_object(p_purpose, p_payload)));
+            -- A test copy is often given credentials of its own.
+            CONTINUE WHEN coldfront._is_replaced_at(v_peer.node);
+            PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn, format('SELECT coldfront._set_storage_secrets(%L, true)', jsonb_build_object(p_purpose, p_payload)));
         EXCEPTION WHEN OTHERS THEN
             RAISE WARNING 'coldfront: could not send the new credentials to server %: %', quote_ident(v_peer.name), SQLERRM
                 USING HINT = 'Set the credentials on that server too.';

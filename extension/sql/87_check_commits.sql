@@ -18,7 +18,8 @@ BEGIN
     ELSIF v_found ->> 'standing' <> 'current' THEN
         RETURN QUERY SELECT 'error', format('the Iceberg table of %s %s, so writes to the lake are refused. Keep the rows of either the ''database'' or the ''lake''', v_name,
                                             CASE v_found ->> 'standing' WHEN 'ahead' THEN 'has commits that this database lacks' ELSE 'lacks commits of this database' END),
-                            v_call || ', ''database'');';
+                            -- In a mesh, the rows of this database would replace the later commits of the other servers.
+                            v_call || CASE WHEN coldfront._bakery_armed() THEN ', ''lake'');' ELSE ', ''database'');' END;
     ELSIF v_found -> 'reserved_by' <> 'null' THEN
         -- A healthy server holds its tag only for a moment.
         PERFORM pg_sleep(1);

@@ -10,42 +10,18 @@ BEGIN
     IF pg_is_in_recovery() OR NOT coldfront._bakery_armed() THEN
         RETURN;
     END IF;
-    -- Only an administrator can decide whether an unreachable server will return.
-    RETURN QUERY SELECT 'warning', format('mesh server %s: %s (if it is permanently gone, remove it with coldfront.mesh_leave)',
-                                          quote_ident(s.name), s.trouble),
-                        CASE WHEN NOT m.is_enabled THEN format('ALTER SUBSCRIPTION coldfront_%s ENABLE;', s.node) END
-                   FROM coldfront.mesh_status() AS s LEFT JOIN coldfront._mesh_links() AS m ON m.node = s.node WHERE s.trouble IS NOT NULL;
+    RETURN QUERY SELECT t.severity, format('mesh server %s: %s', quote_ident(m.name), t.trouble), t.remedy
+                   FROM coldfront._link_troubles() AS t JOIN coldfront.mesh_servers AS m USING (node);
     RETURN QUERY SELECT 'warning', format('could not apply replicated definition of table %s: %s', m.iceberg_table, m.trouble), coldfront._create_what_lacks(m)
                    FROM coldfront.mesh_relations AS m WHERE m.trouble IS NOT NULL;
     RETURN QUERY SELECT 'warning', format('%I.%I is a tiered table of a former server %s, so its hot rows are missing and no server can write to it',
                                           v.schema_name, v.table_name, home),
-                        format('Restore that server from a backup, or copy the cold rows of %I.%I to a new table.', v.schema_name, v.table_name)
+                        format('Restore that server from a backup. To continue with the cold rows alone, run SELECT coldfront.take_over(%L, %L);', v.schema_name, v.table_name)
                    FROM coldfront.tiered_views AS v JOIN coldfront.mesh_relations AS m USING (iceberg_table), CAST(m.description ->> 'home' AS integer) AS home
-                  WHERE v.is_iceberg_only AND home IS NOT NULL AND home NOT IN (SELECT node FROM coldfront._mesh_links());
-    RETURN QUERY SELECT * FROM coldfront._check_mesh_sequences();
-END
-$$;
-
--- A rebuilt server starts its range of each sequence again, although its predecessor has used a part of it.
-CREATE OR REPLACE FUNCTION coldfront._check_mesh_sequences() RETURNS TABLE (severity text, problem text, remedy text)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    c_range constant bigint := 1000000000000;
-    v       record;
-    v_used  bigint;
-BEGIN
-    FOR v IN SELECT e.foreign_table, s.sequence, s."column", q.seqstart, q.seqstart + c_range - 1 AS range_end, relation
-               FROM coldfront.tiered_views AS e, to_regclass(format('%I.%I', e.schema_name, e.table_name)) AS relation,
-                    coldfront._sequences_of(relation) AS s, pg_sequence AS q, pg_attribute AS a
-              WHERE q.seqrelid = s.sequence AND q.seqstart = coldfront._node() * c_range AND q.seqincrement > 0
-                AND (a.attrelid, a.attname) = (relation, s."column") AND a.atttypid = 'bigint'::regtype AND a.attgenerated = '' LOOP
-        -- On a healthy server the lower limit prunes every file.
-        EXECUTE format('SELECT max(%1$I) FROM coldfront_cold.%2$I WHERE %1$I BETWEEN %3$s AND %4$s', v."column", v.foreign_table,
-                       coalesce(pg_sequence_last_value(v.sequence) + 1, v.seqstart), v.range_end) INTO v_used;
-        RETURN QUERY SELECT 'error', format('sequence %s will repeat values that %s already has, up to %s', v.sequence, v.relation, v_used),
-                            format('SELECT setval(%L, %s);', v.sequence, v_used)
-                      WHERE v_used > coalesce(pg_sequence_last_value(v.sequence), 0);
-    END LOOP;
+                  WHERE CASE WHEN v.is_iceberg_only AND home IS NOT NULL THEN NOT coldfront._is_at_home(m) END;
+    RETURN QUERY SELECT 'error', format('sequence %s will repeat values that %s already has, up to %s', s.sequence, s.relation, s.used),
+                        format('SELECT setval(%L, %s);', s.sequence, s.used)
+                   FROM coldfront.tiered_views AS v, coldfront._lagging_sequences(v.iceberg_table, true) AS s;
 END
 $$;
 

@@ -33,6 +33,7 @@ class Gate:
     port: int = 0
     requests: int = 0  # connections carried through
     pieces: int = 0  # of data that clients sent on them
+    address: str = "127.0.0.1"  # on which it listens
     _faults: list[Fault] = field(default_factory=list)
     _pairs: set[socket.socket] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -53,7 +54,7 @@ class Gate:
             return
         listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(("127.0.0.1", self.port))
+        listener.bind((self.address, self.port))
         listener.listen(128)
         self.port = listener.getsockname()[1]
         self._listener = listener

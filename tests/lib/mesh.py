@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import signal
 from pathlib import Path
 
 import psutil
@@ -21,6 +23,7 @@ class Mesh:
         self.stack = Stack(directory, settings=self.settings)
         state = self.stack.state
         self.servers = [self.stack.pg]
+        self.copies: list[Postgres] = []
         for number in range(2, servers + 1):
             own = state.setdefault(f"server_{number}", {})
             given = {**self.stack.coldfront_settings(), **self.settings}
@@ -51,9 +54,65 @@ class Mesh:
             with self.connect(at) as db:
                 for name, dsn in self.names():
                     db.execute("SELECT coldfront.mesh_join(%s, %s)", [name, dsn])
-        for at in range(len(self.servers)):
+        self.settle()
+
+    def join_all(self, server: int, member: int) -> None:
+        """Joins a server to the whole mesh, given one member."""
+        with self.connect(server) as db:
+            db.execute("SELECT coldfront.mesh_join_all(%s, %s, %s, %s)", [*self.names()[member], *self.names()[server]])
+
+    def settle(self) -> None:
+        """Waits until no server reports trouble."""
+        for at, server in enumerate(self.servers):
             with self.connect(at) as db:
-                wait_until(f"server {at + 1} to be well connected", lambda db=db: not self.troubles(db), 60, self.servers[at].log)
+                wait_until(f"server {at + 1} to be well connected", lambda db=db: not self.troubles(db), 60, server.log)
+
+    def copy(self, server: int, *options: str) -> Postgres:
+        """Takes a base backup, which has a port of its own and is not started. With -R it is a standby."""
+        original = self.servers[server]
+        self.copies.append(copy := original.base_backup(str(self.stack.pg.dir / f"copy{len(self.copies)}"), "--no-sync", "--no-manifest", *options))
+        copy.settings["coldfront.loopback_dsn"] = original.settings["coldfront.loopback_dsn"].replace(f"port={original.port}", f"port={copy.port}")
+        copy.variables = original.variables
+        return copy
+
+    def fail_over(self, server: int, standby: Postgres) -> Postgres:
+        """Kills a server, promotes its standby at the same address, and returns the former primary."""
+        former = self.servers[server]
+        former.kill()
+        standby.stop(signal.SIGQUIT)
+        standby.port, former.port = former.port, standby.port
+        standby.settings, former.settings = former.settings, standby.settings
+        standby.start()
+        with standby.connect() as db:
+            db.execute("SELECT pg_promote()")
+        self.servers[server] = standby
+        self.copies.append(former)
+        return former
+
+    def rebuild(self, server: int) -> None:
+        """Replaces a server with an empty one at the same address, which has not joined the others."""
+        lost = self.servers[server]
+        lost.kill()
+        shutil.rmtree(lost.data)
+        lost.start()
+        lost.ensure_database()
+        with lost.connect() as db:
+            db.execute("CREATE EXTENSION coldfront")
+
+    def lose_slot(self, server: int, peer: int) -> None:
+        """Makes a server invalidate the slot of a peer, which is stopped meanwhile."""
+        self.servers[peer].stop(signal.SIGQUIT)
+        with self.connect(server) as db:
+            db.execute("ALTER SYSTEM SET max_slot_wal_keep_size = 0")
+            db.execute("SELECT pg_reload_conf()")
+
+            def is_lost() -> bool:
+                db.execute("SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal(); CHECKPOINT")
+                return db.execute("SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = coldfront._slot_name(%s)", [peer + 1]).fetchone()[0]
+
+            wait_until("the slot to be invalidated", is_lost)
+            db.execute("ALTER SYSTEM RESET max_slot_wal_keep_size")
+            db.execute("SELECT pg_reload_conf()")
 
     @staticmethod
     def troubles(db: psycopg.Connection) -> list[tuple]:
@@ -89,7 +148,7 @@ class Mesh:
             raise
 
     def stop(self) -> None:
-        for server in self.servers[1:]:
+        for server in {*self.servers, *self.copies} - {self.stack.pg}:
             server.kill()
 
     def __exit__(self, kind, error, trace) -> None:

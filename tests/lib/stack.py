@@ -236,6 +236,7 @@ class Postgres:
         self.port: int = state["pg_port"]
         self.user, self.dbname = "coldfront", "coldfront"
         self.settings = settings
+        self.variables: dict[str, str] = {}  # Added to the environment of its processes.
         self.log = directory / "postgres.log"
         self.daemon = Daemon(directory / "postgres.pid")
         self.account = service_account()
@@ -255,7 +256,7 @@ class Postgres:
 
         The libraries have no run path, so without this dblink and friends pick up the system's libpq."""
         env = {k: v for k, v in os.environ.items() if not k.startswith("PG")}
-        env.update(LD_LIBRARY_PATH=str(PG_HOME / "lib"), LC_ALL="C.UTF-8", TZ="UTC")
+        env.update(LD_LIBRARY_PATH=str(PG_HOME / "lib"), LC_ALL="C.UTF-8", TZ="UTC", **self.variables)
         if self.account is None:
             return {"env": env}
         env.update(HOME=str(self.dir), USER=SERVICE_USER, LOGNAME=SERVICE_USER)

@@ -10,10 +10,10 @@ use coldfront_core::{ident::TableRef, quote, sqlstate};
 use pgrx::Spi;
 
 use super::{
-    decisions::{ClaimState, ClaimStatus},
+    decisions::{ClaimState, ClaimStatus, Peer},
     is_enabled,
     ledger::unreadable,
-    loopback,
+    loopback, repair,
 };
 use crate::{
     error::{Error, Result},
@@ -21,7 +21,7 @@ use crate::{
     pg::{config, interrupts, privilege},
 };
 
-/// How often a waiting writer resends its claim. A peer may have missed it, and the reply also serves as a heartbeat.
+/// How often a waiting writer resends its claim. A peer may have missed it, and the reply is the peer's heartbeat.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between polls for acknowledgements.
 const POLL_MAX_MS: i64 = 20;
@@ -48,6 +48,8 @@ pub fn claim(table: &TableRef) -> Result<()> {
         return Ok(());
     }
     let literal = quote::literal(&table.to_string());
+    // It outlasts a ticket, so that a peer which keeps reconnecting cannot prolong the wait.
+    let mut detector = FailureDetector::default();
     loop {
         // If an earlier wait was cancelled inside an EXCEPTION block, reuse its ticket.
         let known =
@@ -56,7 +58,7 @@ pub fn claim(table: &TableRef) -> Result<()> {
             Some(ticket) => ticket,
             None => take_ticket(table, &literal)?,
         };
-        if let Some(status) = wait(table, &literal, ticket)? {
+        if let Some(status) = wait(table, &literal, ticket, &mut detector)? {
             CLAIMS.with_borrow_mut(|claims| {
                 if let Some(claim) = claims.iter_mut().find(|claim| claim.ticket == ticket) {
                     (claim.is_granted, claim.apply_error) = (true, status.apply_error);
@@ -78,9 +80,10 @@ fn take_ticket(table: &TableRef, literal: &str) -> Result<i64> {
     Ok(ticket)
 }
 
-/// Waits until the claim is granted. Returns `None` if other servers have overtaken it.
-fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<ClaimStatus>> {
-    let mut detector = FailureDetector::default();
+/// Waits until the claim is granted. Returns `None` if it must be made again, because other servers have overtaken it
+/// or may never receive it.
+fn wait(table: &TableRef, literal: &str, ticket: i64, detector: &mut FailureDetector) -> Result<Option<ClaimStatus>> {
+    let mut at_first: Option<Vec<Peer>> = None;
     let (mut sent_at, mut behind_since, mut pause_ms) = (Instant::now(), None, 1);
     let (mut silent, mut is_in_cycle) = (String::new(), false);
     loop {
@@ -92,13 +95,21 @@ fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<ClaimStat
             hint: None,
         })?;
         match status.state {
-            ClaimState::Granted => return Ok(Some(status)),
+            ClaimState::Granted => {
+                if !status.owing.is_empty() {
+                    repair::start();
+                }
+                return Ok(Some(status));
+            }
             ClaimState::Lost => return Ok(None),
             ClaimState::Waiting => {}
         }
+        if has_reconnected(at_first.get_or_insert_with(|| status.owing.clone()), &status.owing) {
+            return Ok(None);
+        }
         let now = Instant::now();
         let heartbeats: Vec<_> =
-            status.heartbeats.iter().filter_map(|(node, heartbeat)| Some((Node::new(*node)?, *heartbeat))).collect();
+            status.owing.iter().filter_map(|peer| Some((Node::new(peer.node)?, peer.heartbeat))).collect();
         let found = detector.silent(&heartbeats, now, gucs::peer_alive_window());
         let found = found.iter().map(|node| node.number().to_string()).collect::<Vec<_>>().join(",");
         let has_changed = found != silent;
@@ -108,6 +119,10 @@ fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<ClaimStat
             return Err(Error::value("55P03", "canceling statement due to lock timeout"));
         }
         if now - sent_at >= RESEND_INTERVAL {
+            // A healthy peer has acknowledged the claim by now, unless it has an earlier one.
+            if !status.is_behind || status.owing.iter().any(|peer| peer.connection == 0) {
+                repair::start();
+            }
             sent_at = now;
             // A released claim may still be visible here, so only a cycle that is seen twice is a deadlock.
             let was_in_cycle = is_in_cycle;
@@ -122,6 +137,13 @@ fn wait(table: &TableRef, literal: &str, ticket: i64) -> Result<Option<ClaimStat
         interrupts::serve();
         pause_ms = (pause_ms * 3 / 2 + 1).min(POLL_MAX_MS);
     }
+}
+
+/// Whether a peer has a new connection. Its slot may be new too, and then lacks the claim. Resending would not help,
+/// because logical replication skips an update of a missing row.
+fn has_reconnected(before: &[Peer], now: &[Peer]) -> bool {
+    let is_known = |peer: &Peer| before.iter().any(|old| (old.node, old.connection) == (peer.node, peer.connection));
+    now.iter().any(|peer| peer.connection != 0 && !is_known(peer))
 }
 
 /// Fails if this server could not apply a replicated definition of the table, because a statement would then miss new

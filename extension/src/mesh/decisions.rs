@@ -23,8 +23,8 @@ use crate::{
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClaimStatus {
     pub state: ClaimState,
-    /// The latest heartbeat of each peer that has not acknowledged the claim.
-    pub heartbeats: Vec<(i32, i64)>,
+    /// The peers that have not acknowledged the claim.
+    pub owing: Vec<Peer>,
     /// Whether a claim with an earlier ticket is known.
     pub is_behind: bool,
     /// The error that kept this server from applying a replicated definition of the table.
@@ -36,6 +36,18 @@ pub enum ClaimState {
     Granted,
     Waiting,
     Lost,
+}
+
+/// A peer, as one claim sees it.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Peer {
+    pub node: i32,
+    /// Identifies the connection on which it receives claims, or zero if it has none.
+    pub connection: i64,
+    /// Whether it is known to be down.
+    pub is_gone: bool,
+    /// Changes whenever it responds that it is deferring the claim. Zero until then.
+    pub heartbeat: i64,
 }
 
 /// Blocks other decisions in this database until the transaction ends.
@@ -81,6 +93,13 @@ fn _new_ticket() -> i64 {
     new_ticket().or_raise().number()
 }
 
+/// Makes this server's later tickets higher than `ticket`.
+#[pg_extern]
+fn _raise_ticket(ticket: i64) {
+    lock_decisions();
+    raise_highest(Ticket::of_number(ticket)).or_raise();
+}
+
 /// Claims a table for a writer that holds its local write lock. `transaction` is the first ticket of the writer's
 /// transaction, or zero if it has none yet.
 #[pg_extern]
@@ -96,7 +115,10 @@ fn answer_claim(table: &str, ticket: Ticket) -> Result<()> {
     raise_highest(ticket)?;
     let ledger = ledger::read(table)?;
     let has_owner = ledger.claims_of(me).next().is_some() && !locks::try_advisory_xact(locks::key_of(table));
-    ledger::write(me, table, &bakery::respond(me, &ledger, ticket, has_owner), &Owner { transaction: None, pid: 0 })
+    match bakery::respond(me, &ledger, ticket, has_owner) {
+        changes if changes.is_empty() => ledger::send_heartbeat(me, table, ticket),
+        changes => ledger::write(me, table, &changes, &Owner { transaction: None, pid: 0 }),
+    }
 }
 
 /// Handles a new or resent claim from another server.
@@ -117,18 +139,20 @@ fn _release_claim(table_ref: &str, ticket: i64) {
     release().or_raise();
 }
 
-/// Lists the peers that receive this server's claims: node number, latest heartbeat, and whether it is known to be
-/// down.
-fn peers() -> Result<Vec<(Node, i64, bool)>> {
+/// Lists the peers whose acknowledgments a claim needs.
+fn peers(ticket: Ticket) -> Result<Vec<Peer>> {
     let read = || {
         Spi::connect(|client| {
-            let mut peers = Vec::new();
-            for row in client.select(include_str!("../../sql/query/peers.sql"), None, &[])? {
-                if let Some(node) = row.get::<i32>(1)?.and_then(Node::new) {
-                    peers.push((node, row.get::<i64>(2)?.unwrap_or(0), row.get::<bool>(3)?.unwrap_or(false)));
-                }
-            }
-            Ok::<_, spi::Error>(peers)
+            let rows = client.select(include_str!("../../sql/query/peers.sql"), None, &[ticket.number().into()])?;
+            rows.map(|row| {
+                Ok(Peer {
+                    node: row.get(1)?.unwrap_or(0),
+                    connection: row.get(2)?.unwrap_or(0),
+                    is_gone: row.get(3)?.unwrap_or(false),
+                    heartbeat: row.get(4)?.unwrap_or(0),
+                })
+            })
+            .collect::<spi::Result<_>>()
         })
     };
     read().map_err(|e| unreadable(&e))
@@ -136,10 +160,10 @@ fn peers() -> Result<Vec<(Node, i64, bool)>> {
 
 fn claim_status(table: &str, ticket: Ticket, silent: &[i32]) -> Result<ClaimStatus> {
     let me = me()?;
-    let known = peers()?;
-    let peers: BTreeSet<Node> = known.iter().map(|(node, ..)| *node).collect();
-    let gone = known.iter().filter(|(node, _, is_gone)| *is_gone || silent.contains(&node.number()));
-    let gone: BTreeSet<Node> = gone.map(|(node, ..)| *node).collect();
+    let mut known = peers(ticket)?;
+    let peers: BTreeSet<Node> = known.iter().filter_map(|peer| Node::new(peer.node)).collect();
+    let gone = known.iter().filter(|peer| peer.is_gone || silent.contains(&peer.node));
+    let gone: BTreeSet<Node> = gone.filter_map(|peer| Node::new(peer.node)).collect();
     let mut ledger = ledger::read_snapshot(table)?;
     let mut status = bakery::lock_status(me, &ledger, ticket, &peers, &gone);
     if matches!(&status, LockStatus::Granted(changes) if !changes.is_empty()) {
@@ -148,18 +172,22 @@ fn claim_status(table: &str, ticket: Ticket, silent: &[i32]) -> Result<ClaimStat
         status = bakery::lock_status(me, &ledger, ticket, &peers, &gone);
         if let LockStatus::Granted(changes) = &status {
             ledger::write(me, table, changes, &Owner { transaction: None, pid: 0 })?;
-            remember_silent(known.iter().filter(|(node, ..)| silent.contains(&node.number())))?;
+            remember_silent(known.iter().filter(|peer| owes(&ledger, ticket, peer) && silent.contains(&peer.node)))?;
         }
     }
-    let (state, owing) = match status {
-        LockStatus::Granted(_) => (ClaimState::Granted, BTreeSet::new()),
-        LockStatus::Wait(owing) => (ClaimState::Waiting, owing),
-        LockStatus::Lost => (ClaimState::Lost, BTreeSet::new()),
+    let state = match status {
+        LockStatus::Granted(_) => ClaimState::Granted,
+        LockStatus::Wait(_) => ClaimState::Waiting,
+        LockStatus::Lost => ClaimState::Lost,
     };
-    let heartbeats =
-        known.iter().filter(|(node, ..)| owing.contains(node)).map(|(node, heartbeat, _)| (node.number(), *heartbeat));
+    // Silent peers stay in the list, or the failure detector would begin to wait for them again.
+    known.retain(|peer| owes(&ledger, ticket, peer));
     let apply_error = if state == ClaimState::Granted { apply_error(table)? } else { None };
-    Ok(ClaimStatus { state, heartbeats: heartbeats.collect(), is_behind: is_behind(&ledger, ticket), apply_error })
+    Ok(ClaimStatus { state, owing: known, is_behind: is_behind(&ledger, ticket), apply_error })
+}
+
+fn owes(ledger: &Ledger, ticket: Ticket, peer: &Peer) -> bool {
+    Node::new(peer.node).is_some_and(|node| !ledger.acks.contains(&(ticket, node)))
 }
 
 /// Returns the table's recorded apply error. This must not touch the relation itself, which the claimant may have
@@ -173,11 +201,11 @@ fn is_behind(ledger: &Ledger, ticket: Ticket) -> bool {
     ledger.claims.iter().any(|other| *other < ticket)
 }
 
-/// Marks unresponsive peers as down until their next heartbeat, so that other writers need not wait for them again.
-fn remember_silent<'a>(peers: impl Iterator<Item = &'a (Node, i64, bool)>) -> Result<()> {
-    for (node, heartbeat, _) in peers {
+/// Marks unresponsive peers as down until they respond or reconnect, so that other writers need not wait again.
+fn remember_silent<'a>(peers: impl Iterator<Item = &'a Peer>) -> Result<()> {
+    for peer in peers {
         let statement = include_str!("../../sql/query/remember_silent.sql");
-        Spi::run_with_args(statement, &[node.number().into(), (*heartbeat).into()]).map_err(|e| unreadable(&e))?;
+        Spi::run_with_args(statement, &[peer.node.into(), peer.connection.into()]).map_err(|e| unreadable(&e))?;
     }
     Ok(())
 }

@@ -83,6 +83,12 @@ fn write_one(client: &mut SpiClient, me: Node, table: &str, change: Change, owne
     }
 }
 
+/// Tells another server that its claim is still being deferred.
+pub fn send_heartbeat(me: Node, table: &str, ticket: Ticket) -> Result<()> {
+    let arguments = [table.into(), ticket.number().into(), me.number().into()];
+    Spi::run_with_args(include_str!("../../sql/query/heartbeat.sql"), &arguments).map_err(|e| unreadable(&e))
+}
+
 pub fn unreadable(cause: &spi::Error) -> Error {
     Error::Refused {
         sqlstate: coldfront_core::sqlstate::INTERNAL,

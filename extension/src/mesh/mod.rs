@@ -9,6 +9,7 @@ mod decisions;
 mod ledger;
 mod loopback;
 mod members;
+mod repair;
 
 use coldfront_bakery::Node;
 use pgrx::{pg_extern, pg_sys};
