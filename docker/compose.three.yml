@@ -1,12 +1,18 @@
 # Extends compose.yml to three servers that write to one lake:
 #   docker compose -f docker/compose.yml -f docker/compose.three.yml up --build --wait
 #   psql postgres://postgres:postgres@127.0.0.1:5433/app      # the second; 5434 is the third
+# One more server:
+#   docker run -d --network coldfront_default --name fourth --hostname fourth \
+#       -e POSTGRES_PASSWORD=postgres -e POSTGRES_DB=app -e MESH_NODE=4 -e MESH_PEER=postgres coldfront
 services:
+  # These settings are on the command line so that they also apply to a volume that compose.yml alone has initialized.
   postgres:
     command:
       - postgres
       - -cshared_preload_libraries=coldfront
       - -cwal_level=logical
+      - -cmax_worker_processes=24
+      - -cmax_logical_replication_workers=12
       - -ccoldfront.warehouse=lake
       - -ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181
       - -ccoldfront.engine_metrics_listen=127.0.0.1:9187
@@ -18,50 +24,21 @@ services:
   second: &other
     image: coldfront
     depends_on: {postgres: {condition: service_healthy}}
-    command:
-      - postgres
-      - -cshared_preload_libraries=coldfront
-      - -cwal_level=logical
-      - -ccoldfront.warehouse=lake
-      - -ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181
-      - -ccoldfront.loopback_dsn=host=/var/run/postgresql dbname=app user=postgres
-      - -ccoldfront.node=2
-    environment: {POSTGRES_PASSWORD: postgres, POSTGRES_DB: app}
+    # The command repeats what MESH_NODE sets, for volumes that an earlier image has initialized.
+    command: [postgres, -cwal_level=logical, -ccoldfront.warehouse=lake, "-ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181",
+              -ccoldfront.loopback_dsn=host=/var/run/postgresql dbname=app user=postgres, -ccoldfront.node=2, -cshared_preload_libraries=coldfront]
+    environment: {POSTGRES_PASSWORD: postgres, POSTGRES_DB: app, MESH_NODE: 2, MESH_HOST: second, MESH_PEER: postgres}
     volumes: ["second:/var/lib/postgresql"]
     ports: ["127.0.0.1:5433:5432"]
     stop_grace_period: 1m
 
   third:
     <<: *other
-    command:
-      - postgres
-      - -cshared_preload_libraries=coldfront
-      - -cwal_level=logical
-      - -ccoldfront.warehouse=lake
-      - -ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181
-      - -ccoldfront.loopback_dsn=host=/var/run/postgresql dbname=app user=postgres
-      - -ccoldfront.node=3
+    command: [postgres, -cwal_level=logical, -ccoldfront.warehouse=lake, "-ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181",
+              -ccoldfront.loopback_dsn=host=/var/run/postgresql dbname=app user=postgres, -ccoldfront.node=3, -cshared_preload_libraries=coldfront]
+    environment: {POSTGRES_PASSWORD: postgres, POSTGRES_DB: app, MESH_NODE: 3, MESH_HOST: third, MESH_PEER: postgres}
     volumes: ["third:/var/lib/postgresql"]
     ports: ["127.0.0.1:5434:5432"]
-
-  # Joins each server to the others; joining again does nothing.
-  mesh:
-    image: coldfront
-    depends_on: {postgres: {condition: service_healthy}, second: {condition: service_healthy}, third: {condition: service_healthy}}
-    environment: {PGPASSWORD: postgres}
-    entrypoint: ["bash", "-euc"]
-    command:
-      - |
-        for server in postgres second third; do
-            psql -X -v ON_ERROR_STOP=1 -h $$server -U postgres app <<'SQL'
-        SELECT coldfront.mesh_join(name, format('host=%s dbname=app user=postgres password=postgres', name))
-          FROM (VALUES ('postgres'), ('second'), ('third')) AS servers (name);
-        SQL
-        done
-
-  # `up --wait` treats a container's exit as a failure unless another service depends on its completion.
-  prometheus:
-    depends_on: {mesh: {condition: service_completed_successfully}}
 
 volumes:
   second:
