@@ -1,9 +1,13 @@
-"""Measures the cost of mesh write locks, compared with a single server and with writers that rely only on the
-catalog's compare-and-swap.
+"""Measures the cost of mesh write locks, and the gain from uploading before the lock is taken.
 
-    turns.py      BENCH_SECONDS for each measurement of throughput
+    turns.py [locks|uploads|all]      BENCH_SECONDS for each measurement of throughput
 
-Three servers on one machine, with one catalog and one object store. Prints a table and writes JSON under .local/bench/.
+locks    compares the locks with a single server, and with writers that rely only on the catalog's compare-and-swap.
+uploads  compares bulk writers with and without coldfront.iceberg_async_parquet, in alternating rounds. The store's
+         packets are delayed by 30 ms per round trip, in a private network namespace, which needs root.
+
+Three servers on one machine, with one catalog and one object store. Prints a table and a line of ratios, and writes JSON
+under .local/bench/.
 """
 
 from __future__ import annotations
@@ -13,14 +17,19 @@ import statistics
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+import psutil
 import psycopg
-from bench import LOCAL, SECONDS, report
+from bench import LOCAL, SECONDS, alternate, report
 from mesh import Mesh
+from network import far_away, inside, ip
 from probe import create
 from stack import wait_until
 
 SERVERS, WRITERS, CLAIMS = 3, 2, 200
+ROUND_TRIP_S = 0.030
+LOAD_ROWS = int(os.environ.get("BENCH_LOAD_ROWS", 100_000))
 REFERENCE = '"ice"."public"."t"'
 
 
@@ -65,24 +74,84 @@ def commits(mesh: Mesh) -> tuple[float, float]:
     return done[0] / SECONDS, refused[0] / SECONDS
 
 
-def main() -> int:
+def share(mesh: Mesh, table: str, columns: str) -> None:
+    with mesh.connect(0) as db:
+        create(db, "public", table, columns)
+    for server in range(SERVERS):
+        with mesh.connect(server) as db:
+            wait_until("the table", lambda db=db: db.execute("SELECT to_regclass(%s)", [table]).fetchone()[0])
+
+
+def load(mesh: Mesh, setting: str) -> float:
+    """Returns the rows per second that writers on all servers load into a new table."""
+    table = f"loaded_{time.monotonic_ns()}"
+    share(mesh, table, "id bigint, ts timestamptz, amount double precision, note text")
+    start = threading.Barrier(SERVERS * WRITERS + 1)
+
+    def write(server: int) -> int:
+        with mesh.connect(server, options=f"-c coldfront.iceberg_async_parquet={setting}") as session:
+            try:
+                session.execute(f"SELECT count(*) FROM {table}")
+            finally:
+                start.wait()
+            rows, end = 0, time.monotonic() + SECONDS
+            while time.monotonic() < end:
+                rows += session.execute(f"INSERT INTO {table} TABLE source").rowcount
+            return rows
+
+    with ThreadPoolExecutor(SERVERS * WRITERS) as pool:
+        written = pool.map(write, [*range(SERVERS)] * WRITERS)
+        start.wait()
+        began, _ = time.monotonic(), psutil.cpu_percent()
+        rows = sum(written)
+    seconds, busy = time.monotonic() - began, psutil.cpu_percent()
+    with mesh.connect(0) as db:
+        assert db.execute(f"SELECT count(*) FROM {table}").fetchone() == (rows,)
+    load_ms = seconds * LOAD_ROWS / rows * 1000
+    print(f"iceberg_async_parquet = {setting:3} {rows / seconds:9.0f} rows/s, one load every {load_ms:.0f} ms, CPUs {busy:3.0f}% busy", flush=True)
+    return rows / seconds
+
+
+def uploads() -> list[dict]:
+    with inside(None):
+        ip("link set lo up")
+        with Mesh(LOCAL / "bench" / f"uploads-{os.getpid()}", SERVERS) as mesh:
+            weed = mesh.stack.weed
+            secret = [weed.access_key, weed.secret_key, f"http://{far_away(weed.ports['s3'], ROUND_TRIP_S)}", weed.region]
+            for server in range(SERVERS):
+                with mesh.connect(server) as db:
+                    db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s, region => %s)", secret)
+                    db.execute(f"""CREATE TABLE source AS SELECT g AS id, timestamptz '2025-01-01' + g * interval '1 s' AS ts, random() AS amount,
+                                   md5(g::text) AS note FROM generate_series(1::bigint, {LOAD_ROWS}) AS g""")
+                    db.execute("VACUUM ANALYZE source")
+            before, after = alternate(lambda: load(mesh, "on"), lambda: load(mesh, "off"))
+    what = f"six writers load {LOAD_ROWS:,} rows each, uploading first"
+    return [{"what": what, "against": "locking first", "ratio": before / after, "goal": 3.0, "ours_per_s": before, "other_per_s": after}]
+
+
+def locks() -> list[dict]:
     with Mesh(LOCAL / "bench" / f"mesh-{os.getpid()}", SERVERS) as mesh:
-        with mesh.connect(0) as db:
-            create(db, "public", "t", "server int")
-        for server in range(SERVERS):
-            with mesh.connect(server) as db:
-                wait_until("the table", lambda db=db: db.execute("SELECT to_regclass('t')").fetchone()[0])
+        share(mesh, "t", "server int")
         of_three, (turns, _) = claim(mesh), commits(mesh)
         for server in range(SERVERS):
             with mesh.connect(server) as db:
                 db.execute("SELECT coldfront.mesh_leave()")
         of_one, (swaps, refused) = claim(mesh), commits(mesh)
-    report([
+    return [
         {"what": "write lock on a single server, ms", "against": "no lock", "ratio": of_one, "goal": 0.2},
         {"what": "write lock on three servers, ms", "against": "no lock", "ratio": of_three, "goal": None},
         {"what": "INSERTs a second, six writers on three servers", "against": f"compare-and-swap, {refused:.0f} refused", "ratio": turns / swaps,
          "goal": None, "ours_per_s": turns, "other_per_s": swaps},
-    ], "mesh")  # fmt: skip
+    ]  # fmt: skip
+
+
+def main() -> int:
+    parts = {"locks": [locks], "uploads": [uploads], "all": [locks, uploads]}.get(sys.argv[1] if sys.argv[1:] else "all")
+    if parts is None:
+        sys.exit(__doc__)
+    results = [result for part in parts for result in part()]
+    report(results, "mesh")
+    print("turns: " + "; ".join(f"{result['what']}: {result['ratio']:.2f}" for result in results))
     return 0
 
 
