@@ -29,7 +29,7 @@ from stack import wait_until
 
 SERVERS, WRITERS, CLAIMS = 3, 2, 200
 ROUND_TRIP_S = 0.030
-LOAD_ROWS = int(os.environ.get("BENCH_LOAD_ROWS", 100_000))
+LOAD_ROWS = int(os.environ.get("BENCH_LOAD_ROWS", 50_000))
 REFERENCE = '"ice"."public"."t"'
 
 
@@ -74,18 +74,18 @@ def commits(mesh: Mesh) -> tuple[float, float]:
     return done[0] / SECONDS, refused[0] / SECONDS
 
 
-def share(mesh: Mesh, table: str, columns: str) -> None:
+def share(mesh: Mesh, table: str, columns: str, servers: int = SERVERS) -> None:
     with mesh.connect(0) as db:
         create(db, "public", table, columns)
-    for server in range(SERVERS):
+    for server in range(servers):
         with mesh.connect(server) as db:
             wait_until("the table", lambda db=db: db.execute("SELECT to_regclass(%s)", [table]).fetchone()[0])
 
 
-def load(mesh: Mesh, setting: str) -> float:
-    """Returns the rows per second that writers on all servers load into a new table."""
+def load(mesh: Mesh, servers: int, setting: str) -> float:
+    """Returns the rows per second that six writers, spread over some of the servers, load into a new table."""
     table = f"loaded_{time.monotonic_ns()}"
-    share(mesh, table, "id bigint, ts timestamptz, amount double precision, note text")
+    share(mesh, table, "id bigint, ts timestamptz, amount double precision, note text", servers)
     start = threading.Barrier(SERVERS * WRITERS + 1)
 
     def write(server: int) -> int:
@@ -94,13 +94,13 @@ def load(mesh: Mesh, setting: str) -> float:
                 session.execute(f"SELECT count(*) FROM {table}")
             finally:
                 start.wait()
-            rows, end = 0, time.monotonic() + SECONDS
+            rows, end = 0, time.monotonic() + SECONDS / 2
             while time.monotonic() < end:
                 rows += session.execute(f"INSERT INTO {table} TABLE source").rowcount
             return rows
 
     with ThreadPoolExecutor(SERVERS * WRITERS) as pool:
-        written = pool.map(write, [*range(SERVERS)] * WRITERS)
+        written = pool.map(write, [writer % servers for writer in range(SERVERS * WRITERS)])
         start.wait()
         began, _ = time.monotonic(), psutil.cpu_percent()
         rows = sum(written)
@@ -108,14 +108,20 @@ def load(mesh: Mesh, setting: str) -> float:
     with mesh.connect(0) as db:
         assert db.execute(f"SELECT count(*) FROM {table}").fetchone() == (rows,)
     load_ms = seconds * LOAD_ROWS / rows * 1000
-    print(f"iceberg_async_parquet = {setting:3} {rows / seconds:9.0f} rows/s, one load every {load_ms:.0f} ms, CPUs {busy:3.0f}% busy", flush=True)
+    print(f"servers: {servers}, async: {setting:3} {rows / seconds:9.0f} rows/s, one load every {load_ms:.0f} ms, CPUs {busy:3.0f}% busy", flush=True)
     return rows / seconds
+
+
+def compare(mesh: Mesh, servers: int, where: str) -> dict:
+    first, last = alternate(lambda: load(mesh, servers, "on"), lambda: load(mesh, servers, "off"))
+    what = f"six bulk writers on {where}, uploading first"
+    return {"what": what, "against": "locking first", "ratio": first / last, "goal": 3.0, "ours_per_s": first, "other_per_s": last}
 
 
 def uploads() -> list[dict]:
     with inside(None):
         ip("link set lo up")
-        with Mesh(LOCAL / "bench" / f"uploads-{os.getpid()}", SERVERS) as mesh:
+        with Mesh(LOCAL / "bench" / f"uploads-{os.getpid()}", SERVERS, **{"coldfront.drain_ms": "10s"}) as mesh:
             weed = mesh.stack.weed
             secret = [weed.access_key, weed.secret_key, f"http://{far_away(weed.ports['s3'], ROUND_TRIP_S)}", weed.region]
             for server in range(SERVERS):
@@ -124,9 +130,10 @@ def uploads() -> list[dict]:
                     db.execute(f"""CREATE TABLE source AS SELECT g AS id, timestamptz '2025-01-01' + g * interval '1 s' AS ts, random() AS amount,
                                    md5(g::text) AS note FROM generate_series(1::bigint, {LOAD_ROWS}) AS g""")
                     db.execute("VACUUM ANALYZE source")
-            before, after = alternate(lambda: load(mesh, "on"), lambda: load(mesh, "off"))
-    what = f"six writers load {LOAD_ROWS:,} rows each, uploading first"
-    return [{"what": what, "against": "locking first", "ratio": before / after, "goal": 3.0, "ours_per_s": before, "other_per_s": after}]
+            on_three = compare(mesh, SERVERS, "three servers")
+            with mesh.connect(0) as db:
+                db.execute("SELECT coldfront.mesh_leave()")
+            return [on_three, compare(mesh, 1, "one server")]
 
 
 def locks() -> list[dict]:

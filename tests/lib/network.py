@@ -74,6 +74,8 @@ def far_away(port: int, round_trip_s: float) -> str:
         fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"line", IFF_TUN_NO_PI_VNET_HDR))
         fcntl.ioctl(device, TUNSETOFFLOAD, TUN_F_CSUM_TSO4)
         ip(f"address add {address}/24 dev line", "link set line txqueuelen 10000 up")
+        # This is Linux's default, which the machine may have changed.
+        ip(f"route replace {SUBNET} dev line congctl cubic")
         return device
 
     def receive(device: int, line: queue.SimpleQueue) -> None:
