@@ -216,6 +216,18 @@ def test_writers_obey_constraints_made_elsewhere(mesh, db, table):
     assert db[0].execute(f"TABLE {table}").fetchall() == [(1, 9, "none")]
 
 
+def test_maintenance_settings_follow_their_table(db, table):
+    db[0].execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, min_input_files) VALUES ('m', %s, 7)", [table[2:]])
+    setting = f"SELECT min_input_files FROM coldfront.maintenance_config WHERE table_name = '{table[2:]}'"
+    for column in ("a", "b"):
+        db[0].execute(f"ALTER TABLE {table} ADD COLUMN {column} int")
+        wait_until("the column to appear", lambda column=column: column in columns(db[1], table))
+    assert db[1].execute(setting).fetchall() == [(7,)]
+    db[0].execute(f"DROP TABLE {table}")
+    wait_until("the table to go", lambda: not there(db[1], table))
+    assert db[1].execute(setting).fetchall() == []
+
+
 def test_default_that_only_one_server_can_compute(mesh, db, table):
     """The others keep their columns, and must not write with them."""
     db[0].execute("CREATE SEQUENCE m.numbers")

@@ -266,6 +266,7 @@ BEGIN
         PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, v_name, v_default));
     END LOOP;
     IF jsonb_typeof(p_is -> 'maintenance') = 'object' THEN
+        DELETE FROM coldfront.maintenance_config WHERE (schema_name, table_name) = (p_is ->> 'schema', p_is ->> 'table');
         INSERT INTO coldfront.maintenance_config SELECT (jsonb_populate_record(NULL::coldfront.maintenance_config,
             p_is -> 'maintenance' || jsonb_build_object('schema_name', p_is ->> 'schema', 'table_name', p_is ->> 'table'))).*;
     END IF;
@@ -426,6 +427,9 @@ BEGIN
         ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
             -- Statements lock the view first.
             PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name))) FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
+            -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
+            DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
+             WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name) AND (v_is IS NULL OR NOT v.is_writable);
             PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref);
             IF v_is IS NOT NULL THEN
                 PERFORM coldfront._make_relation(p_ref, v_is);
