@@ -128,6 +128,18 @@ def test_failover_that_loses_wal(mesh, table):
     mesh.settle()
 
 
+def test_failover_to_another_address(mesh, table):
+    standby, former = mesh.copy(2, "-R"), mesh.servers[2]
+    former.kill()
+    standby.start()
+    mesh.servers[2] = standby
+    with standby.connect() as db:
+        db.execute("SELECT pg_promote()")
+        assert "mesh_join_all" in remedy_of(db, "does not reach this server")
+    mesh.join_all(2, 0)
+    assert_locks_work(mesh, table)
+
+
 def test_invalidated_slot(mesh, table):
     mesh.lose_slot(0, 1)
     run(mesh, 0, f"{SHORT_WINDOW}; CREATE TABLE meanwhile (id int) USING iceberg")

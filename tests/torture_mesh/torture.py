@@ -38,7 +38,7 @@ SERVERS, WRITERS = 3, 2
 CONFLICT = "40001"
 # Small WAL and buffers keep base backups and restarts short.
 SETTINGS = {
-    "coldfront.drain_ms": "3s",
+    "coldfront.drain_ms": "3s", "coldfront.auto_maintenance": "off", "wal_retrieve_retry_interval": "1s",
     "shared_buffers": "16MB", "max_wal_size": "64MB", "min_wal_size": "32MB", "wal_init_zero": "off",
 }  # fmt: skip
 
@@ -84,7 +84,8 @@ def play(mesh: Mesh, fault: Fault, seed: str, path: str) -> str:
         db.execute("SELECT coldfront.set_write_path('torture', 't', 'lake')")
         db.execute("INSERT INTO torture.t (server, writer, n) VALUES (-1, 0, 0)")
         db.execute("SELECT coldfront.set_write_path('torture', 't', %s)", [path])
-
+    has_delta = "to_regclass('coldfront_delta.\"torture.t\"') IS NOT NULL"
+    everywhere(mesh, "the table to appear", f"to_regclass('torture.t') IS NOT NULL AND ({has_delta}) = {path == 'wal'}")
     is_over = threading.Event()
     writers = [Writer(mesh, server, number, f"{seed}/{server}/{number}", is_over) for server in range(SERVERS) for number in range(WRITERS)]
     steps = fault(Round(mesh, path, rng, rng.randrange(SERVERS), writers))

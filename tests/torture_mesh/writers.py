@@ -52,7 +52,7 @@ class Writer(threading.Thread):
                 session = self.connect()
             # The pauses grow, so that a long fault does not make a long table.
             time.sleep(0.05)
-            self.is_over.wait(self.rng.uniform(0, self.rows))
+            self.is_over.wait(self.rng.uniform(0, self.rows**2))
         session.close()
 
     def write(self, session: psycopg.Connection) -> bool:
