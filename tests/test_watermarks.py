@@ -93,7 +93,7 @@ def test_tokens_are_compared(own_stack, db, t):
     assert [value(db, covers, *pair) for pair in ((second, first), (first, second), (first, first))] == [True, False, True]
     fails(db, covers, "22023", params=[first, "yesterday"])
     fails(db, "SET coldfront.min_watermark = 'yesterday'", "22023")
-    elsewhere = "-".join(["cf1", "1", *second.split("-")[2:]])
+    elsewhere = "-".join(["cf2", "1", *second.split("-")[2:]])
     fails(db, covers, "22023", params=[first, elsewhere])
 
 
@@ -185,8 +185,9 @@ def test_a_session_never_goes_back(own_stack, db, standby, t):
             while not done.is_set():
                 try:
                     now = value(reader, f"SELECT count(*) FROM {t}")
-                except psycopg.errors.SerializationFailure:
-                    continue  # the lake is ahead of the standby
+                except psycopg.errors.SerializationFailure as error:
+                    wrong.append(error)
+                    return
                 if now < last:
                     wrong.append((last, now))
                 last = now
@@ -216,16 +217,33 @@ def test_what_other_programs_commit_is_seen_by_the_next_read(own_stack, db, t):
         assert value(db, f"SELECT count(*) FROM {t}") == number
 
 
-def test_another_server_takes_tokens_of_what_is_in_the_lake(db, t):
-    """It reads the newest state of the lake anyway; rows that only the first server has it cannot promise."""
+def test_tokens_of_the_first_format(db, standby, t):
+    """They name no tables, so another server cannot wait for their undrained rows."""
     db.execute(f"INSERT INTO {t} VALUES (1)")
-    form, _, *rest, place = value(db, LAST).split("-")
-    token = "-".join([form, "1", *rest, place])
-    if place == "lake":
-        db.execute(f"SET coldfront.min_watermark = '{token}'")
-        assert value(db, f"SELECT count(*) FROM {t}") == 1
-    else:
-        fails(db, f"SET coldfront.min_watermark = '{token}'", "55000")
+    _, server, timeline, position, *_, place = value(db, LAST).split("-")
+    assert place == ("wal" if value(db, "SELECT coldfront._delta(%s) IS NOT NULL", t) else "lake")
+    released = f"cf1-{server}-{timeline}-{position}-{place}"
+    assert value(db, "SELECT coldfront.watermark_covers(%s, %s)", value(db, LAST), released)
+    with standby.connect(options=f"-c coldfront.min_watermark={released}") as reader:
+        reader.execute("SELECT")
+        assert value(reader, f"SELECT count(*) FROM {t}") == 1
+    db.execute(f"SET coldfront.min_watermark = 'cf1-1-{timeline}-{position}-lake'")
+    fails(db, f"SET coldfront.min_watermark = 'cf1-1-{timeline}-{position}-wal'", "55000")
+
+
+def test_a_standby_behind_drains_reads_its_own_state(db, standby):
+    db.execute("CREATE TABLE behind (id int) USING iceberg; INSERT INTO behind VALUES (1), (2)")
+    db.execute("SELECT coldfront.drain('behind'); DELETE FROM behind WHERE id = 1; INSERT INTO behind VALUES (3)")
+    with standby.connect() as reader:
+        reader.execute(f"SET coldfront.min_watermark = '{value(db, LAST)}'")
+        pause(reader)
+        try:
+            for number in (4, 5):
+                db.execute(f"UPDATE behind SET id = {number}")
+                db.execute("SELECT coldfront.drain('behind')")
+                assert reader.execute("SELECT id FROM behind ORDER BY id").fetchall() == [(2,), (3,)]
+        finally:
+            reader.execute("SELECT pg_wal_replay_resume()")
 
 
 def test_a_token_of_a_lost_state_is_refused(own_stack, db, t):

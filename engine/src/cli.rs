@@ -2,12 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Parser;
 use coldfront_core::address::{AddressError, loopback};
 use coldfront_core::config::{
     ConfigError, ENGINE_CACHE_SIZE_MB, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig,
 };
+
+use crate::gateway::NEVER_EXPIRES;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -65,6 +68,9 @@ pub struct Cli {
     /// How long reads may use cached table metadata, in milliseconds; 0 disables the cache [default: 0]
     #[arg(long, env = "COLDFRONT_ENGINE_HEAD_REFRESH_MS")]
     head_refresh_ms: Option<u64>,
+    /// No other server or program writes the tables, so cached table metadata never expires
+    #[arg(long, env = "COLDFRONT_ENGINE_SINGLE_NODE")]
+    single_node: bool,
     /// Exit when the parent process exits
     #[arg(long, env = "COLDFRONT_ENGINE_DIE_WITH_PARENT")]
     pub die_with_parent: bool,
@@ -82,7 +88,8 @@ pub struct Settings {
     pub spill_limit_mb: u64,
     pub cache_dir: Option<PathBuf>,
     pub cache_size_mb: u64,
-    pub head_refresh_ms: u64,
+    /// How long reads may use cached table metadata.
+    pub head_age: Duration,
 }
 
 /// A setting is missing or invalid.
@@ -143,7 +150,10 @@ impl Cli {
             spill_limit_mb: self.spill_limit_mb.or(file.spill_limit_mb).unwrap_or(SPILL_LIMIT_MB),
             cache_dir: self.cache_dir.clone().or(file.cache_dir),
             cache_size_mb: self.cache_size_mb.or(file.cache_size_mb).unwrap_or(ENGINE_CACHE_SIZE_MB),
-            head_refresh_ms: self.head_refresh_ms.or(file.head_refresh_ms).unwrap_or(0),
+            head_age: match self.single_node || file.single_node == Some(true) {
+                true => NEVER_EXPIRES,
+                false => Duration::from_millis(self.head_refresh_ms.or(file.head_refresh_ms).unwrap_or(0)),
+            },
         })
     }
 }

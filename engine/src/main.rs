@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -103,7 +102,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
 }
 
 fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
-    let gateway = Gateway::start_with(Duration::from_millis(settings.head_refresh_ms))?;
+    let gateway = Gateway::start_with(settings.head_age)?;
     let spill = Spill::new(state.spill_dir(), settings.spill_limit_mb);
     let limits = Limits {
         extension_dir: settings.extension_dir.clone(),

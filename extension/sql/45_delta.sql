@@ -11,6 +11,14 @@ CREATE OR REPLACE FUNCTION coldfront._drain(p_foreign_table oid) RETURNS bigint
 CREATE OR REPLACE FUNCTION coldfront._has_rows(p_delta oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_rows_wrapper';
 
+-- Whether a watermark token needs the next drain to commit its mark, even if the delta is empty.
+CREATE OR REPLACE FUNCTION coldfront._owes_mark(p_delta oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_owes_mark_wrapper';
+
+-- Makes COMMIT begin a new epoch of the table if its write path is a different one by then.
+CREATE OR REPLACE FUNCTION coldfront._note_write_path(p_foreign_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_write_path_wrapper';
+
 -- Returns the size and age of a delta's undrained rows, and the number and total duration of drains since server start.
 CREATE OR REPLACE FUNCTION coldfront._delta_status(p_delta oid, OUT rows bigint, OUT bytes bigint, OUT since timestamptz, OUT drains bigint,
                                                    OUT seconds double precision) RETURNS SETOF record
@@ -194,6 +202,7 @@ BEGIN
     IF (p_path = 'wal') = (coldfront._delta(v_entry.foreign_table) IS NOT NULL) THEN
         RETURN;
     END IF;
+    PERFORM coldfront._note_write_path(v_foreign);
     IF p_path = 'wal' THEN
         PERFORM coldfront._create_delta(v_entry.foreign_table);
     ELSE
@@ -221,7 +230,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation
             USING ERRCODE = '55000', HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
     END IF;
-    IF NOT coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN
+    IF NOT (coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table))) THEN
         PERFORM coldfront._publish_pending(v_entry.iceberg_table);
         RETURN 0;
     ELSIF coldfront._is_being_restored(v_entry.iceberg_table, 'tiered_views') THEN
@@ -275,7 +284,8 @@ CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
 BEGIN
     -- The worker calls this function regularly, so it also applies pending replicated definitions.
     PERFORM coldfront._merge_relations();
-    RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views WHERE pg_relation_size(coldfront._delta(foreign_table)) > 0;
+    RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
+                  WHERE pg_relation_size(delta) > 0 OR coldfront._owes_mark(delta);
 END
 $$;
 

@@ -18,7 +18,7 @@ BEGIN
     PERFORM coldfront._reach_watermark();
 END
 $$;
-COMMENT ON FUNCTION coldfront.at_least IS 'Makes the rest of the transaction see at least the writes that the token covers';
+COMMENT ON FUNCTION coldfront.at_least(text) IS 'Makes the rest of the transaction see at least the writes that the token covers';
 
 CREATE OR REPLACE FUNCTION coldfront.head(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_wrapper';
@@ -31,3 +31,20 @@ COMMENT ON FUNCTION coldfront.head_from_catalog IS 'Returns the latest watermark
 CREATE OR REPLACE FUNCTION coldfront.served_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'served_watermark_wrapper';
 COMMENT ON FUNCTION coldfront.served_watermark IS 'Returns the watermark at which this session last read a relation, or NULL if it has not read it';
+
+CREATE OR REPLACE FUNCTION coldfront.table_watermark(p_relation regclass) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'table_watermark_wrapper';
+COMMENT ON FUNCTION coldfront.table_watermark IS 'Returns a number that covers the committed cold rows of a relation and is valid on all servers';
+
+CREATE OR REPLACE FUNCTION coldfront.at_least(p_relation regclass, watermark bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_at_least_number_wrapper';
+COMMENT ON FUNCTION coldfront.at_least(regclass, bigint) IS 'Makes later statements see a relation at least at a result of table_watermark';
+
+CREATE OR REPLACE FUNCTION coldfront._request_mark(p_delta oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_mark_wrapper';
+
+-- A mesh peer calls this when one of its readers waits for a token of this server. It does not wait for the drains.
+CREATE OR REPLACE FUNCTION coldfront._request_drains(p_refs text[]) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT count(coldfront._request_mark(coldfront._delta(foreign_table))) FROM coldfront.tiered_views WHERE iceberg_table = ANY (p_refs);
+$$;

@@ -32,7 +32,7 @@ BEGIN
         RETURN;
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
-    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files', 'restore', 'limits', 'roles', 'publications', 'replication', 'mesh', 'space', 'clock'] LOOP
+    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files', 'restore', 'limits', 'roles', 'publications', 'replication', 'mesh', 'durability', 'topology', 'space', 'clock'] LOOP
         BEGIN
             RETURN QUERY EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f', v_part, '_check_' || v_part,
                 CASE WHEN v_part IN ('lake', 'tables', 'files') THEN quote_nullable(v_wait) END);

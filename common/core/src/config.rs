@@ -49,6 +49,7 @@ pub struct EngineConfig {
     /// Size of the disk cache, in MiB.
     pub cache_size_mb: Option<u64>,
     pub head_refresh_ms: Option<u64>,
+    pub single_node: Option<bool>,
 }
 
 /// `[archiver]`

@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::Registration;
 use super::problem::ProblemKind;
+use super::registry::Entry;
 use super::table::key;
 pub use super::table::{LoadedTable, Snapshot, TableMetadata};
 
@@ -65,37 +66,52 @@ struct StateName {
 /// Returns the newest state of a table, or a recently cached one unless `is_fresh` is set. A full response grows with
 /// the table's history, so a cheaper request first checks whether `known` is still current.
 pub async fn head(lake: &Registration, id: &TableId, known: Option<&Head>, is_fresh: bool) -> Result<Head, LakeError> {
-    let (entry, client, what) = (&*lake.entry, lake.catalog().client(), id.to_string());
-    let is_usable = |head: &Head| {
-        let version = &head.name.metadata;
-        !entry.is_behind(Some(version), &id.namespace, &id.name)
-            && !entry.is_other(&id.namespace, &id.name, version.uuid())
-    };
-    let parse = |response: Bytes| match known.filter(|known| known.response == response) {
-        Some(known) => Ok(known.clone()),
-        None => client.parse(&what, &response).map(|name| Head { response: response.clone(), name }),
-    };
-    let (key, began) = (key(&id.namespace, &id.name), Instant::now());
-    if let Some(head) =
-        entry.heads.get(&key).filter(|_| !is_fresh).and_then(|response| parse(response).ok()).filter(is_usable)
-    {
-        return Ok(head);
+    let entry = &*lake.entry;
+    let cached = (!is_fresh).then(|| entry.heads.get(&key(&id.namespace, &id.name))).flatten();
+    match cached.and_then(|response| parse(entry, id, known, response).ok()).filter(|head| is_usable(entry, id, head)) {
+        Some(head) => Ok(head),
+        None => note_outage(lake, fetch(entry, id, known).await),
     }
-    let fetch = async {
-        let is_worth_checking =
-            |head: &&Head| head.response.len() > LARGE_RESPONSE_BYTES && head.name.metadata_location.is_some();
-        if let Some(known) = known.filter(is_worth_checking).filter(|head| is_usable(head)) {
-            match client.get(format!("{}?snapshots=refs", client.table_path(id).await?), &what).await {
-                Ok(brief) if serde_json::from_slice(&brief).is_ok_and(|name: StateName| name == known.name) => {
-                    return Ok(known.clone());
-                }
-                Err(error @ LakeError::Unreachable { .. }) => return Err(error),
-                _ => {}
+}
+
+/// Renews the cached state of a table, which was `known` before.
+pub(super) async fn reload(entry: &Entry, id: &TableId, known: Bytes) -> Result<(), LakeError> {
+    fetch(entry, id, parse(entry, id, None, known).ok().as_ref()).await.map(drop)
+}
+
+fn is_usable(entry: &Entry, id: &TableId, head: &Head) -> bool {
+    let version = &head.name.metadata;
+    !entry.is_behind(Some(version), &id.namespace, &id.name) && !entry.is_other(&id.namespace, &id.name, version.uuid())
+}
+
+fn parse(entry: &Entry, id: &TableId, known: Option<&Head>, response: Bytes) -> Result<Head, LakeError> {
+    match known.filter(|known| known.response == response) {
+        Some(known) => Ok(known.clone()),
+        None => Ok(Head { name: entry.upstream.client().parse(&id.to_string(), &response)?, response }),
+    }
+}
+
+/// Asks the catalog for a table, and caches the response.
+async fn fetch(entry: &Entry, id: &TableId, known: Option<&Head>) -> Result<Head, LakeError> {
+    let (client, began) = (entry.upstream.client(), Instant::now());
+    let is_worth_checking =
+        |head: &&Head| head.response.len() > LARGE_RESPONSE_BYTES && head.name.metadata_location.is_some();
+    let mut unchanged = None;
+    if let Some(known) = known.filter(is_worth_checking).filter(|head| is_usable(entry, id, head)) {
+        match client.get(format!("{}?snapshots=refs", client.table_path(id).await?), &id.to_string()).await {
+            Ok(brief) if serde_json::from_slice(&brief).is_ok_and(|name: StateName| name == known.name) => {
+                unchanged = Some(known.clone());
             }
+            Err(error @ LakeError::Unreachable { .. }) => return Err(error),
+            _ => {}
         }
-        parse(lake.catalog().load_response(id).await?)
+    }
+    let head = match unchanged {
+        Some(head) => head,
+        None => parse(entry, id, known, entry.upstream.catalog.load_response(id).await?)?,
     };
-    note_outage(lake, fetch.await).inspect(|head| entry.heads.keep(key, began, &head.response))
+    entry.heads.keep(key(&id.namespace, &id.name), began, &head.response);
+    Ok(head)
 }
 
 /// Removes a table from the catalog. With `purge`, the catalog is asked to remove its files too.

@@ -37,6 +37,7 @@ use coldfront_lake::store::Stores;
 use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 
+pub use heads::NEVER_EXPIRES;
 use missing::MissingNamespaces;
 use problem::Problem;
 use registry::{Entry, Registry};
@@ -115,6 +116,7 @@ impl Gateway {
         let _entered = self.shared.runtime.as_ref().map(Runtime::enter);
         let upstream = Upstream::new(Arc::new(Stores::new(lake, Profile::Interactive)))?;
         let entry = self.shared.registry.add(upstream).map_err(|_| RegisterError::Random)?;
+        self.runtime().spawn(heads::keep_fresh(Arc::downgrade(&entry)));
         Ok(Registration {
             id: entry.id.clone(),
             endpoint: format!("http://{}/{}", self.shared.address, entry.id),
@@ -144,6 +146,16 @@ impl Registration {
     /// Returns the namespaces that DuckDB may have cached as missing.
     pub fn missing(&self) -> &MissingNamespaces {
         &self.entry.missing
+    }
+
+    /// Whether reads may use cached table metadata.
+    pub fn caches_heads(&self) -> bool {
+        self.entry.heads.is_enabled()
+    }
+
+    /// Whether a read of a table would use cached metadata now.
+    pub fn has_cached_head(&self, table: &TableRef) -> bool {
+        self.entry.heads.get(&(table.namespace.clone(), table.name.clone())).is_some()
     }
 
     /// Clears the cache of table metadata.

@@ -201,12 +201,12 @@ impl Instance {
         registration.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
         let table = match (registration.embedded(), &request.metadata) {
             (Some(catalog), Some(Source::File(location))) => self.metadata_file(catalog, location, &|| false)?,
-            (_, None) if !request.fresh => {
+            (_, None) if !request.fresh && !registration.has_cached_head(&name) => {
                 return self.stats.get(registration, &name).map_err(|e| error::from_catalog(&e));
             }
             (_, source) => {
                 self.stats.forget(&name);
-                self.rest_table(&name, source.as_ref(), true, &|| false)?.outline.clone()
+                self.rest_table(&name, source.as_ref(), request.fresh, &|| false)?.outline.clone()
             }
         };
         self.refuse_other(&name, &table.table_uuid)?;

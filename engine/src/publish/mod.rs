@@ -1,6 +1,7 @@
 //! The engine's part of the commit protocol for REST catalogs. The decisions are in [`coldfront_core::commit::rules`].
 
 mod metadata;
+mod progress;
 mod publisher;
 mod request;
 mod view;
@@ -11,6 +12,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 pub use metadata::{CatalogTable, without_history};
+pub use progress::progress;
 pub use publisher::{drop_abandoned, publish, recover, set_tag};
 pub use request::{Publication, set_property};
 pub use view::{inspect, require_current, resolve};

@@ -66,11 +66,28 @@ fn load(
         && pointer.stamp().origin != origin
         && pointer.stamp().origin.is_same_cluster(origin)
         && instance.registration().is_some_and(|lake| lake.refuse_other(table, &pointer.uuid).is_ok());
-    match instance.catalog_table(table, is_fresh, is_canceled) {
+    match load_recent(instance, table, view, is_fresh, is_canceled) {
         Ok(found) if is_replica && instance.refuse_other(table, &found.outline.table_uuid).is_err() => Ok(None),
         Err(failure) if is_replica && failure.sqlstate == sqlstate::UNDEFINED_TABLE => Ok(None),
         other => other.map(Some),
     }
+}
+
+/// Loads a table, but not from a cache that predates the database's last commit. This engine does not learn of the
+/// commits that a standby replays.
+pub(super) fn load_recent(
+    instance: &Instance,
+    table: &TableRef,
+    view: &View,
+    is_fresh: bool,
+    is_canceled: IsCanceled<'_>,
+) -> Result<Arc<CatalogTable>, Failure> {
+    let (found, pointer) = (instance.catalog_table(table, is_fresh, is_canceled)?, &view.latest.pointer);
+    let is_older = found.head.stamps.of(&pointer.writer).number < pointer.stamp().number;
+    if is_older && !is_fresh && instance.require_catalog()?.caches_heads() {
+        return instance.catalog_table(table, true, is_canceled);
+    }
+    Ok(found)
 }
 
 fn awaits_rebase(instance: &Instance, found: &CatalogTable, view: &View) -> bool {
@@ -86,7 +103,7 @@ fn awaits_rebase(instance: &Instance, found: &CatalogTable, view: &View) -> bool
     cache.parsed::<Instant>(key).unwrap_or_else(|| cache.add_parsed(key, Instant::now(), 0)).elapsed() < REBASE_WAIT
 }
 
-fn visible_state(
+pub(super) fn visible_state(
     instance: &Instance,
     table: &TableRef,
     found: Option<&Arc<CatalogTable>>,

@@ -6,10 +6,16 @@
 
 use std::cell::RefCell;
 
+use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use super::shmem::{self, Wait};
-use crate::{gucs, pg::interrupts, watermark};
+use crate::{
+    error::{Error, Result},
+    gucs,
+    pg::interrupts,
+    watermark::Deadline,
+};
 
 /// Polling interval in milliseconds.
 const POLL_MS: i64 = 5;
@@ -67,5 +73,27 @@ fn wait(written: &[pg_sys::Oid]) {
             return;
         }
     }
-    watermark::mark_drained();
+}
+
+/// Waits within a statement until the rows that are committed to a delta are in the lake. Unlike COMMIT, it can fail.
+pub fn await_drain(delta: pg_sys::Oid, relation: &str) -> Result<()> {
+    let (deadline, mut request) = (Deadline::start(), None);
+    let hint = "See the column \"trouble\" of coldfront.stat_relations.";
+    loop {
+        request = request.or_else(|| shmem::request_drain(delta));
+        let cause = || shmem::failing(delta).map(|failing| failing.cause());
+        match request.map(|request| shmem::request_status(delta, request)) {
+            Some(Wait::Fulfilled) => return Ok(()),
+            Some(Wait::Abandoned) => {
+                let cause = cause().unwrap_or_else(|| format!("{relation} could not be drained"));
+                return Err(Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, format!("coldfront: {cause}"), hint));
+            }
+            _ if deadline.has_passed() => {
+                let detail = cause().unwrap_or_else(|| "Open transactions that change rows delay a drain.".into());
+                return Err(deadline.error(&format!("{relation} was not drained"), detail, hint));
+            }
+            _ => interrupts::wait_for_drain(POLL_MS),
+        }
+        interrupts::serve();
+    }
 }

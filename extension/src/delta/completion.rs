@@ -5,7 +5,7 @@
 
 use pgrx::pg_sys;
 
-use super::drain;
+use super::{drain, epochs};
 use crate::{
     catalog::registry,
     engine::{session, transaction::Write},
@@ -13,14 +13,15 @@ use crate::{
     pg::{catalog, xact},
 };
 
-/// Drains, before COMMIT, the decoupled tables that the transaction has changed in both ways.
+/// Drains, before COMMIT, the decoupled tables that the transaction has changed in both ways. Then completes the
+/// changes of write paths.
 pub fn drain_after_ddl() -> Result<()> {
     let written = session::try_with(|s| (!s.txn.dirty().is_empty()).then(|| s.txn.delta_writes().to_vec()));
     for (delta, _) in written.flatten().unwrap_or_default() {
         xact::see_last_command();
         xact::with_snapshot(|| changed_table(delta).map(|table| drain::run(table, delta)).transpose())?;
     }
-    Ok(())
+    epochs::begin_epochs()
 }
 
 /// Returns the foreign table of a delta that needs the drain. The delta may have been dropped since it was written.

@@ -1,6 +1,7 @@
 //! Moves the rows of a delta to data files, exactly once and in one Iceberg snapshot.
 
 use coldfront_core::{
+    commit::Running,
     frame::Scope,
     sqlstate,
     write::{Action, RowIds},
@@ -8,7 +9,7 @@ use coldfront_core::{
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{OWN_COLUMNS, base_snapshots, conflicts, legacy_drains, overlay, read, shmem, stale_snapshot};
+use super::{OWN_COLUMNS, base_snapshots, conflicts, legacy_drains, overlay, read, shmem, stale_snapshot, tokens};
 use crate::{
     catalog::lake,
     convert::target::targets,
@@ -28,6 +29,8 @@ struct Sent {
     /// The number of rows in data files that they update or delete.
     replaced: u64,
     actions: Vec<Action>,
+    /// The transactions whose rows the drain did not see.
+    running: Running,
 }
 
 /// Takes the locks of a drain.
@@ -70,16 +73,22 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
-    let Sent { moved, replaced, actions } = unsafe { move_rows(cold.clone(), delta) }?;
+    let Sent { moved, replaced, mut actions, running } = unsafe { move_rows(cold.clone(), delta) }?;
     base_snapshots::clear(&cold.table);
-    if moved > 0 {
-        let written = write::apply(&cold.table, actions, Write::Drained, xact::writing_command())?;
+    begun.has_moved = moved > 0 || shmem::owes_mark(delta);
+    if begun.has_moved {
+        actions.extend(tokens::mark(running));
+        let kind = if moved > 0 { Write::Drained } else { Write::Unseen };
+        let written = write::apply(&cold.table, actions, kind, xact::writing_command())?;
         if written.deleted != replaced {
             return Err(conflict(&cold, replaced.abs_diff(written.deleted)));
         }
     }
-    begun.has_moved = moved > 0;
-    session::with(|s| s.txn.add_drain(begun));
+    session::with(|s| {
+        let own = s.txn.delta_writes().iter().find(|(written, _)| *written == delta);
+        begun.own_writes = own.map(|(_, amount)| *amount).unwrap_or_default();
+        s.txn.add_drain(begun);
+    });
     Ok(moved)
 }
 
@@ -115,6 +124,7 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid) -> Result<Sent> {
         let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
         let mut sender = RowSender::of_table(cold.clone(), delta, OWN_COLUMNS)?;
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        let running = xact::running(snapshot);
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
         let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
         let (mut moved, mut replaced) = (0, 0);
@@ -137,7 +147,7 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid) -> Result<Sent> {
         pg_sys::table_close(delta, pg_sys::NoLock as i32);
         let mut actions = Vec::from_iter(sender.end_input()?);
         actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-        Ok(Sent { moved, replaced, actions })
+        Ok(Sent { moved, replaced, actions, running })
     }
 }
 

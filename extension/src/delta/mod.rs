@@ -29,6 +29,7 @@ mod completion;
 mod conflicts;
 pub mod drain;
 mod drain_failures;
+pub mod epochs;
 mod file_lock;
 mod legacy_drains;
 mod lock;
@@ -38,6 +39,7 @@ mod read_check;
 mod report;
 pub mod shmem;
 pub mod stale_snapshot;
+pub mod tokens;
 mod tombstones;
 mod writer;
 
@@ -51,7 +53,6 @@ use crate::{
     },
     error::Error,
     pg::catalog,
-    watermark,
 };
 
 pub use completion::drain_after_ddl;
@@ -76,15 +77,15 @@ const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 /// Publishes the writes and drains of a committed transaction in shared memory. Cannot fail. `unpublished`
 /// says why the catalog does not have the commit yet.
 pub fn committed(transaction: &Transaction, unpublished: Option<&str>) {
+    let mut ordinal = 0;
     if !transaction.delta_writes().is_empty() {
-        shmem::committed(transaction.delta_writes());
-        watermark::mark_undrained_commit();
+        ordinal = shmem::committed(transaction.delta_writes());
         commit_wait::committed(transaction.delta_writes().iter().map(|(delta, _)| *delta));
     }
+    tokens::committed(transaction, ordinal, unpublished.is_some());
     match unpublished {
         None => transaction.drains().iter().for_each(shmem::end),
         Some(cause) => {
-            watermark::mark_undrained_commit();
             for drain in transaction.drains() {
                 // Sessions that wait for the lake must keep waiting.
                 shmem::end(&Drain { wanted: 0, ..*drain });
@@ -105,7 +106,7 @@ pub fn forget_empty() {
     for delta in shmem::urgent_here() {
         // Capture the pending requests before checking for rows.
         let begun = shmem::begin(delta);
-        if catalog::relation_kind(delta) == 0 || !read::has(delta, |_| true) {
+        if catalog::relation_kind(delta) == 0 || !(shmem::owes_mark(delta) || read::has(delta, |_| true)) {
             match shmem::recovery_request().and(shmem::failing(delta)) {
                 // The last drain has not been published yet.
                 Some(failing) => drop(shmem::fail(&begun, &failing.cause(), true)),

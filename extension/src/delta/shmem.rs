@@ -24,7 +24,7 @@ static STATE: PgLwLock<SharedState> =
 
 #[derive(Clone, Copy)]
 struct SharedState {
-    /// Sequence number of the latest drain request.
+    /// Sequence number of the latest drain request or commit.
     last: u64,
     /// Address of the drain launcher's latch in shared memory.
     launcher: usize,
@@ -46,6 +46,9 @@ struct Delta {
     wanted: u64,
     drained: u64,
     abandoned: u64,
+    /// The latest commit for which a token needs a mark in the lake, and the latest one that a mark covers.
+    promised: u64,
+    marked: u64,
     drains: i64,
     drain_us: i64,
     /// Age of the oldest row when a drain last extended its lock timeout.
@@ -125,9 +128,10 @@ pub fn server_start() -> i64 {
     unsafe { pg_sys::PgStartTime }
 }
 
-/// Counts rows that a transaction has committed.
-pub fn committed(written: &[(pg_sys::Oid, Amount)]) {
+/// Counts rows that a transaction has committed. Returns a sequence number that every later drain covers.
+pub fn committed(written: &[(pg_sys::Oid, Amount)]) -> u64 {
     let mut state = STATE.exclusive();
+    state.last += 1;
     let mut is_urgent = false;
     for (relation, amount) in written {
         if let Some(delta) = state.find_or_insert(relation.to_u32()) {
@@ -138,11 +142,35 @@ pub fn committed(written: &[(pg_sys::Oid, Amount)]) {
             is_urgent |= delta.is_urgent();
         }
     }
-    let launcher = state.launcher;
+    let (ordinal, launcher) = (state.last, state.launcher);
     drop(state);
     if is_urgent {
         wake(launcher);
     }
+    ordinal
+}
+
+/// Returns a sequence number that stands for all commits so far.
+pub fn next_ordinal() -> u64 {
+    let mut state = STATE.exclusive();
+    state.last += 1;
+    state.last
+}
+
+/// Whether the lake has a drain that began after the commit with this sequence number.
+pub fn is_drained(relation: pg_sys::Oid, ordinal: u64) -> bool {
+    STATE.exclusive().find(relation.to_u32()).is_some_and(|delta| delta.marked >= ordinal)
+}
+
+/// Makes the next drain commit its mark even if it finds no rows, as happens if they are deleted first.
+pub fn promise_mark(relation: pg_sys::Oid, ordinal: u64) {
+    if let Some(delta) = STATE.exclusive().find_or_insert(relation.to_u32()) {
+        delta.promised = delta.promised.max(ordinal);
+    }
+}
+
+pub fn owes_mark(relation: pg_sys::Oid) -> bool {
+    STATE.exclusive().find(relation.to_u32()).is_some_and(|delta| delta.promised > delta.marked)
 }
 
 /// Requests a drain of all rows committed so far. Returns the sequence number to pass to [`request_status`], or `None`
@@ -186,9 +214,10 @@ pub fn is_used_here() -> bool {
 
 /// Captures a delta's state at the start of a drain. Call this before reading its rows.
 pub fn begin(relation: pg_sys::Oid) -> Drain {
-    let delta = STATE.exclusive().find(relation.to_u32()).copied().unwrap_or_default();
+    let mut state = STATE.exclusive();
+    let (amount, wanted) = (state.find(relation.to_u32()).map(|delta| delta.amount).unwrap_or_default(), state.last);
     let (subxact, relation) = (xact::current_subxact(), relation.to_u32());
-    Drain { subxact, has_moved: false, relation, at: now(), amount: delta.amount, wanted: delta.wanted }
+    Drain { subxact, has_moved: false, relation, at: now(), amount, wanted, own_writes: Amount::default() }
 }
 
 /// Records that a drain has committed.
@@ -202,6 +231,7 @@ pub fn end(begun: &Drain) {
     delta.escalated_at_age = 0;
     delta.failing = DrainFailures::default();
     if begun.has_moved {
+        delta.marked = delta.marked.max(begun.wanted);
         delta.drains += 1;
         delta.drain_us += now() - begun.at;
     }

@@ -13,6 +13,7 @@ use super::session::Session;
 use crate::{
     catalog::{embedded, lake_state, table_uuid},
     error::Result,
+    gucs,
     pg::xact,
 };
 
@@ -98,8 +99,10 @@ pub fn refresh_heads() {
     NEEDS_REFRESH.set(true);
 }
 
-/// Whether the engine must discard its cached table metadata before the next request. On a standby it always must,
-/// because its engine does not learn of the primary's commits.
+/// Whether the engine must discard its cached table metadata before the next request. A mesh has other writers, whatever
+/// `coldfront.topology` says.
 fn take_refresh() -> bool {
-    NEEDS_REFRESH.take() || xact::is_on_standby()
+    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
+    let is_in_mesh = || unsafe { pgrx::pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) }.to_u32() != 0;
+    NEEDS_REFRESH.take() || (gucs::is_single_node() && is_in_mesh())
 }

@@ -305,10 +305,12 @@ impl Amount {
 pub struct Drain {
     /// The subtransaction that performs the drain.
     pub subxact: u32,
-    /// Whether the delta had any rows.
+    /// Whether the drain has changed the Iceberg table.
     pub has_moved: bool,
     pub relation: u32,
     pub at: i64,
     pub amount: Amount,
     pub wanted: u64,
+    /// What the transaction itself had written to the delta before.
+    pub own_writes: Amount,
 }

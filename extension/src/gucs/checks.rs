@@ -58,7 +58,7 @@ pub unsafe extern "C-unwind" fn min_watermark(
 ) -> bool {
     // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
-    accept_if_ok("coldfront.min_watermark", text.parse::<Watermark>().map(drop))
+    accept_if_ok("coldfront.min_watermark", Watermark::parse_list(&text).map(drop))
 }
 
 #[pg_guard]

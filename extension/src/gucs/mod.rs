@@ -5,9 +5,9 @@
 mod checks;
 pub mod maintenance;
 pub mod vectors;
+mod watermarks;
 
 use std::{
-    cell::Cell,
     ffi::{CStr, CString},
     time::Duration,
 };
@@ -16,6 +16,8 @@ use coldfront_bakery::Node;
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum, pg_sys};
 
 use crate::pg::config;
+
+pub use watermarks::*;
 
 static WAREHOUSE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static LAKEKEEPER_ENDPOINT: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -30,7 +32,6 @@ static ENGINE_SPILL_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_CACHE_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_CACHE_SIZE_MB: GucSetting<i32> =
     GucSetting::<i32>::new(coldfront_core::config::ENGINE_CACHE_SIZE_MB as i32);
-static HEAD_REFRESH_MS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_WAIT_MS: GucSetting<i32> = GucSetting::<i32>::new(5_000);
 static RECOVERY_WINDOW_S: GucSetting<i32> = GucSetting::<i32>::new(7 * 24 * 3600);
 static DRAIN_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
@@ -38,8 +39,6 @@ static DRAIN_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static BULK_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DRAIN_MB: GucSetting<i32> = GucSetting::<i32>::new(16);
 static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Local);
-static MIN_WATERMARK: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
-static WATERMARK_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static SUPERVISE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"engine"));
 static CONFIG_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static LOCAL_PG_DSN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -72,26 +71,6 @@ enum CommitWait {
 unsafe extern "C-unwind" fn invalidate_plans(_new: bool, _extra: *mut std::ffi::c_void) {
     // SAFETY: `ResetPlanCache` only marks cached plans as invalid, and cannot fail.
     unsafe { pg_sys::ResetPlanCache() };
-}
-
-thread_local! {
-    static IS_MIN_WATERMARK_PENDING: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs whenever `coldfront.min_watermark` is assigned, which includes a rollback.
-unsafe extern "C-unwind" fn assign_min_watermark(value: *const std::ffi::c_char, _extra: *mut std::ffi::c_void) {
-    // SAFETY: the server passes null or a C string.
-    IS_MIN_WATERMARK_PENDING.set(!value.is_null() && unsafe { *value } != 0);
-}
-
-/// Whether `coldfront.min_watermark` has a value that the session has not waited for yet.
-pub fn is_min_watermark_pending() -> bool {
-    IS_MIN_WATERMARK_PENDING.get()
-}
-
-/// Records that the server has reached the current value of `coldfront.min_watermark`.
-pub fn mark_min_watermark_reached() {
-    IS_MIN_WATERMARK_PENDING.set(false);
 }
 
 /// Name of the warehouse in the Iceberg catalog.
@@ -137,16 +116,6 @@ pub fn bulk_rows() -> Option<u64> {
 /// Whether COMMIT waits until its rows have been drained.
 pub fn commit_waits_for_lake() -> bool {
     COMMIT_WAIT.get() == CommitWait::Lake
-}
-
-/// Watermark of the oldest state that the session accepts, or empty for any state.
-pub fn min_watermark() -> String {
-    text(&MIN_WATERMARK)
-}
-
-/// How long a statement waits for [`min_watermark`] to be reached.
-pub fn watermark_timeout() -> Duration {
-    Duration::from_millis(WATERMARK_TIMEOUT_MS.get().unsigned_abs().into())
 }
 
 /// Programs that the supervisor runs, separated by commas.
@@ -217,11 +186,6 @@ pub fn engine_cache_size_mb() -> i32 {
     ENGINE_CACHE_SIZE_MB.get()
 }
 
-/// How long reads may use cached table metadata, in milliseconds, or `None` to query the catalog every time.
-pub fn head_refresh_ms() -> Option<i32> {
-    positive(HEAD_REFRESH_MS.get())
-}
-
 pub fn async_parquet() -> bool {
     let value = ICEBERG_ASYNC_PARQUET.get().unwrap_or_default();
     ["on", "true", "t", "yes", "y", "1"].iter().any(|word| value.to_bytes().eq_ignore_ascii_case(word.as_bytes()))
@@ -259,6 +223,7 @@ fn positive(value: i32) -> Option<i32> {
 pub fn init() {
     maintenance::init();
     vectors::init();
+    watermarks::init();
     let checked = |name: &'static CStr,
                    short: &'static CStr,
                    setting: &'static GucSetting<Option<CString>>,
@@ -372,16 +337,6 @@ pub fn init() {
         GucFlags::UNIT_MB,
     );
     GucRegistry::define_int_guc(
-        c"coldfront.head_refresh_ms",
-        c"Sets the maximum time before reads see commits made by other programs.",
-        c"0 queries the catalog for every read.",
-        &HEAD_REFRESH_MS,
-        0,
-        600_000,
-        GucContext::Sighup,
-        GucFlags::UNIT_MS,
-    );
-    GucRegistry::define_int_guc(
         c"coldfront.engine_wait_ms",
         c"Sets the maximum time to wait for an engine that is restarting.",
         c"",
@@ -445,30 +400,6 @@ pub fn init() {
         &COMMIT_WAIT,
         GucContext::Userset,
         GucFlags::default(),
-    );
-    // SAFETY: the hooks may be called at any time.
-    unsafe {
-        GucRegistry::define_string_guc_with_hooks(
-            c"coldfront.min_watermark",
-            c"Sets the watermark of a commit that reads must see.",
-            c"Use coldfront.last_watermark() to obtain a watermark.",
-            &MIN_WATERMARK,
-            GucContext::Userset,
-            GucFlags::default(),
-            Some(checks::min_watermark),
-            Some(assign_min_watermark),
-            None,
-        );
-    }
-    GucRegistry::define_int_guc(
-        c"coldfront.watermark_timeout_ms",
-        c"Sets the maximum time to wait for coldfront.min_watermark to be reached.",
-        c"",
-        &WATERMARK_TIMEOUT_MS,
-        0,
-        i32::MAX,
-        GucContext::Userset,
-        GucFlags::UNIT_MS,
     );
     checked(
         c"coldfront.supervise",

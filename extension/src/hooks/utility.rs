@@ -2,7 +2,11 @@
 
 use pgrx::pg_sys;
 
-use crate::ddl::{copy_cold, dispatch};
+use crate::{
+    ddl::{copy_cold, dispatch},
+    delta::tokens,
+    pg::node,
+};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -39,6 +43,11 @@ unsafe extern "C-unwind" fn process_utility(
 ) {
     // SAFETY: the statement is a valid PlannedStmt; arguments are handed on unchanged.
     unsafe {
+        if node::cast::<pg_sys::TransactionStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_TransactionStmt)
+            .is_some_and(|end| (*end).kind == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
+        {
+            tokens::committed_prepared();
+        }
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
         if plan.is_null() {

@@ -17,6 +17,7 @@ pub mod node;
 pub mod planner;
 pub mod privilege;
 pub mod remote;
+pub mod remote_call;
 pub mod replication;
 pub mod row;
 pub mod sequence;

@@ -4,7 +4,7 @@ use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, p
 
 use crate::{
     catalog::registry,
-    delta::{base_snapshots, bulk, drain, has_rows, of, read, shmem},
+    delta::{base_snapshots, bulk, drain, epochs, has_rows, of, read, shmem},
     error::OrRaise,
     pg::locks,
 };
@@ -75,4 +75,20 @@ fn _forget_drains(table_ref: &str) {
 fn _forget_plans(foreign_table: pg_sys::Oid) {
     // SAFETY: the function looks the OID up itself, and only queues an invalidation for the current transaction.
     unsafe { pg_sys::CacheInvalidateRelcacheByRelid(foreign_table) };
+}
+
+#[pg_extern]
+fn _note_write_path(foreign_table: pg_sys::Oid) {
+    epochs::note_path(foreign_table);
+}
+
+#[pg_extern]
+fn _owes_mark(delta: pg_sys::Oid) -> bool {
+    shmem::owes_mark(delta)
+}
+
+#[pg_extern]
+fn _request_mark(delta: pg_sys::Oid) {
+    shmem::promise_mark(delta, shmem::next_ordinal());
+    shmem::request_drain(delta);
 }

@@ -1,6 +1,10 @@
 //! Functions that `sql/83_watermarks.sql` binds.
 
-use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
+use coldfront_core::{
+    ident::TableRef,
+    sqlstate,
+    watermark::{TableWatermark, Watermark},
+};
 use pgrx::{pg_extern, pg_sys};
 
 use crate::{
@@ -9,12 +13,16 @@ use crate::{
     engine::{session, version::Version},
     error::{Error, OrRaise, Result},
     pg::{catalog, privilege, xact},
-    watermark::{check_timeline, last, reached, server},
+    txn::publication,
+    watermark::{
+        self,
+        position::{check_timeline, reached, server},
+    },
 };
 
 #[pg_extern]
 fn last_watermark() -> Option<String> {
-    last().map(|mark| mark.to_string())
+    delta::tokens::issue().or_raise().map(|mark| mark.to_string())
 }
 
 #[pg_extern]
@@ -41,8 +49,8 @@ fn parse(text: &str) -> Result<Watermark> {
     text.parse().map_err(|why| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: \"{text}\" {why}")))
 }
 
-/// Returns a relation's Iceberg table and whether all writes go directly to it. Requires the SELECT privilege.
-fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
+/// Returns the registry entry of a relation. Requires the SELECT privilege.
+fn readable_entry(relation: pg_sys::Oid) -> registry::Entry {
     let Some(entry) = registry::find(relation) else {
         Error::refused(
             sqlstate::UNDEFINED_TABLE,
@@ -52,6 +60,12 @@ fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
         .raise();
     };
     privilege::require(relation, pg_sys::ACL_SELECT);
+    entry
+}
+
+/// Returns a relation's Iceberg table and whether all writes go directly to it.
+fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
+    let entry = readable_entry(relation);
     let cold = catalog::relation_oid("coldfront_cold", &entry.foreign_table);
     (registry::parse_table_ref(&entry.iceberg_table), entry.hot_table.is_none() && delta::of(cold.into()).is_none())
 }
@@ -107,7 +121,48 @@ fn served_watermark(relation: pg_sys::Oid) -> Option<i64> {
 
 #[pg_extern]
 fn _reach_watermark() {
-    if crate::watermark::must_wait() {
-        crate::watermark::await_minimum().or_raise();
+    if watermark::must_wait() {
+        watermark::await_minimum().or_raise();
+    }
+}
+
+#[pg_extern]
+fn table_watermark(relation: pg_sys::Oid) -> i64 {
+    let entry = readable_entry(relation);
+    let table = registry::parse_table_ref(&entry.iceberg_table);
+    if session::with(|s| s.txn.has_created(&table)) {
+        return 0;
+    }
+    if let Some(delta) = delta::of(entry.cold()).filter(|delta| !xact::is_on_standby() && delta::has_rows(*delta)) {
+        if session::with(|s| s.txn.row_locks().contains(&table) || s.txn.holds_lock(&table)) {
+            Error::refused(
+                sqlstate::ACTIVE_SQL_TRANSACTION,
+                format!(
+                    "coldfront: cannot drain {}, because this transaction has changed or locked rows",
+                    entry.relation()
+                ),
+                "Call coldfront.table_watermark() after COMMIT.",
+            )
+            .raise();
+        }
+        delta::commit_wait::await_drain(delta, &entry.relation()).or_raise();
+    }
+    publication::publish_pending(&table).or_raise();
+    watermark::lake::progress(&table, true).or_raise().head.number()
+}
+
+#[pg_extern]
+fn _at_least_number(relation: pg_sys::Oid, number: i64) {
+    let entry = readable_entry(relation);
+    if number < 0 {
+        Error::value(
+            sqlstate::INVALID_PARAMETER,
+            format!("coldfront: {number} is not a watermark of {}", entry.relation()),
+        )
+        .raise();
+    }
+    let table = registry::parse_table_ref(&entry.iceberg_table);
+    if number > 0 || !session::with(|s| s.txn.has_created(&table)) {
+        watermark::lake::reach_number(&table, &entry.relation(), TableWatermark::of_number(number)).or_raise();
     }
 }

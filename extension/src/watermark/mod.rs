@@ -1,14 +1,14 @@
-//! Watermarks, which measure how recent a state is and let a read require a minimum state.
+//! Makes reads wait for a watermark. See `docs/internals/watermarks.md`.
 //!
-//! * A **token** ([`Watermark`]) represents a WAL position. On the issuing server, every later snapshot covers it. A
-//!   standby waits until it has replayed that position before the statement takes its snapshot. An unrelated server can
-//!   guarantee only what was in the lake when the token was issued, which it does by discarding its cached table
-//!   metadata.
-//! * A **number** reports the progress of one table. It is the Iceberg sequence number if the table is written directly
-//!   to a REST catalog, and the WAL position otherwise.
+//! The server that issued a token and its standbys compare its WAL [`position`]. Any other server waits until the
+//! [`lake`] has the token's rows, and asks the [`peer`] that holds them for a drain. `delta::tokens` issues the tokens.
+
+pub mod lake;
+mod peer;
+pub mod position;
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::embedded,
     engine::{
         session,
         table_context::refresh_heads,
@@ -23,161 +24,122 @@ use crate::{
     },
     error::{Error, Result},
     gucs,
-    pg::{interrupts, xact},
+    pg::xact,
 };
 
-/// Interval in milliseconds at which a standby's replay position is polled.
-const POLL_MS: i64 = 2;
-
 thread_local! {
-    /// Whether the session has committed rows that were not yet in the lake.
-    static IS_AHEAD_OF_LAKE: Cell<bool> = const { Cell::new(false) };
+    /// Whether the session is waiting. The wait runs SQL, whose statements must not wait again.
+    static IS_WAITING: Cell<bool> = const { Cell::new(false) };
+    /// The last value of `coldfront.min_watermark` for which the lake was checked. The end of a transaction or a
+    /// rollback often assigns it again.
+    static COVERED: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
+/// The end of a wait, according to `coldfront.watermark_timeout_ms`.
+pub struct Deadline {
+    began: Instant,
+    limit: Duration,
+}
+
+impl Deadline {
+    pub fn start() -> Self {
+        Self { began: Instant::now(), limit: gucs::watermark_timeout() }
+    }
+
+    pub fn has_passed(&self) -> bool {
+        self.began.elapsed() >= self.limit
+    }
+
+    pub fn error(&self, what: &str, detail: String, hint: &str) -> Error {
+        Error::Refused {
+            sqlstate: sqlstate::QUERY_CANCELED,
+            message: format!("coldfront: {what} within {} ms", self.limit.as_millis()),
+            detail: Some(detail),
+            hint: Some(hint.into()),
+        }
+    }
+}
+
+/// Returns this database's OID and this server's node number, which is zero if it has none.
+pub fn database_and_node() -> (u32, u32) {
+    // SAFETY: the variable is constant once the backend has connected to its database.
+    (unsafe { pg_sys::MyDatabaseId }.to_u32(), gucs::node().map_or(0, |node| node.number() as u32))
 }
 
 /// Whether [`await_minimum`] has to be called before a statement.
 pub fn must_wait() -> bool {
-    gucs::is_min_watermark_pending() && xact::can_use_engine()
+    gucs::is_min_watermark_pending() && !IS_WAITING.get() && xact::can_use_engine()
 }
 
 /// Waits until the server has reached `coldfront.min_watermark`. Returns whether an existing snapshot may be too old.
 ///
 /// # Errors
-/// 57014 on timeout; 40001 if the transaction snapshot has already been taken.
+/// 57014 on timeout; 40001 if the transaction snapshot is too old; 55000 if a transaction was lost.
 pub fn await_minimum() -> Result<bool> {
+    let (text, deadline) = (gucs::min_watermark(), Deadline::start());
     let mut is_too_late = xact::is_on_standby() && xact::has_transaction_snapshot();
-    if let Ok(required) = gucs::min_watermark().parse::<Watermark>() {
-        reach(&required)?;
+    let mut has_used_lake = false;
+    for token in Watermark::parse_list(&text).unwrap_or_default() {
+        let is_own_server = is_of_this_server(&token)?;
+        if is_own_server {
+            position::reach(&token, &deadline)?;
+        }
         refresh_heads();
+        let is_own_database = token.writes.as_ref().is_none_or(|writes| writes.database == database_and_node().0);
+        if (is_own_server && (is_own_database || embedded::is_used())) || COVERED.with_borrow(|last| *last == text) {
+            continue;
+        }
+        has_used_lake = true;
         // At REPEATABLE READ, a table keeps the state in which the transaction first read it.
-        is_too_late |= required.server != server() && session::with(|s| s.txn.has_pinned_heads());
+        is_too_late |= session::with(|s| s.txn.has_pinned_heads());
+        let is_pinned = xact::has_transaction_snapshot();
+        is_too_late |= !with_sql(|| lake::reach_token(&token, is_pinned, &deadline))?;
     }
     gucs::mark_min_watermark_reached();
     if is_too_late {
-        return Err(Error::refused(
-            sqlstate::SERIALIZATION_FAILURE,
-            "coldfront: the transaction's snapshot may be older than coldfront.min_watermark",
-            "Retry the transaction. SET LOCAL coldfront.min_watermark must precede its first query.",
-        ));
+        return Err(too_late());
     }
-    Ok(xact::is_on_standby())
+    COVERED.set(text);
+    Ok(xact::is_on_standby() || (has_used_lake && !xact::uses_transaction_snapshot()))
 }
 
-/// Waits until every new snapshot covers a token.
-fn reach(required: &Watermark) -> Result<()> {
-    if required.server != server() {
-        return match required.is_in_lake {
-            true => Ok(()),
-            false => Err(Error::refused(
-                sqlstate::NOT_IN_PREREQUISITE_STATE,
-                "coldfront: the watermark was issued by another server and covers rows that were not in the lake yet",
-                "Write with coldfront.commit_wait = 'lake' on that server, or read from it or one of its standbys.",
-            )),
-        };
-    }
-    let began = Instant::now();
-    loop {
-        let (timeline, position) = reached();
-        if required.timeline < timeline {
-            check_timeline(required, timeline)?;
-        }
-        if required.timeline <= timeline && required.position <= position {
-            return Ok(());
-        }
-        if !xact::is_on_standby() {
-            return Err(lost());
-        }
-        let limit = gucs::watermark_timeout();
-        if began.elapsed() >= limit {
-            return Err(timed_out(required.position, position, limit));
-        }
-        interrupts::serve();
-        interrupts::wait_latch(POLL_MS);
-    }
-}
-
-fn timed_out(required: u64, reached: u64, limit: Duration) -> Error {
-    Error::Refused {
-        sqlstate: sqlstate::QUERY_CANCELED,
-        message: format!("coldfront: this standby did not reach the watermark within {} ms", limit.as_millis()),
-        detail: Some(format!("It has replayed up to {}, but {} is required.", lsn(reached), lsn(required))),
-        hint: Some("Retry, read on the primary, or raise coldfront.watermark_timeout_ms.".into()),
-    }
-}
-
-fn lost() -> Error {
+pub fn too_late() -> Error {
     Error::refused(
-        sqlstate::NOT_IN_PREREQUISITE_STATE,
-        "coldfront: the watermark refers to a state that this server does not have",
-        "The server was restored, or a standby was promoted before it received that state. \
-         The transactions that the watermark covers may be lost. Reset coldfront.min_watermark.",
+        sqlstate::SERIALIZATION_FAILURE,
+        "coldfront: the transaction's snapshot may be older than the watermark",
+        "Retry the transaction. SET LOCAL coldfront.min_watermark must precede its first query.",
     )
 }
 
-/// Formats a WAL position as PostgreSQL does.
-fn lsn(position: u64) -> String {
-    format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff)
+/// Whether a token's position refers to this server's WAL. Members of a mesh may have begun as copies of one server.
+fn is_of_this_server(token: &Watermark) -> Result<bool> {
+    let (node, own) = (token.writes.as_ref().map_or(0, |writes| writes.node), database_and_node().1);
+    Ok(token.server == position::server()
+        && (node == 0 || node == own || (xact::is_on_standby() && with_sql(|| peer::Peer::find(node))?.is_none())))
 }
 
-/// Rejects a token if the current timeline branched off from the token's timeline before its position.
-pub fn check_timeline(required: &Watermark, timeline: u32) -> Result<()> {
-    unsafe extern "C-unwind" {
-        /// `access/timeline.h`; not part of the generated bindings.
-        fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
-        fn tliOfPointInHistory(position: u64, history: *mut pg_sys::List) -> u32;
+/// Runs a part of the wait that uses SQL. If the transaction has no snapshot yet, it gets none: its snapshot must be
+/// taken after the wait, and it may still choose its isolation level.
+fn with_sql<T>(f: impl FnOnce() -> T) -> T {
+    struct Restore {
+        had_snapshot: bool,
     }
-    // SAFETY: the server has the history of its own timeline, and the boundary turns an ERROR into an unwinding panic.
-    // The position is the end of a record, so the preceding byte is looked up.
-    let owner = unsafe {
-        pg_sys::ffi::pg_guard_ffi_boundary(|| tliOfPointInHistory(required.position - 1, readTimeLineHistory(timeline)))
-    };
-    if owner == required.timeline { Ok(()) } else { Err(lost()) }
-}
-
-pub fn server() -> u64 {
-    // SAFETY: the control file is in shared memory before any backend starts.
-    unsafe { pg_sys::GetSystemIdentifier() }
-}
-
-/// Returns the current timeline and the WAL insert position or, on a standby, the replay position.
-pub fn reached() -> (u32, u64) {
-    let mut timeline = 0;
-    // SAFETY: the output pointer is valid, and the insert position is read only outside recovery.
-    unsafe {
-        if xact::is_on_standby() {
-            let position = pg_sys::GetXLogReplayRecPtr(&raw mut timeline);
-            (timeline, position)
-        } else {
-            (pg_sys::GetWALInsertionTimeLine(), pg_sys::GetXLogInsertRecPtr())
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_WAITING.set(false);
+            // SAFETY: at READ COMMITTED the flag only records that a snapshot was taken, and `f` has released those.
+            unsafe { pg_sys::FirstSnapshotSet = self.had_snapshot };
         }
     }
-}
-
-/// Returns a token for the session's last committed write, or `None` if there is none.
-pub fn last() -> Option<Watermark> {
-    // SAFETY: a plain read of process-local state.
-    let position = unsafe { pg_sys::XactLastCommitEnd };
-    // A standby writes nothing.
-    (position != 0 && !xact::is_on_standby()).then(|| Watermark {
-        server: server(),
-        timeline: reached().0,
-        position,
-        is_in_lake: !IS_AHEAD_OF_LAKE.get(),
-    })
-}
-
-/// Records that the session has committed rows that are not in the lake yet.
-pub fn mark_undrained_commit() {
-    IS_AHEAD_OF_LAKE.set(true);
-}
-
-/// Records that all of the session's committed rows are in the lake.
-pub fn mark_drained() {
-    IS_AHEAD_OF_LAKE.set(false);
+    // SAFETY: only the backend's single thread accesses this variable.
+    let restore = Restore { had_snapshot: unsafe { pg_sys::FirstSnapshotSet } };
+    IS_WAITING.set(true);
+    if restore.had_snapshot { xact::with_snapshot(f) } else { xact::as_read_committed(|| xact::with_snapshot(f)) }
 }
 
 /// Notes in which state a statement reads a table.
 pub fn served(table: &TableRef, version: Version) {
-    let position = reached().1;
+    let position = position::reached().1;
     session::with(|s| {
         s.served.retain(|served| served.table != *table);
         s.served.push(Served { table: table.clone(), version, position });

@@ -38,6 +38,9 @@ pub fn engine() -> io::Result<Command> {
             command.arg(flag).arg(value.to_string());
         }
     }
+    if gucs::is_single_node() {
+        command.arg("--single-node");
+    }
     let cache_dir = gucs::engine_cache_dir();
     if !cache_dir.is_empty() {
         command.arg("--cache-dir").arg(cache_dir);

@@ -60,6 +60,8 @@ pub enum Protocol {
     Recover { table: TableRef, state: Box<State>, server: Server, removes_tag: bool },
     /// Returns a [`Report`].
     Inspect { table: TableRef, view: Box<View> },
+    /// Returns a [`crate::watermark::Progress`]. This request also works with the embedded catalog.
+    Progress(Box<crate::watermark::Probe>),
     /// Drops the table if this server created it for a transaction that did not commit.
     DropAbandoned { table: TableRef, server: Server },
 }

@@ -40,6 +40,7 @@ pub fn protocol(worker: &mut Worker, request: &Request, frame: &Frame) -> Result
         Protocol::Inspect { table, view } => {
             json(Kind::Done, &publish::inspect(&instance, &table, &view, &is_canceled)?)
         }
+        Protocol::Progress(probe) => json(Kind::Done, &publish::progress(&instance, &probe, &is_canceled)?),
         Protocol::DropAbandoned { table, server } => {
             json(Kind::Done, &publish::drop_abandoned(&instance, &table, &server, &is_canceled)?)
         }

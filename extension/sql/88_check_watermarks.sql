@@ -1,0 +1,25 @@
+-- The parts of coldfront.check() that concern what other servers can read.
+
+-- A mesh does not replicate undrained rows, although it looks as if it had several copies of everything.
+CREATE OR REPLACE FUNCTION coldfront._check_durability() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'warning',
+           format('writes to %s%s are lost with this server until they are drained, because COMMIT waits neither for the lake nor for a synchronous standby',
+                  min(format('%I.%I', schema_name, table_name)), CASE WHEN count(*) > 1 THEN format(' and %s more on the write path wal', count(*) - 1) END),
+           format('ALTER DATABASE %I SET coldfront.commit_wait = ''lake'';', current_database())
+      FROM coldfront.tiered_views
+     WHERE coldfront._delta(foreign_table) IS NOT NULL AND NOT pg_is_in_recovery() AND EXISTS (SELECT FROM coldfront._mesh_links())
+       AND current_setting('coldfront.commit_wait') <> 'lake'
+       -- The writers may have other roles than the caller.
+       AND NOT EXISTS (SELECT FROM pg_db_role_setting AS s, unnest(s.setconfig) AS setting LEFT JOIN pg_database AS d ON d.datname = current_database()
+                        WHERE s.setdatabase IN (0, d.oid) AND lower(setting) = 'coldfront.commit_wait=lake')
+       AND (current_setting('synchronous_standby_names') = '' OR current_setting('synchronous_commit') IN ('off', 'local'))
+    HAVING count(*) > 0;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._check_topology() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'warning', 'coldfront.topology is single-node, but this database is in a mesh, so all of its reads ask the catalog',
+           E'ALTER SYSTEM SET coldfront.topology = ''multi-node'';\n' || coldfront._restart_command()
+     WHERE current_setting('coldfront.topology') = 'single-node' AND EXISTS (SELECT FROM coldfront._mesh_links());
+$$;

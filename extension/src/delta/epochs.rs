@@ -1,0 +1,65 @@
+//! Begins a new epoch of a table when a transaction changes its write path.
+//!
+//! TRUNCATE and ALTER TABLE leave the path `wal` and return to it, and CREATE TABLE enters it. None of these counts, so
+//! the decision is made at COMMIT.
+
+use std::{cell::RefCell, collections::HashMap};
+
+use coldfront_core::{watermark::EPOCH_PROPERTY, write::Action};
+use pgrx::pg_sys;
+
+use crate::{
+    catalog::table_uuid,
+    engine::{transaction::Write, write},
+    error::Result,
+    pg::{catalog, xact},
+    txn,
+    watermark::lake,
+};
+
+thread_local! {
+    /// The foreign tables whose path was switched, with the transaction and whether they had a delta before it.
+    static SWITCHED: RefCell<Vec<(i64, pg_sys::Oid, bool)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Records the path of a table that is about to be switched, unless the transaction has created the table.
+pub fn note_path(foreign_table: pg_sys::Oid) {
+    // SAFETY: the relation is open while its entry in the cache is read.
+    let is_new = unsafe {
+        let relation = pg_sys::relation_open(foreign_table, pg_sys::AccessShareLock as i32);
+        let is_new = (*relation).rd_createSubid != 0;
+        pg_sys::relation_close(relation, pg_sys::NoLock as i32);
+        is_new
+    };
+    let (xid, has_delta) = (xact::current_id(), super::of(foreign_table).is_some());
+    SWITCHED.with_borrow_mut(|switched| {
+        switched.retain(|(other, ..)| *other == xid);
+        if !is_new && switched.iter().all(|(_, other, _)| *other != foreign_table) {
+            switched.push((xid, foreign_table, has_delta));
+        }
+    });
+}
+
+/// Increases the epoch of each table that ends the transaction on another path.
+pub fn begin_epochs() -> Result<()> {
+    for (xid, foreign_table, had_delta) in SWITCHED.take() {
+        // A note can be left over from a transaction that was rolled back.
+        if !xact::has_id() || xid != xact::current_id() {
+            continue;
+        }
+        xact::see_last_command();
+        if catalog::relation_kind(foreign_table) == 0 || super::of(foreign_table).is_some() == had_delta {
+            continue;
+        }
+        let table = catalog::cold_table(foreign_table).table;
+        if table_uuid::registered_at(&table).is_some() {
+            xact::with_snapshot(|| {
+                txn::lock_table(&table);
+                let epoch = lake::progress(&table, true)?.head.epoch + 1;
+                let action = Action::SetProperties(HashMap::from([(EPOCH_PROPERTY.to_owned(), epoch.to_string())]));
+                write::apply(&table, vec![action], Write::Unseen, xact::writing_command())
+            })?;
+        }
+    }
+    Ok(())
+}
