@@ -152,6 +152,8 @@ def test_a_peer_and_its_standby_ask_for_a_drain(servers, a, b):
     with servers.b.connect(user="app", options=f"-c coldfront.min_watermark={written(a, f'INSERT INTO {t} VALUES (4)')}") as db:
         db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         assert value(db, f"SELECT count(*) FROM {t}") == 4
+    b.execute(f"SET coldfront.min_watermark = '{written(a, f'INSERT INTO {t} VALUES (5)')}'")
+    assert b.execute(f"DELETE FROM {t}").rowcount == 5
 
 
 def test_a_transaction_snapshot_is_taken_after_the_wait(servers, a, b):

@@ -122,7 +122,9 @@ class Run:
 
         def work(db: psycopg.Connection, session: int) -> None:
             table = chance.choice([table for table in TABLES if table.database == database])
-            wanted = self.latest.get(chance.choice(table.keys)) if chance.random() < 0.25 else None
+            # A token invalidates its server's cached metadata, so stale reads need periods without any.
+            wants_token = time.monotonic() % 8 < 4 and chance.random() < 0.5
+            wanted = self.latest.get(chance.choice(table.keys)) if wants_token else None
             self.read_once(db, session, server, table, wanted)
             self.done.wait(chance.uniform(0, 0.2))
 
@@ -183,7 +185,7 @@ class Run:
     def audit(self) -> None:
         """Without faults, every server must honor the last token of every key, and have each appended version once."""
         for server, database in PLACES:
-            with wait_until(server, lambda server=server, database=database: self.servers[server].connect(dbname=database)) as db:
+            with self.servers[server].connect(dbname=database) as db:
                 db.execute("SET coldfront.watermark_timeout_ms = '2min'")
                 for table in (table for table in TABLES if table.database == database):
                     try:
@@ -245,9 +247,12 @@ def run(mesh: Mesh, seconds: float, seed: int, readers: int = len(PLACES)) -> Ru
         chance, faults = random.Random(seed), itertools.cycle(FAULTS)
         end = time.monotonic() + seconds
         while time.monotonic() < end:
-            wait_until("reads and writes", made.is_busy(), 120)
-            time.sleep(chance.uniform(0, 2))
+            # Faults may overlap with the recovery from earlier ones, but all writers must get through now and then.
+            if made.faults.total() % len(FAULTS) == 0:
+                wait_until("reads and writes", made.is_busy(), 120)
+            time.sleep(chance.uniform(0, 6))
             made.strike(next(faults), chance)
+        wait_until("the recovery from the last fault", made.is_busy(), 120)
         made.done.set()
         for client in clients:
             client.join()
