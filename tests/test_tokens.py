@@ -20,7 +20,7 @@ from mesh import Mesh
 from probe import Running, create, fails, within
 from stack import REPO, Postgres, wait_until
 
-sys.path.insert(0, str(REPO / "examples/routing"))
+sys.path.insert(0, str(REPO / "ops/routing"))
 
 from router import Router  # noqa: E402
 
