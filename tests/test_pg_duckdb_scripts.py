@@ -145,5 +145,5 @@ def test_acknowledgments_name_their_server():
         assert len(peers) == 1
         with writer.transaction():
             writer.execute("INSERT INTO t VALUES (1)")
-            acks = "SELECT DISTINCT ack_from_name FROM coldfront.claim_acks JOIN coldfront.claims USING (ticket, iceberg_table)"
+            acks = "SELECT DISTINCT ack_from_name FROM coldfront.claim_acks JOIN coldfront.claims USING (ticket, iceberg_table) WHERE claim_acks.node > 0"
             assert wait_until("an acknowledgment", lambda: watcher.execute(acks).fetchall()) == peers
