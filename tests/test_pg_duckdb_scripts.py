@@ -53,7 +53,8 @@ def test_names_in_pglocal(db, schema):
     db.execute("""CREATE TABLE "Odd one" AS SELECT 1 AS id; CREATE VIEW v AS SELECT 1 AS id; INSERT INTO cold VALUES (1)""")
     db.execute("SELECT coldfront.ensure_pg_attached()")
     for query in (
-        'FROM pglocal.{s}."Odd one"', 'SELECT a.id FROM "pglocal"."{s}".V a JOIN PGLOCAL.{s}.v AS b USING (id)', "SELECT v.id FROM pglocal.{s}.v WHERE v.id = 1",
+        'FROM pglocal.{s}."Odd one"', 'SELECT a.id FROM "pglocal"."{s}".V a JOIN PGLOCAL.{s}.v AS b USING (id)',
+        "SELECT v.id FROM pglocal.{s}.v WHERE v.id = 1",
         "SELECT pglocal.{s}.v.id FROM pglocal.{s}.v, pglocal.{s}.cold", "SELECT 1 AS id /* pglocal.a.b */ WHERE 'pglocal.a.b' > ''",
     ):  # fmt: skip
         assert engine(db, query.format(s=schema)) == [{"id": 1}], query
