@@ -35,7 +35,8 @@ from probe import create, describe, engine_of  # noqa: E402
 from stack import LOCAL, Postgres, wait_until  # noqa: E402
 
 HEAD_REFRESH_MS = 500
-SETTINGS = {"coldfront.drain_ms": "2000", "coldfront.head_refresh_ms": str(HEAD_REFRESH_MS)}
+# Two databases drain at once, beside the apply workers of two peers.
+SETTINGS = {"max_worker_processes": "16", "coldfront.drain_ms": "2000", "coldfront.head_refresh_ms": str(HEAD_REFRESH_MS)}
 LAG = "200ms"
 MEMBERS = ("server 1", "server 2", "server 3")
 STANDBY = "the standby"
