@@ -15,6 +15,7 @@ from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
 from probe import Running, fails, waits_for
+from pyarrow import parquet
 from warehouse import files, maintain, sql_catalog
 
 pytestmark = pytest.mark.coldfront
@@ -61,7 +62,8 @@ EXACT_SEARCHES = [
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"vectors-{os.getpid()}", fsync="off", **{"coldfront.drain_ms": "0"}) as made:
+    settings = {"coldfront.drain_ms": "0", "coldfront.engine_memory_limit_mb": "128"}
+    with Bare(SCRATCH / f"vectors-{os.getpid()}", fsync="off", **settings) as made:
         with made.connect() as db:
             db.execute("CREATE EXTENSION vector")
             db.execute(SOURCE)
@@ -194,6 +196,17 @@ def test_writes_keep_the_index_current(bare, db, path, tmp_path):
     assert found["rows_unassigned"] == 1 and found["probe_fraction"] < 0.7 and probed(db, NEAREST, table) == 3
     assert_like_heap(db, NEAREST, table, twin)
     assert_like_heap(db, "SELECT * FROM {t} ORDER BY id", table, twin)
+
+
+def test_rows_that_exceed_the_writer_s_memory_are_sorted_as_a_whole(bare, db):
+    rows = "SELECT id, tag % 2 AS part, repeat(md5(id::text), 200) AS note, (e::real[])[1:8] AS e FROM source"
+    db.execute(f"CREATE TABLE wide USING iceberg WITH (partition_by = 'part') AS {rows}")
+    before = bare.files()
+    train(db, "wide")
+    written = [name for name in bare.files() - before if name.endswith(".parquet") and "centroids" not in name]
+    clusters = [parquet.read_table(bare.warehouse / name)["_cf_vec_list_e"].to_pylist() for name in written]
+    assert len(clusters) == 2 and all(ids == sorted(ids, key=lambda id: (id is None, id)) for ids in clusters)
+    assert db.execute("TABLE wide ORDER BY id").fetchall() == db.execute(f"{rows} ORDER BY id").fetchall()
 
 
 def test_training_is_transactional_and_overtakes_no_writer(bare, db):

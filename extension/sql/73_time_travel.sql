@@ -98,10 +98,10 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_for_rollback(p_relation);
     v_state := coldfront._rollback_table(p_relation, p_snapshot_id, p_as_of, p_copy_files);
-    FOR v_column IN SELECT jsonb_array_elements_text(v_state['added_columns']) LOOP
+    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['added_columns']) AS c WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
         RAISE WARNING 'coldfront: column "%" of % is null because it is newer than the snapshot', v_column, p_relation;
     END LOOP;
-    FOR v_column IN SELECT jsonb_array_elements_text(v_state['dropped_columns']) LOOP
+    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['dropped_columns']) AS c WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
         RAISE WARNING 'coldfront: dropped column "%" of % was not restored', v_column, p_relation;
     END LOOP;
     RAISE NOTICE 'coldfront: % now has the rows that the lake had at %', p_relation,
