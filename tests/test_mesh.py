@@ -568,3 +568,23 @@ def test_server_leaves_and_comes_back(mesh, db, table):
     mesh.join()
     db[2].execute(f"INSERT INTO {table} VALUES (2, 1)")
     assert rows(db[1], table) == [(0, 1), (2, 1)]
+
+
+def test_a_vector_index_reaches_every_server(db):
+    db[0].execute("CREATE TABLE public.points USING iceberg AS SELECT n AS id, ARRAY[cos(n), sin(n)]::real[] AS e FROM generate_series(1, 60) AS n")
+    db[0].execute("INSERT INTO coldfront.vector_config VALUES ('public', 'points', 'e', 6, 2); CALL coldfront.vector_train('public', 'points', 'e')")
+    search = "SELECT id FROM public.points ORDER BY e <=> '[1,0]' LIMIT 1"
+
+    def await_config(session: psycopg.Connection, expected: list[tuple]) -> None:
+        config = "SELECT nprobe, generation FROM coldfront.vector_config WHERE table_name = 'points'"
+        wait_until("the configuration to arrive", lambda: session.execute(config).fetchall() == expected)
+
+    await_config(db[1], [(2, 1)])
+    db[1].execute("UPDATE coldfront.vector_config SET nprobe = 3 WHERE table_name = 'points'")
+    db[1].execute("INSERT INTO public.points VALUES (0, '{1,0}'); SELECT coldfront.drain('public.points')")
+    await_config(db[2], [(3, 1)])
+    assert db[2].execute(search).fetchall() == [(0,)] and "Clusters Probed: 3" in str(db[2].execute(f"EXPLAIN ANALYZE {search}").fetchall())
+    assert db[2].execute("SELECT rows_unassigned FROM coldfront.vector_indexes('public', 'points')").fetchone() == (0,)
+    await_config(db[0], [(3, 1)])
+    db[0].execute("DROP TABLE public.points")
+    await_config(db[2], [])

@@ -18,7 +18,8 @@ BEGIN
     END IF;
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
         -- Only inserts are published, because each server deletes these rows independently.
-        CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks, coldfront.mesh_relations (iceberg_table, version, description)
+        CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks (iceberg_table, ticket, node, is_taken_back),
+            coldfront.mesh_relations (iceberg_table, version, description)
             WITH (publish = 'insert');
     END IF;
     -- This raises an error if a setting is missing.

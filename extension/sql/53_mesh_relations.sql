@@ -78,6 +78,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                'sequences', coldfront._describe_sequences(v.oid),
                'maintenance', (SELECT to_jsonb(m) - '{schema_name,table_name}'::text[] FROM coldfront.maintenance_config AS m
                                 WHERE (m.schema_name, m.table_name) = (t.schema_name, t.table_name)))
+           || jsonb_strip_nulls(jsonb_build_object('vectors', coldfront._describe_vectors(t)))
       FROM coldfront.tiered_views AS t
       JOIN pg_foreign_table AS f ON f.ftrelid = to_regclass(format('coldfront_cold.%I', t.foreign_table))
       JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name))
@@ -112,7 +113,7 @@ CREATE OR REPLACE FUNCTION coldfront._is_behind_news(p_ref text) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- These keys do not affect the rows.
-    v_aside text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,maintenance}';
+    v_aside text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,maintenance,vectors}';
     v_news  jsonb := (SELECT description FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1);
 BEGIN
     RETURN v_news - v_aside IS DISTINCT FROM coldfront._describe_relation(p_ref) - v_aside;
@@ -403,7 +404,7 @@ DECLARE
     -- This server's stamps are named after this time, so it must outlast a change of the definition.
     v_created timestamptz := (SELECT created_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
     -- These keys can change without re-creating the relation.
-    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences}';
+    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,vectors}';
 BEGIN
     SELECT description, version INTO v_is, v_version FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1;
     IF v_is ? 'home' AND v_was IS NOT NULL THEN
@@ -446,6 +447,8 @@ BEGIN
         IF v_is IS NOT NULL THEN
             UPDATE coldfront.tiered_views SET table_uuid = v_is ->> 'table_uuid'
              WHERE iceberg_table = p_ref AND v_is ->> 'table_uuid' IS NOT NULL AND table_uuid IS DISTINCT FROM v_is ->> 'table_uuid';
+            PERFORM coldfront._apply_vectors(t.schema_name, t.table_name, v_is -> 'vectors') FROM coldfront.tiered_views AS t
+              WHERE t.iceberg_table = p_ref AND coldfront._describe_vectors(t) IS DISTINCT FROM v_is -> 'vectors';
             v_trouble := coldfront._grant_relation(v_is);
             -- A table that the apply worker creates is new to the mesh. Any other may have rows of a predecessor.
             IF v_was IS NULL AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
