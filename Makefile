@@ -36,7 +36,7 @@ demo: ## show USING iceberg and tiering on a temporary server with the embedded 
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
 test: deps ## run everything that CI runs
 	@ops/dev/test.sh
-twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|tiered|heap
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|tiered|heap CATALOG=rest|embedded
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
@@ -52,14 +52,14 @@ torture-delta: install ## kill the server, engine, drains and store during wal-p
 	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
 histories: install ## check consistency across a primary, a standby and a peer while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
-torture-mesh: install ## kill and pause processes while three servers write one table; ROUNDS= SEED= WRITE_PATH=lake|wal
+torture-mesh: install ## kill, fail over, rebuild and disconnect three servers that write one table; ROUNDS= SEED= WRITE_PATH=lake|wal|both
 	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture_mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY=
+fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
-	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors
+	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)
