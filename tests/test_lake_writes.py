@@ -89,6 +89,17 @@ def test_each_statement_is_a_snapshot_and_only_the_last_becomes_current(t):
     assert [entry.snapshot_id for entry in t.iceberg().history()] == [t.iceberg().current_snapshot().snapshot_id]
 
 
+def test_a_merge_with_several_actions_is_one_snapshot(t):
+    t.create()
+    t.db.execute("INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, 'c')")
+    t.db.execute(
+        "MERGE INTO t USING (VALUES (1), (2), (4)) AS s (id) ON t.id = s.id WHEN MATCHED AND t.id = 1 THEN DELETE"
+        " WHEN MATCHED THEN UPDATE SET v = 'x' WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'd')"
+    )
+    t.check([(2, "x"), (3, "c"), (4, "d")])
+    assert t.operations() == ["append", "overwrite"]
+
+
 def test_a_drain_is_one_snapshot(t):
     t.create(path="wal")
     for sql in ("INSERT INTO t VALUES (1, 'old'), (2, 'old')", "UPDATE t SET v = 'new' WHERE id = 1"):

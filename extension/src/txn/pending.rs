@@ -66,13 +66,23 @@ impl Pending {
         add(&mut self.sender.borrow_mut())
     }
 
-    /// Makes the engine apply the rows that were added so far.
+    /// Makes the engine apply the rows of a statement that has ended, together with its other modifications of the table.
     pub fn apply(&self) -> Result<()> {
+        let mut others = running(&self.table);
+        others.retain(|other| (other.command, other.state.get()) == (self.command, State::HasRows));
+        others.retain(|other| other.subxact == self.subxact && !std::ptr::eq(&**other, self));
+        self.apply_with(&others)
+    }
+
+    fn apply_with(&self, others: &[Rc<Self>]) -> Result<()> {
         self.refuse_lost()?;
         if self.state.get() == State::HasRows {
-            self.state.set(State::Lost);
-            self.sender.borrow_mut().finish()?;
-            self.state.set(State::Empty);
+            let set = |state| others.iter().map(|other| &**other).chain([self]).for_each(|one| one.state.set(state));
+            set(State::Lost);
+            let mut senders: Vec<_> = others.iter().map(|other| other.sender.borrow_mut()).collect();
+            let mut senders: Vec<&mut RowSender> = senders.iter_mut().map(|sender| &mut **sender).collect();
+            self.sender.borrow_mut().finish(&mut senders)?;
+            set(State::Empty);
         }
         Ok(())
     }
@@ -89,7 +99,7 @@ impl Pending {
                 "Read the table before the first write of the block, or use the write path wal.",
             ));
         }
-        self.apply()?;
+        self.apply_with(&[])?;
         subxact::exclude_writes_inside(self.subxact);
         self.sender.borrow_mut().reopen();
         Ok(())

@@ -6,7 +6,7 @@
 use coldfront_core::{
     ident::TableRef,
     sqlstate,
-    write::{Action, RowIds, Rows},
+    write::{Action, RowIds, Rows, Written},
 };
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
@@ -155,24 +155,26 @@ impl RowSender {
         }))
     }
 
-    /// Completes the statement.
-    pub fn finish(&mut self) -> Result<()> {
-        let mut actions = Vec::from_iter(self.end_input()?);
-        actions.extend(self.whole_files.send()?.map(|input| Action::Delete(RowIds::Input(input))));
+    /// Completes the statement. `others` are its other senders for the same table, which a MERGE has.
+    pub fn finish(&mut self, others: &mut [&mut Self]) -> Result<()> {
+        let (mut actions, mut expected) = (Vec::new(), Written::default());
+        for sender in std::iter::once(&mut *self).chain(others.iter_mut().map(|other| &mut **other)) {
+            actions.extend(sender.end_input()?);
+            actions.extend(sender.whole_files.send()?.map(|input| Action::Delete(RowIds::Input(input))));
+            let rows = sender.rows + sender.whole_files.len();
+            expected.inserted += if sender.plan.kind == ModifyKind::Delete { 0 } else { rows };
+            expected.deleted += if sender.plan.kind == ModifyKind::Insert { 0 } else { rows };
+        }
         if actions.is_empty() {
             return Ok(());
         }
-        self.rows += self.whole_files.len();
         let written = write::apply(&self.plan.table, actions, Write::Rows, self.command)?;
-        let changed = match self.plan.kind {
-            ModifyKind::Insert => written.inserted,
-            ModifyKind::Update => written.inserted.min(written.deleted),
-            ModifyKind::Delete => written.deleted,
+        let (changed, rows) = match written {
+            _ if written == expected => return Ok(()),
+            Written { deleted, .. } if deleted != expected.deleted => (deleted, expected.deleted),
+            Written { inserted, .. } => (inserted, expected.inserted),
         };
-        if changed == self.rows {
-            return Ok(());
-        }
-        let (relation, rows) = (&self.plan.relation, self.rows);
+        let relation = &self.plan.relation;
         Err(Error::Refused {
             sqlstate: sqlstate::INTERNAL,
             message: format!("coldfront: relation {relation}: the engine changed {changed} of {rows} rows"),
