@@ -56,6 +56,18 @@ def test_urls_of_secrets_hold_no_credentials(stack, call):
         assert db.execute("SELECT * FROM coldfront.storage_secret ORDER BY 1").fetchall() == before
 
 
+def test_local_pg_dsn_can_be_set_for_a_database_by_a_superuser(stack):
+    dsn = "host=/var/run/postgresql dbname=coldfront user=coldfront"
+    with stack.connect() as db:
+        db.execute("CREATE DATABASE own_dsn")
+        db.execute(f"ALTER DATABASE own_dsn SET coldfront.local_pg_dsn = '{dsn}'")
+        with stack.connect(dbname="own_dsn") as other:
+            assert other.execute("SHOW coldfront.local_pg_dsn").fetchone() == (dsn,)
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                other.execute("SET ROLE coldfront_admin; SET coldfront.local_pg_dsn = ''")
+        db.execute("DROP DATABASE own_dsn (FORCE)")
+
+
 def test_endpoints_that_are_taken(stack):
     with stack.connect() as db, db.transaction(force_rollback=True):
         for endpoint in ("'s3.example.com'", "'[::1]:9000'", "'https://h:9000'", "NULL"):

@@ -37,6 +37,7 @@ static RECOVERY_WINDOW_S: GucSetting<i32> = GucSetting::<i32>::new(7 * 24 * 3600
 static DRAIN_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DRAIN_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static BULK_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
+static DELTA_STATEMENT_ROWS: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static DRAIN_MB: GucSetting<i32> = GucSetting::<i32>::new(16);
 static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Local);
 static SUPERVISE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"engine"));
@@ -110,7 +111,8 @@ pub fn drain_bytes() -> Option<u64> {
 
 /// Number of rows from which a statement bypasses the delta, or `None` if no statement does.
 pub fn bulk_rows() -> Option<u64> {
-    positive(BULK_ROWS.get()).map(|rows| rows.unsigned_abs().into())
+    let rows = if DELTA_STATEMENT_ROWS.get() < 0 { BULK_ROWS.get() } else { DELTA_STATEMENT_ROWS.get() };
+    positive(rows).map(|rows| rows.unsigned_abs().into())
 }
 
 /// Whether COMMIT waits until its rows have been drained.
@@ -393,6 +395,16 @@ pub fn init() {
         GucContext::Userset,
         GucFlags::default(),
     );
+    GucRegistry::define_int_guc(
+        c"coldfront.delta_statement_rows",
+        c"Is another name for coldfront.bulk_rows, and takes precedence over it.",
+        c"-1 uses coldfront.bulk_rows.",
+        &DELTA_STATEMENT_ROWS,
+        -1,
+        i32::MAX,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
     GucRegistry::define_enum_guc(
         c"coldfront.commit_wait",
         c"Sets whether COMMIT on the write path wal waits for its rows to reach the lake.",
@@ -418,7 +430,7 @@ pub fn init() {
         c"coldfront.local_pg_dsn",
         c"Sets the connection string of the supervised archiver and compactor.",
         &LOCAL_PG_DSN,
-        GucContext::Sighup,
+        GucContext::Suset,
         Some(checks::local_pg_dsn),
     );
     GucRegistry::define_int_guc(
