@@ -50,7 +50,7 @@ torture-embedded: install ## kill a server while it commits to the heap and the 
 	@.local/venv/bin/python tests/torture_commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
 torture-delta: install ## kill the server, engine, drains and store during wal-path writes, with a standby and a backup; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
-histories: install ## check consistency across a primary, a standby and a peer while processes are killed; SECONDS= SEED=
+histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 torture-mesh: install ## kill, fail over, rebuild and disconnect three servers that write one table; ROUNDS= SEED= WRITE_PATH=lake|wal|both
 	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
