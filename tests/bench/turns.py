@@ -121,7 +121,9 @@ def compare(mesh: Mesh, servers: int, where: str) -> dict:
 def uploads() -> list[dict]:
     with inside(None):
         ip("link set lo up")
-        with Mesh(LOCAL / "bench" / f"uploads-{os.getpid()}", SERVERS, **{"coldfront.drain_ms": "10s"}) as mesh:
+        # Automatic compaction would hold the write lock during some of the rounds.
+        settings = {"coldfront.drain_ms": "10s", "coldfront.auto_maintenance": "off"}
+        with Mesh(LOCAL / "bench" / f"uploads-{os.getpid()}", SERVERS, **settings) as mesh:
             weed = mesh.stack.weed
             secret = [weed.access_key, weed.secret_key, f"http://{far_away(weed.ports['s3'], ROUND_TRIP_S)}", weed.region]
             for server in range(SERVERS):
