@@ -29,8 +29,8 @@ from vector_data import DIMENSIONS, LOCAL, generated, numpy, real
 from bare import Bare  # isort: skip
 
 K, RECALL = 10, 0.95
-QUERIES, EXACT_QUERIES = 100, 10
-PROBES = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128)
+QUERIES, EXACT_EVERY = 100, 15
+PROBES = (1, 2, 4, 8, 16, 24, 32, 48, 64, 96, 128)
 SYSTEMS = {"cold": ("ColdFront", "coldfront.vector_nprobe", "#2a78b5"), "heap": ("pgvector IVFFlat", "ivfflat.probes", "#d98324")}
 SETTINGS = {"shared_buffers": "4GB", "maintenance_work_mem": "2GB", "max_wal_size": "16GB", "fsync": "off", "coldfront.auto_maintenance": "off"}
 PANEL_WIDTH, HEIGHT, LEFT, TOP, BOTTOM = 450, 320, 50, 40, 45
@@ -60,16 +60,19 @@ def load(db: psycopg.Connection, rows: numpy.ndarray) -> dict[str, float]:
     return seconds
 
 
-def search(db: psycopg.Connection, table: str, queries: list[str], truth: list[set[int]]) -> dict[str, float]:
-    """Runs all queries twice, and times the second pass."""
-    for _ in range(2):
-        times, recalls = [], []
-        for query, nearest in zip(queries, truth, strict=False):
-            started = time.perf_counter()
-            found = db.execute(f"SELECT id FROM {table} ORDER BY e <=> %s::vector LIMIT {K}", [query]).fetchall()
-            times.append(time.perf_counter() - started)
-            recalls.append(len(nearest & {number for (number,) in found}) / K)
-    return {"recall": mean(recalls), "ms": 1000 * median(times)}
+def search(db: psycopg.Connection, queries: list[str], truth: list[set[int]], with_exact: bool) -> dict[str, dict[str, float]]:
+    """Runs the systems in turns. The first of two passes warms the caches, and exact searches are spread over the second."""
+    for is_timed in False, True:
+        runs: dict[str, list[tuple[float, float]]] = {}
+        for at, (query, nearest) in enumerate(zip(queries, truth, strict=True)):
+            for system in [*SYSTEMS, *["exact"] * (with_exact and is_timed and at % EXACT_EVERY == 0)]:
+                db.execute(f"SET coldfront.vector_probe = {system != 'exact'}")
+                sql = f"SELECT id FROM {'heap' if system == 'heap' else 'cold'} ORDER BY e <=> %s::vector LIMIT {K}"
+                started = time.perf_counter()
+                found = db.execute(sql, [query]).fetchall()
+                runs.setdefault(system, []).append((time.perf_counter() - started, len(nearest & {number for (number,) in found}) / K))
+        with_exact = with_exact and mean(recall for _, recall in runs["cold"]) >= RECALL
+    return {system: {"recall": mean(recall for _, recall in done), "ms": 1000 * median(took for took, _ in done)} for system, done in runs.items()}
 
 
 def measure(name: str, rows: numpy.ndarray, vectors: numpy.ndarray) -> dict:
@@ -79,18 +82,16 @@ def measure(name: str, rows: numpy.ndarray, vectors: numpy.ndarray) -> dict:
     queries = [json.dumps(vector.tolist()) for vector in vectors]
     with Bare(LOCAL / "bench" / f"vectors-{os.getpid()}", **SETTINGS) as bare, bare.connect() as db:
         result = {"name": name, "rows": len(rows), "build_s": load(db, rows), "cold": [], "heap": []}
-        db.execute("SET coldfront.vector_probe = off")
-        result["exact"] = search(db, "cold", queries[:EXACT_QUERIES], truth)
-        print(f"exact: recall {result['exact']['recall']:.3f}, {result['exact']['ms']:.0f} ms", flush=True)
-        db.execute("RESET coldfront.vector_probe; SET enable_seqscan = off")
+        db.execute("SET enable_seqscan = off")
         for probes in PROBES:
-            line = f"{probes:4} probes"
-            for table, (label, setting, _) in SYSTEMS.items():
-                db.execute(f"SET {setting} = {probes}")
-                result[table].append({"probes": probes, **search(db, table, queries, truth)})
-                line += f"   {label}: recall {result[table][-1]['recall']:.3f}, {result[table][-1]['ms']:6.1f} ms"
-            print(line, flush=True)
-            if all(result[table][-1]["recall"] >= 0.985 for table in SYSTEMS):
+            db.execute("; ".join(f"SET {setting} = {probes}" for _, setting, _ in SYSTEMS.values()))
+            # The exact search runs beside the first approximate one that has enough recall.
+            points = search(db, queries, truth, with_exact="exact" not in result)
+            print(f"{probes:4} probes" + "".join(f"   {name}: recall {at['recall']:.3f}, {at['ms']:6.1f} ms" for name, at in points.items()), flush=True)
+            for table in SYSTEMS:
+                result[table].append({"probes": probes, **points.pop(table)})
+            result |= points
+            if all(result[table][-1]["recall"] >= 0.97 for table in SYSTEMS):
                 break
     return result
 
@@ -149,7 +150,7 @@ def main() -> int:
     results = [measure(name, *make()) for name, make in sets.items() if options.data in (name, "all")]
     file = LOCAL / "bench" / f"vectors-{time.strftime('%Y%m%d-%H%M%S')}.json"
     file.write_text(json.dumps(results, indent=1))
-    file.with_suffix(".svg").write_text(draw(results))
+    file.with_suffix(".svg").write_text(draw([result for result in results if "exact" in result]))
     print(f"wrote {file} and {file.with_suffix('.svg')}")
     lines = [summary(result) for result in results]
     print("vectors: " + "; ".join(line or "FAILED" for line in lines))
