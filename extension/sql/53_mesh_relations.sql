@@ -231,6 +231,7 @@ BEGIN
         EXECUTE format('DROP VIEW %I.%I', v_entry.schema_name, v_entry.table_name);
         EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
         DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
+        DELETE FROM coldfront.vector_config WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
     END IF;
 END
 $$;
