@@ -41,13 +41,15 @@ SEARCHES = [
     "SELECT id, e <-> '{q}' AS distance FROM {t} ORDER BY distance LIMIT 5 OFFSET 3",
     "SELECT * FROM {t} ORDER BY '{q}' <#> e, id LIMIT 4",
     "SELECT id FROM {t} WHERE tag < 50 ORDER BY cosine_distance(e, '{q}') LIMIT 3",
-    "SELECT id FROM {t} WHERE e <-> '{q}' < 2.3 ORDER BY e <-> '{q}' LIMIT 100",
+    "SELECT id FROM {t} WHERE e <-> '{q}' < 2.3 ORDER BY e <-> '{q}' LIMIT 5",
+    "SELECT id FROM {t} WHERE -(e <#> '{q}') * 2 - 1 >= 3 ORDER BY e <#> '{q}' LIMIT 5",
     "SELECT id, e <=> (SELECT e FROM {t} WHERE id = 11) FROM {t} WHERE id <> 11 ORDER BY 2 LIMIT 5",
     "SELECT id, label FROM {t} JOIN tags USING (tag) WHERE label LIKE 'tag 1%' ORDER BY e <=> '{q}' LIMIT 3",
     "WITH near AS MATERIALIZED (" + NEAREST + ") SELECT count(*), sum(id) FROM near",
     "SELECT * FROM search_{t}('{q}', 6)",
 ]
 EXACT_SEARCHES = [
+    "SELECT id FROM {t} WHERE e <-> '{q}' < 2.3 ORDER BY e <-> '{q}' LIMIT 100",
     "SELECT id FROM {t} ORDER BY e <-> '{q}' DESC NULLS LAST LIMIT 3",
     "SELECT id FROM {t} WHERE id < 3 ORDER BY e <=> '{q}', id LIMIT 30",
     "SELECT id FROM {t} ORDER BY e <=> NULL, id LIMIT 3",
@@ -159,6 +161,9 @@ def test_a_search_reads_few_clusters_and_more_if_it_needs_them(db):
         assert_like_heap(db, sql, "probes")
     db.execute("SET coldfront.vector_nprobe = 1")
     assert probed(db, NEAREST, "probes") == 1 and probed(db, NEAREST.replace("LIMIT 10", "LIMIT 1000"), "probes") in (2, 4, 8)
+    # The rows within this distance are in all clusters.
+    within = "SELECT count(*) FROM (SELECT FROM {t} WHERE e <-> '{q}' < 8 ORDER BY e <-> '{q}' LIMIT 400) AS near"
+    assert db.execute(within.format(t="probes", q=QUERY)).fetchone() == (400,)
     # The search is approximate: the longest vector points elsewhere, and only an exact search finds it.
     db.execute("INSERT INTO probes SELECT 9999, at, tag, e * array_fill(100, ARRAY[vector_dims(e)])::vector FROM source WHERE id = 6")
     largest = f"SELECT id FROM probes ORDER BY e <#> '{QUERY}' LIMIT 1"
@@ -204,7 +209,7 @@ def test_rows_that_exceed_the_writer_s_memory_are_sorted_as_a_whole(bare, db):
     before = bare.files()
     train(db, "wide")
     written = [name for name in bare.files() - before if name.endswith(".parquet") and "centroids" not in name]
-    clusters = [parquet.read_table(bare.warehouse / name)["_cf_vec_list_e"].to_pylist() for name in written]
+    clusters = [parquet.ParquetFile(bare.warehouse / name).read()["_cf_vec_list_e"].to_pylist() for name in written]
     assert len(clusters) == 2 and all(ids == sorted(ids, key=lambda id: (id is None, id)) for ids in clusters)
     assert db.execute("TABLE wide ORDER BY id").fetchall() == db.execute(f"{rows} ORDER BY id").fetchall()
 

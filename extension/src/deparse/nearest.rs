@@ -258,6 +258,8 @@ impl Statement {
                 .flatten();
             let mut key =
                 Template::format(&format!("coldfront_{}({{}}, {{}})", metric.function()), &[&stored, &wanted]);
+            let estimates: Shippable<Vec<Template>> =
+                thresholds.iter().map(|threshold| self.estimate(*threshold, distance, &key)).collect();
             // NaN sorts last, but satisfies a threshold such as `1 - distance > 0.5`.
             let is_computed = |threshold: &*mut Node| {
                 !pg_sys::list_member((*threshold.cast::<pg_sys::OpExpr>()).args, distance.cast())
@@ -271,10 +273,13 @@ impl Statement {
             let mut probing = None;
             if let (Some(vector), Some((relation, attribute)), Some(count)) =
                 (value, cold, inspect::row_count((*query).limitCount)?)
+                && let Ok(estimates) = estimates
                 && is_nearest_first
                 && !self.has_outer_join
             {
-                let pattern = "{}SELECT 1 FROM (SELECT {} AS v{}) AS c WHERE v IS NOT NULL";
+                let mut qualifies = Template::format("{} IS NOT NULL", &[&stored]);
+                estimates.iter().for_each(|estimate| qualifies.append(Template::format(" AND {}", &[estimate])));
+                let pattern = "{}SELECT 1 FROM (SELECT {} AS qualifies{}) AS c WHERE qualifies";
                 probing = Some(Probing {
                     table: table_uuid::registered_table(relation).table,
                     foreign_table: relation.to_u32(),
@@ -285,11 +290,36 @@ impl Statement {
                     offset: inspect::row_count((*query).limitOffset)?
                         .map(|rows| self.run_time_value(rows))
                         .transpose()?,
-                    candidates: Template::format(pattern, &[with, &stored, &body]),
+                    candidates: Template::format(pattern, &[with, &qualifies, &body]),
                     has_conditions: has_conditions || self.sources() - self.in_tiered > 1,
                 });
             }
             Ok(Deparsed { body, key, thresholds, returned, probing })
+        }
+    }
+
+    /// Deparses a threshold with the engine's own distance, which is precise enough to decide how far to probe.
+    unsafe fn estimate(&mut self, part: *mut Node, distance: *mut Node, key: &Template) -> Shippable<Template> {
+        // SAFETY: `part` belongs to a threshold, whose operators have the same names in the engine.
+        unsafe {
+            if pg_sys::equal(part.cast(), distance.cast()) {
+                return Ok(key.clone());
+            }
+            if let Some(known) = Known::check(part) {
+                return Ok(self.known_to_compare(known)?.with_storage_type().sql);
+            }
+            let Some(operator) = node::cast::<pg_sys::OpExpr, _>(part, Tag::T_OpExpr) else {
+                return not_shippable("a threshold with a subquery");
+            };
+            if (*operator).opno.to_u32() >= pg_sys::FirstNormalObjectId {
+                return not_shippable("a threshold with a user-defined operator");
+            }
+            let name = catalog::text(pg_sys::get_opname((*operator).opno));
+            let operands = node::members((*operator).args).into_iter().map(|one| self.estimate(one, distance, key));
+            match &operands.collect::<Shippable<Vec<_>>>()?[..] {
+                [left, right] => Ok(Template::format(&format!("({{}} {name} {{}})"), &[left, right])),
+                operands => Ok(Template::format("(- {})", &[&operands[0]])),
+            }
         }
     }
 
