@@ -335,6 +335,9 @@ def test_tokens_and_acknowledged_writes_survive_the_loss_of_the_writer(servers, 
     assert router.read(f"SELECT id FROM {replicated}").rows == [(1,)]
     with servers.heir.connect() as heir:
         assert value(heir, "SELECT pg_promote()")
+        # A drain that started now would delay the new replication slot by coldfront.peer_alive_window_ms.
+        slots = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'coldfront_1' AND state = 'streaming'"
+        wait_until("the peer to follow the new primary", lambda: value(heir, slots))
         # These reuse the ID of the lost transaction.
         for _ in range(20):
             heir.execute(f"INSERT INTO {lost} VALUES (2)")
