@@ -127,7 +127,7 @@ def test_declarations_of_typed_rows(db):
     values = db.execute(f"SELECT a, l::text, s, d::text FROM {row} AS r(s jsonb, a text, l numeric[], d date)").fetchone()
     assert values == ("1", "{1.5}", {"x": "y"}, "infinity")
     db.execute("CREATE DOMAIN positive AS int CHECK (VALUE > 1)")
-    for columns, state in {"t varchar(1)": "0A000", "a positive": "0A000", "missing int": "42703", "t int": "22P02"}.items():
+    for columns, state in {"t json": "22P02", "t varchar(1)": "0A000", "a positive": "0A000", "missing int": "42703", "t int": "22P02"}.items():
         fails(db, f"SELECT * FROM {row} AS r({columns})", state)
     fails(db, f"SELECT {row}", "0A000")
     assert db.execute("SELECT * FROM coldfront.typed_scan(NULL) AS r(a int)").fetchall() == []

@@ -102,7 +102,7 @@ fn select(columns: &[Target], source: &str, condition: &str) -> String {
         let value = format!("q.{name}");
         let value = match column.ty {
             ColumnType::Json | ColumnType::Jsonb => format!(
-                "CASE WHEN typeof({value}) = 'VARCHAR' THEN CAST({value} AS VARCHAR) ELSE {} END",
+                "CASE WHEN typeof({value}) = 'VARCHAR' THEN CAST(CAST(CAST({value} AS VARCHAR) AS JSON) AS VARCHAR) ELSE {} END",
                 ColumnType::Nested.to_wire(&value)
             ),
             ColumnType::Bpchar => format!("rtrim(CAST({value} AS VARCHAR), ' ')"),
