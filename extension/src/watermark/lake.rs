@@ -90,6 +90,18 @@ pub fn reach_token(token: &Watermark, is_pinned: bool, deadline: &Deadline) -> R
         pause = next_pause(pause);
         let needs_drain = |entry: &&Awaited| matches!(entry.need, Need::Drain { .. }) && entry.target.is_none();
         let undrained: Vec<_> = awaited.iter().filter(needs_drain).filter_map(|entry| entry.table.as_ref()).collect();
+        let is_locked =
+            |table: &TableRef| session::with(|s| s.txn.holds_lock(table) || s.txn.row_locks().contains(table));
+        if let Some(table) = undrained.iter().find(|table| peer.is_some() && is_locked(table)) {
+            return Err(Error::refused(
+                sqlstate::ACTIVE_SQL_TRANSACTION,
+                format!(
+                    "coldfront: the watermark needs a drain of {}.{} on another server, which this transaction's write lock blocks",
+                    table.namespace, table.name
+                ),
+                "Set the watermark before the transaction changes or locks rows of the table.",
+            ));
+        }
         if !peer.as_mut().is_some_and(|peer| peer.ask(&undrained, pause)) {
             sleep(pause);
         }
