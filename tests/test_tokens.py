@@ -299,6 +299,21 @@ def test_check_reports_writes_that_only_one_server_has(servers, admin):
     assert admin.execute(problems).fetchall() == []
     admin.execute(f"ALTER DATABASE {servers.a.dbname} RESET coldfront.commit_wait")
     assert admin.execute(problems).fetchall()
+    with admin.transaction(force_rollback=True):
+        admin.execute(f"ALTER ROLE {servers.a.user} SET coldfront.commit_wait = 'lake'")
+        assert admin.execute(problems).fetchall(), "the application's role does not wait"
+        admin.execute("ALTER ROLE app SET coldfront.commit_wait = 'lake'")
+        assert admin.execute(problems).fetchall() == []
+
+
+def test_a_transaction_does_not_wait_for_a_drain_that_it_blocks(servers, a, b):
+    t = servers.table()
+    assert ids(b, t, written(a, f"INSERT INTO {t} VALUES (1)")) == [1]
+    token = written(a, f"INSERT INTO {t} VALUES (2)")
+    with b.transaction(force_rollback=True):
+        b.execute(f"UPDATE {t} SET id = 3")
+        fails(b, f"SELECT coldfront.at_least('{token}')", "25001")
+    assert ids(b, t, token) == [1, 2]
 
 
 def test_a_hedged_read(servers):

@@ -10,9 +10,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_durability() RETURNS TABLE (severity
       FROM coldfront.tiered_views
      WHERE coldfront._delta(foreign_table) IS NOT NULL AND NOT pg_is_in_recovery() AND EXISTS (SELECT FROM coldfront._mesh_links())
        AND current_setting('coldfront.commit_wait') <> 'lake'
-       -- The writers may have other roles than the caller.
-       AND NOT EXISTS (SELECT FROM pg_db_role_setting AS s, unnest(s.setconfig) AS setting LEFT JOIN pg_database AS d ON d.datname = current_database()
-                        WHERE s.setdatabase IN (0, d.oid) AND lower(setting) = 'coldfront.commit_wait=lake')
+       -- The writers may have other roles than the caller. They are the owner, and the ordinary users who may change the table.
+       AND EXISTS (SELECT FROM pg_roles AS r, pg_class AS c
+                    WHERE c.oid = coldfront._view_of(tiered_views)
+                      AND (r.oid = c.relowner OR r.rolcanlogin AND NOT r.rolsuper AND has_table_privilege(r.oid, c.oid, 'INSERT, UPDATE, DELETE'))
+                      AND NOT EXISTS (SELECT FROM pg_db_role_setting AS s, unnest(s.setconfig) AS setting, pg_database AS d
+                                       WHERE d.datname = current_database() AND s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid)
+                                         AND lower(setting) = 'coldfront.commit_wait=lake'))
        AND (current_setting('synchronous_standby_names') = '' OR current_setting('synchronous_commit') IN ('off', 'local'))
     HAVING count(*) > 0;
 $$;
