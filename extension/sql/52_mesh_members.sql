@@ -162,6 +162,8 @@ BEGIN
             USING ERRCODE = '25001', HINT = 'Call it in a transaction of its own.';
     ELSIF coldfront._vet_mesh_join(p_name, p_dsn) IS NULL THEN
         RETURN;
+    ELSIF p_own_name = p_name THEN
+        RAISE EXCEPTION 'coldfront: the mesh already has a server named %', quote_ident(p_name) USING ERRCODE = '42710', HINT = 'Choose another p_own_name.';
     END IF;
     FOR v_member IN SELECT * FROM coldfront._members_of(p_name, p_dsn, v_joined) LOOP
         BEGIN

@@ -74,6 +74,8 @@ BEGIN
                FROM coldfront.tiered_views AS e, to_regclass(format('%I.%I', e.schema_name, e.table_name)) AS r,
                     coldfront._sequences_of(r) AS s, pg_sequence AS q, pg_attribute AS a
               WHERE e.iceberg_table = p_ref AND e.is_iceberg_only AND q.seqrelid = s.sequence AND q.seqincrement > 0
+                -- A relation of another kind could run a user's code.
+                AND EXISTS (SELECT FROM pg_class WHERE (relnamespace, relname, relkind) = ('coldfront_cold'::regnamespace, e.foreign_table, 'f'))
                 AND (q.seqstart = coldfront._node() * c_range OR NOT p_replicas_only)
                 AND (a.attrelid, a.attname) = (r, s."column") AND a.atttypid = 'bigint'::regtype AND a.attgenerated = '' LOOP
         SELECT v.relation, v.sequence, v.range_end INTO relation, sequence, range_end;
