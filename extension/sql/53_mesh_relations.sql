@@ -195,7 +195,9 @@ CREATE CONSTRAINT TRIGGER publish_relation AFTER INSERT OR UPDATE OR DELETE ON c
 CREATE OR REPLACE FUNCTION coldfront._on_relation_ddl() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
+    -- An update of the extension has replaced only some of the functions that describe a relation.
+    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
+            AND NOT EXISTS (SELECT FROM pg_event_trigger_ddl_commands() WHERE in_extension) THEN
         UPDATE coldfront.tiered_views AS t SET iceberg_table = t.iceberg_table FROM coldfront.mesh_relations AS m
          WHERE m.iceberg_table = t.iceberg_table AND m.description IS NOT NULL AND m.description IS DISTINCT FROM coldfront._news_of_relation(t.iceberg_table, m.description, m.trouble);
     END IF;
