@@ -30,7 +30,7 @@ from bare import Bare  # isort: skip
 
 K, RECALL = 10, 0.95
 QUERIES, EXACT_EVERY = 100, 15
-PROBES = (1, 2, 4, 8, 16, 24, 32, 48, 64, 96, 128)
+PROBES = (1, 2, 4, 8, 16, 24, 32, 40, 48, 64, 96, 128)
 SYSTEMS = {"cold": ("ColdFront", "coldfront.vector_nprobe", "#2a78b5"), "heap": ("pgvector IVFFlat", "ivfflat.probes", "#d98324")}
 SETTINGS = {"shared_buffers": "4GB", "maintenance_work_mem": "2GB", "max_wal_size": "16GB", "fsync": "off", "coldfront.auto_maintenance": "off"}
 PANEL_WIDTH, HEIGHT, LEFT, TOP, BOTTOM = 450, 320, 50, 40, 45

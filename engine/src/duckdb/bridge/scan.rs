@@ -4,6 +4,8 @@ use std::cmp::Ordering;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
+use roaring::RoaringTreemap;
+
 use super::file_system::Reader;
 use super::{Call, Text, slice};
 use crate::duckdb::Error;
@@ -291,6 +293,13 @@ extern "C" fn cf_file_has_deletes(file: &File) -> bool {
 unsafe extern "C" fn cf_file_live_rows(file: &File, first: u64, count: usize, rows: *mut MaybeUninit<u32>) -> usize {
     // SAFETY: C++ allocated a selection vector for a full chunk, and `count` is the size of a chunk.
     let rows = unsafe { std::slice::from_raw_parts_mut(rows, count) };
+    // Bloom filters and vector searches skip whole row groups, which must not cost a step for each row.
+    let skips_all = |skipped: &RoaringTreemap| {
+        skipped.contains(first) && skipped.rank(first + count as u64 - 1) - skipped.rank(first) + 1 == count as u64
+    };
+    if file.skipped_rows().is_some_and(skips_all) {
+        return 0;
+    }
     let skipped = file.skipped_rows().into_iter().flat_map(|skipped| {
         let mut positions = skipped.iter();
         positions.advance_to(first);
