@@ -156,7 +156,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     as_caller = ["_check_cold_rows(regclass,regclass,regclass)", "_columns(regclass)", "_constraint_changes(regclass,regclass)", "_check_definition(oid,regclass)", "_is_cold_row(regclass)", "_refuse_for_iceberg(regclass,text)", "_refuse_part(text,text)"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
-        "watermark_covers(text,text)",
+        "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)",
     ]  # fmt: skip
     history = [
         "snapshots(regclass)", "as_of(anyelement,timestamp with time zone)", "at_snapshot(anyelement,bigint)", "_table_states(oid)",

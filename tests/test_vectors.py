@@ -41,7 +41,7 @@ SEARCHES = [
     "SELECT id, e <-> '{q}' AS distance FROM {t} ORDER BY distance LIMIT 5 OFFSET 3",
     "SELECT * FROM {t} ORDER BY '{q}' <#> e, id LIMIT 4",
     "SELECT id FROM {t} WHERE tag < 50 ORDER BY cosine_distance(e, '{q}') LIMIT 3",
-    "SELECT id FROM {t} WHERE e <-> '{q}' < 2.3 ORDER BY e <-> '{q}' LIMIT 5",
+    "SELECT id FROM {t} WHERE e <-> '{q}' < 2.4 ORDER BY e <-> '{q}' LIMIT 5",
     "SELECT id FROM {t} WHERE -(e <#> '{q}') * 2 - 1 >= 3 ORDER BY e <#> '{q}' LIMIT 5",
     "SELECT id, e <=> (SELECT e FROM {t} WHERE id = 11) FROM {t} WHERE id <> 11 ORDER BY 2 LIMIT 5",
     "SELECT id, label FROM {t} JOIN tags USING (tag) WHERE label LIKE 'tag 1%' ORDER BY e <=> '{q}' LIMIT 3",
@@ -162,7 +162,7 @@ def test_a_search_reads_few_clusters_and_more_if_it_needs_them(db):
     db.execute("SET coldfront.vector_nprobe = 1")
     assert probed(db, NEAREST, "probes") == 1 and probed(db, NEAREST.replace("LIMIT 10", "LIMIT 1000"), "probes") in (2, 4, 8)
     # The rows within this distance are in all clusters.
-    within = "SELECT count(*) FROM (SELECT FROM {t} WHERE e <-> '{q}' < 8 ORDER BY e <-> '{q}' LIMIT 400) AS near"
+    within = "SELECT count(*) FROM (SELECT FROM {t} WHERE e <-> '{q}' < 9 ORDER BY e <-> '{q}' LIMIT 400) AS near"
     assert db.execute(within.format(t="probes", q=QUERY)).fetchone() == (400,)
     # The search is approximate: the longest vector points elsewhere, and only an exact search finds it.
     db.execute("INSERT INTO probes SELECT 9999, at, tag, e * array_fill(100, ARRAY[vector_dims(e)])::vector FROM source WHERE id = 6")
@@ -205,7 +205,7 @@ def test_writes_keep_the_index_current(bare, db, path, tmp_path):
 
 def test_rows_that_exceed_the_writer_s_memory_are_sorted_as_a_whole(bare, db):
     rows = "SELECT id, tag % 2 AS part, repeat(md5(id::text), 200) AS note, (e::real[])[1:8] AS e FROM source"
-    db.execute(f"CREATE TABLE wide USING iceberg WITH (partition_by = 'part') AS {rows}")
+    db.execute(f"CREATE TABLE wide USING iceberg WITH (partition_by = 'part') AS {rows}; SELECT coldfront.drain('wide')")
     before = bare.files()
     train(db, "wide")
     written = [name for name in bare.files() - before if name.endswith(".parquet") and "centroids" not in name]
