@@ -238,6 +238,14 @@ BEGIN
 END
 $$;
 
+-- Records the tokens by which the members of the mesh recognize their table.
+CREATE OR REPLACE FUNCTION coldfront._follow_tokens(p_ref text, p_is jsonb) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
+    INSERT INTO coldfront.lake_token (iceberg_table, tokens)
+    SELECT p_ref, ARRAY(SELECT jsonb_array_elements_text(p_is -> 'tokens')) WHERE jsonb_typeof(p_is -> 'tokens') = 'array';
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._make_relation(p_ref text, p_is jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -251,10 +259,7 @@ BEGIN
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, created_at)
         VALUES (p_is ->> 'schema', p_is ->> 'table', p_ref, p_is ->> 'foreign_table', true, (p_is ->> 'is_writable')::boolean,
                 now() - ((extract(epoch FROM now()) * 1000000 - coldfront._node()) % 1024) * interval '1 microsecond');
-    IF jsonb_typeof(p_is -> 'tokens') = 'array' THEN
-        INSERT INTO coldfront.lake_token (iceberg_table, tokens) SELECT p_ref, ARRAY(SELECT jsonb_array_elements_text(p_is -> 'tokens'))
-            ON CONFLICT (iceberg_table) DO UPDATE SET tokens = excluded.tokens, noted_by = excluded.noted_by;
-    END IF;
+    PERFORM coldfront._follow_tokens(p_ref, p_is);
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s%s) SERVER coldfront OPTIONS (%s)',
         p_is ->> 'foreign_table', p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
     EXECUTE format('CREATE VIEW %s AS %s', v_view, p_is ->> 'query');
@@ -407,7 +412,7 @@ DECLARE
     -- This server's stamps are named after this time, so it must outlast a change of the definition.
     v_created timestamptz := (SELECT created_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
     -- These keys can change without re-creating the relation.
-    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,vectors}';
+    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,vectors}';
 BEGIN
     SELECT description, version INTO v_is, v_version FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1;
     IF v_is ? 'home' AND v_was IS NOT NULL THEN
@@ -448,6 +453,7 @@ BEGIN
             END IF;
         END IF;
         IF v_is IS NOT NULL THEN
+            PERFORM coldfront._follow_tokens(p_ref, v_is) WHERE v_is -> 'tokens' IS DISTINCT FROM v_was -> 'tokens';
             UPDATE coldfront.tiered_views SET table_uuid = v_is ->> 'table_uuid'
              WHERE iceberg_table = p_ref AND v_is ->> 'table_uuid' IS NOT NULL AND table_uuid IS DISTINCT FROM v_is ->> 'table_uuid';
             PERFORM coldfront._apply_vectors(t.schema_name, t.table_name, v_is -> 'vectors') FROM coldfront.tiered_views AS t
