@@ -2,9 +2,9 @@
 # PROFILE=release builds and installs optimised programs.
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
-.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-mesh torture-recovery crowd histories fuzz bench model lint
+.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-recovery crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk remote compact archive turns vectors,$(WHAT))
+BENCHES = $(filter growth bulk remote compact archive turns vectors keys,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday,$(WHAT)),everyday.py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
 export PROFILE COLDFRONT_CACHE MODE DIR
 
@@ -36,7 +36,7 @@ demo: ## show USING iceberg and tiering on a temporary server with the embedded 
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
 test: deps ## run everything that CI runs
 	@ops/dev/test.sh
-twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|tiered|heap CATALOG=rest|embedded
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|heap CATALOG=rest|embedded
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
@@ -50,6 +50,10 @@ torture-embedded: install ## kill a server while it commits to the heap and the 
 	@.local/venv/bin/python tests/torture_commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
 torture-delta: install ## kill the server, engine, drains and store during wal-path writes, with a standby and a backup; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
+torture-keys: install ## kill processes while 16 writers upsert the same keys of a real table; ROUNDS= SEED=
+	@.local/venv/bin/python tests/torture_keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
+pairs: install ## compare pairs of concurrent statements on a real table and a heap table
+	@.local/venv/bin/python tests/lib/row_pairs.py
 histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 torture-mesh: install ## kill, fail over, rebuild and disconnect three servers that write one table; ROUNDS= SEED= WRITE_PATH=lake|wal|both
@@ -59,7 +63,7 @@ crowd: install ## check that none of many writers on three servers starves; SECO
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors|keys
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)

@@ -176,8 +176,9 @@ BEGIN
 END
 $$;
 
--- The caller applies the sort order, which is passed only because it decides how its columns are stored.
-CREATE OR REPLACE FUNCTION coldfront._create_decoupled(p_schema text, p_table text, p_columns jsonb, p_partition_cols text[], p_sort_by text[]) RETURNS void
+-- Creates and registers the Iceberg table and the foreign table of a relation, and returns the name of the latter. The caller
+-- applies the sort order, which is passed only because it decides how its columns are stored.
+CREATE OR REPLACE FUNCTION coldfront._create_storage(p_schema text, p_table text, p_columns jsonb, p_partition_cols text[], p_sort_by text[]) RETURNS name
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_lake_name  text;
@@ -189,15 +190,8 @@ DECLARE
     v_partition  text;
     v_storage    text;
     v_definition text;
-    v_select     text;
     v_check      text;
-    v_column     record;
 BEGIN
-    PERFORM coldfront._reject_on_standby();
-    IF p_schema IS NULL OR p_table IS NULL OR p_columns IS NULL THEN
-        RAISE EXCEPTION 'coldfront: schema, table and columns must not be NULL' USING ERRCODE = '22004';
-    END IF;
-    PERFORM coldfront._check_new_relation(p_schema, p_table);
     v_lake_name := coldfront._new_lake_name(p_schema, p_table, pg_current_xact_id()::text::bigint);
     v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_lake_name);
     IF jsonb_typeof(p_columns) <> 'array' OR jsonb_array_length(p_columns) = 0 THEN
@@ -220,8 +214,7 @@ BEGIN
     PERFORM coldfront._check_column_names(v_names);
     PERFORM coldfront._check_collations(p_columns);
 
-    SELECT string_agg(format('%I', v_names[t."position"]), ', ' ORDER BY t."position"),
-           string_agg(format('%I %s', v_names[t."position"], t.declared) || coalesce(' COLLATE ' || to_regcollation(c.value ->> 'collation')::text, '')
+    SELECT string_agg(format('%I %s', v_names[t."position"], t.declared) || coalesce(' COLLATE ' || to_regcollation(c.value ->> 'collation')::text, '')
                || CASE WHEN c.value ->> 'generated' IS NOT NULL
                        THEN format(' GENERATED ALWAYS AS (%s) STORED', c.value ->> 'generated') ELSE '' END
                || CASE WHEN c.value ->> 'default' IS NOT NULL THEN format(' DEFAULT %s', c.value ->> 'default') ELSE '' END
@@ -229,7 +222,7 @@ BEGIN
                || CASE WHEN t.dimensions IS NOT NULL
                        THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions) ELSE '' END,
                ', ' ORDER BY t."position")
-      INTO v_select, v_definition
+      INTO v_definition
       FROM coldfront._column_types(v_names, v_types) AS t
       JOIN jsonb_array_elements(p_columns) WITH ORDINALITY AS c ON c.ordinality = t."position";
 
@@ -251,7 +244,24 @@ BEGIN
     FOREACH v_check IN ARRAY coldfront._partition_checks(coalesce(p_partition_cols, '{}'), v_names, v_types) LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
     END LOOP;
-    EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table, v_select, v_foreign);
+    RETURN v_foreign;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._create_decoupled(p_schema text, p_table text, p_columns jsonb, p_partition_cols text[], p_sort_by text[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_foreign name;
+    v_column  record;
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    IF p_schema IS NULL OR p_table IS NULL OR p_columns IS NULL THEN
+        RAISE EXCEPTION 'coldfront: schema, table and columns must not be NULL' USING ERRCODE = '22004';
+    END IF;
+    PERFORM coldfront._check_new_relation(p_schema, p_table);
+    v_foreign := coldfront._create_storage(p_schema, p_table, p_columns, p_partition_cols, p_sort_by);
+    EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table,
+        (SELECT string_agg(quote_ident(c.value ->> 'name'), ', ' ORDER BY c.ordinality) FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS c), v_foreign);
     -- INSERT uses the defaults of the underlying table, but UPDATE … SET c = DEFAULT needs them on the view.
     FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'default' AS expression
                       FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'default' IS NOT NULL LOOP
@@ -297,6 +307,7 @@ DECLARE
     v_expires  boolean;
     v_purge    boolean;
     v_is_kept  boolean := false;
+    v_is_view  boolean;
     v_behavior text := CASE WHEN p_cascade THEN 'CASCADE' ELSE 'RESTRICT' END;
 BEGIN
     PERFORM coldfront._reject_on_standby();
@@ -315,6 +326,10 @@ BEGIN
     END IF;
     -- The view comes first (see _use_view). The other two locks wait for the compactor, which does not lock the view.
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
+    v_is_view := NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v_entry) AND relkind = 'r');
+    IF NOT v_is_view AND NOT p_purge THEN
+        PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
+    END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_expires := p_purge IS NULL AND NOT EXISTS (SELECT FROM pg_foreign_table
@@ -329,7 +344,10 @@ BEGIN
     -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
-    EXECUTE format('DROP VIEW %I.%I %s', p_schema, p_table, v_behavior);
+    -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
+    IF v_is_view OR p_purge IS NOT NULL THEN
+        EXECUTE format('DROP %s %I.%I %s', CASE WHEN v_is_view THEN 'VIEW' ELSE 'TABLE' END, p_schema, p_table, v_behavior);
+    END IF;
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I %s', v_entry.foreign_table, v_behavior);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, p_purge IS NOT FALSE), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN

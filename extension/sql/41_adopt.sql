@@ -189,6 +189,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
+    PERFORM coldfront._refuse_real(v_entry, 'release', 'Drain it, and call coldfront.drop_iceberg_table() with p_purge = false.');
     IF coldfront._is_lost(v_entry.iceberg_table) THEN
         -- This is refused if undrained rows would be lost.
         PERFORM coldfront._drop_delta(v_entry.foreign_table, false);

@@ -202,6 +202,7 @@ BEGIN
     IF (p_path = 'wal') = (coldfront._delta(v_entry.foreign_table) IS NOT NULL) THEN
         RETURN;
     END IF;
+    PERFORM coldfront._refuse_real(v_entry, 'change the write path of', 'Set coldfront.commit_wait to make COMMIT wait for the lake.');
     PERFORM coldfront._note_write_path(v_foreign);
     IF p_path = 'wal' THEN
         PERFORM coldfront._create_delta(v_entry.foreign_table);
@@ -285,7 +286,7 @@ BEGIN
     -- The worker calls this function regularly, so it also applies pending replicated definitions.
     PERFORM coldfront._merge_relations();
     RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
-                  WHERE pg_relation_size(delta) > 0 OR coldfront._owes_mark(delta);
+                  WHERE pg_relation_size(delta) > 0 OR pg_relation_size(coldfront._heap_part(foreign_table)) > 0 OR coldfront._owes_mark(delta);
 END
 $$;
 

@@ -1,8 +1,7 @@
 -- CREATE TABLE … USING iceberg. PostgreSQL first creates an ordinary table, so that LIKE, serial, defaults and AS
 -- SELECT behave as usual. That table is then converted to a decoupled table on the "wal" write path.
 
--- The access method exists so that default_table_access_method can name it. No table uses it; its handler raises an
--- error.
+-- Only real tables keep the access method. See 46_real_tables.sql.
 CREATE OR REPLACE FUNCTION coldfront._iceberg_method(internal) RETURNS table_am_handler
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_iceberg_method';
 DO $$

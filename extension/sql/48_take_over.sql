@@ -35,6 +35,8 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._lock_relation(coldfront._wal_table(p_entry.iceberg_table));
+    -- The rows of a heap part have no numbers that would show which of them the original has drained.
+    PERFORM coldfront._refuse_real(p_entry, 'set aside the undrained rows of', 'Keep the rows of the database instead.') WHERE coldfront._has_rows(v_delta);
     EXECUTE format('SELECT EXISTS (SELECT %s)', v_rows) INTO v_found;
     IF v_found THEN
         EXECUTE format('CREATE TABLE %s USING heap AS SELECT * %s', v_aside, v_rows);

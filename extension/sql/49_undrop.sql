@@ -112,7 +112,8 @@ DECLARE
     v_cold     regclass := format('coldfront_cold.%I', p.foreign_table);
     v_delta    regclass := coldfront._delta(p.foreign_table);
     v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
-    v_obstacle text;
+    v_is_view  boolean := (SELECT relkind = 'v' FROM pg_class WHERE oid = v_view);
+    v_obstacle text := CASE WHEN NOT v_is_view THEN 'The definition of a real table is not saved.' END;
 BEGIN
     IF v_uuid IS NULL THEN
         RETURN false;
@@ -123,7 +124,7 @@ BEGIN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
     -- drop_iceberg_table(…, false) refuses undrained rows instead. DROP TABLE must work even if a table cannot be drained.
-    IF p_expires AND coldfront._has_rows(v_delta) THEN
+    IF p_expires AND coldfront._has_rows(v_delta) AND (v_is_view OR coldfront._is_real(v_view)) THEN
         BEGIN
             PERFORM coldfront._drain(v_cold);
         EXCEPTION WHEN lock_not_available OR transaction_rollback THEN
@@ -134,7 +135,7 @@ BEGIN
         END;
     END IF;
     PERFORM coldfront._keep_table(p, v_uuid, coldfront._lake_token(p.iceberg_table), p_expires, v_obstacle);
-    PERFORM coldfront._save_definition(v_uuid);
+    PERFORM coldfront._save_definition(v_uuid) WHERE v_is_view;
     RETURN true;
 END
 $$;

@@ -144,7 +144,7 @@ BEGIN
     PERFORM coldfront._follow_vector_column(p_entry.iceberg_table, p_old, p_new);
     PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
     EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
-    IF v_delta IS NOT NULL THEN
+    IF v_delta IS NOT NULL AND coldfront._heap_part(p_entry.foreign_table) IS NULL THEN
         EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, p_old, p_new);
     END IF;
     UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, p_old::text, p_new::text)

@@ -11,6 +11,7 @@
 //! | `hooks` | PostgreSQL's hooks and transaction callbacks |
 //! | `sqlfn` | functions called from SQL |
 //! | `ddl`, `worker` | utility statements; background workers |
+//! | `table` | the table access method of real tables |
 //! | `fdw` | the callbacks of the foreign data wrapper |
 //! | `pushdown` | the custom scan that runs an entire query in the engine |
 //! | `scan` | execution code that the foreign scan and the custom scan share |
@@ -40,6 +41,7 @@ mod pg;
 mod pushdown;
 mod scan;
 mod sqlfn;
+mod table;
 mod tier;
 mod txn;
 mod watermark;

@@ -169,6 +169,22 @@ class Wal(Decoupled):
                 self.must(admin, f"UPDATE {name} AS t SET {column} = {column} WHERE hashtext(t::text) % 2 = 0")
 
 
+class Real(Wal):
+    """Like Wal, on a table of the access method."""
+
+    name = "real"
+
+    def create_table(self, admin: Session, table: Table) -> None:
+        columns = ", ".join(self.column(column) for column in table.columns)
+        options = f"WITH (partition_by = {literal(', '.join(table.partition))})" if table.partition else ""
+        self.must(admin, "SET coldfront.real_tables = on")
+        made = admin.run(f"CREATE TABLE {self.schema}.{table.name} ({columns}) USING iceberg {options}")
+        if made.error in REFUSALS:
+            raise Refused(made.message)
+        if made.error:
+            raise SetUpError(f"CREATE TABLE: {made.describe()}")
+
+
 class Tiered(Decoupled):
     """The archiver moves 2025 to Iceberg, where it is partitioned by month. Each month of 2026 has a hot partition."""
 
@@ -216,4 +232,6 @@ class Tiered(Decoupled):
         self.must(admin, f"DELETE FROM coldfront.partition_config WHERE schema_name = {literal(self.schema)}")
 
 
-MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "tiered": Tiered}
+MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "real": Real, "tiered": Tiered}
+# The modes that run only on request.
+OPTIONAL = ("heap", "real")

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs twin scripts: every statement must do on a ColdFront relation what it does on a heap table.
 
-    run.py [--mode decoupled|tiered|heap|all] [--dir DIR] [--show] [FILE …]
+    run.py [--mode decoupled|wal|real|tiered|heap|all] [--dir DIR] [--show] [FILE …]
 
 The connection comes from PGHOST, PGPORT, PGUSER and PGDATABASE. The last line is `N passed, N failed, N skipped`.
 """
@@ -46,6 +46,7 @@ class Totals:
     statements: int = 0
     refused: int = 0
     show: bool = False
+    lists_refusals: bool = False
     failures: list[str] = field(default_factory=list)
 
     def add(self, other: Totals) -> None:
@@ -127,6 +128,8 @@ def step(script: Script, statement: Statement, heap: Side, other: Side, totals: 
         got = theirs.run(statement)
         if got.error in statement.refuse_ok:
             totals.refused += 1
+            if totals.lists_refusals:
+                say(f"refused {script.path.name}:{statement.line}: {got.describe()}")
             if other.contents(script) != before:
                 raise Mismatch(report(script, statement, "refused, yet the relation changed", None, got, other))
             expected = mine.run(stand_in(got.error))  # the heap skips it too, in the same transaction state
@@ -183,7 +186,7 @@ def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals
 
 
 def run_mode(mode: modes.Heap, files: list[Path], arguments: argparse.Namespace) -> Totals:
-    totals = Totals(show=arguments.show)
+    totals = Totals(show=arguments.show, lists_refusals=arguments.refusals)
     for path in files:
         run_file(path, mode, arguments, totals)
     return totals
@@ -196,6 +199,7 @@ def arguments_of(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds a statement may take (default 120)")
     parser.add_argument("--keep", action="store_true", help="leave the relations of the last file behind")
     parser.add_argument("--show", action="store_true", help="print what each statement gave")
+    parser.add_argument("--refusals", action="store_true", help="print the statements that were refused where a script allows it")
     parser.add_argument("--sabotage", help="heap against a heap changed by this SQL; has to fail")
     parser.add_argument("files", nargs="*", type=Path)
     return parser.parse_args(argv)
@@ -210,7 +214,7 @@ def main(argv: list[str]) -> int:
     if arguments.sabotage:
         chosen = [modes.Sabotaged(arguments.sabotage)]
     elif arguments.mode == "all":
-        chosen = [make() for name, make in modes.MODES.items() if name != "heap"]
+        chosen = [make() for name, make in modes.MODES.items() if name not in modes.OPTIONAL]
     else:
         chosen = [modes.MODES[arguments.mode]()]
     try:

@@ -15,6 +15,7 @@ pub mod frame;
 pub mod history;
 pub mod ident;
 pub mod jsonpath;
+pub mod key_filter;
 pub mod lake_names;
 pub mod numeric;
 pub mod partition;

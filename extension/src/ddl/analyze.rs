@@ -6,7 +6,10 @@
 use pgrx::pg_sys;
 
 use super::{columns::registered, dispatch::Plan};
-use crate::pg::{catalog, compat, locks, node, privilege, xact};
+use crate::{
+    catalog::real_tables,
+    pg::{catalog, compat, locks, node, privilege, xact},
+};
 
 /// Moves the decoupled tables that the user may analyze into a separate statement. PostgreSQL warns about the others.
 ///
@@ -21,7 +24,10 @@ pub unsafe fn handle(plan: &mut Plan) {
         }
         let (mut cold, mut others) = (Vec::new(), Vec::new());
         for item in node::members::<pg_sys::VacuumRelation>(node::copy((*original).rels)) {
-            match registered((*item).relation) {
+            let real = real_tables::entry(catalog::resolve((*item).relation));
+            // The heap part has statistics of its own.
+            others.extend(real.as_ref().filter(|entry| may_analyze(entry.view())).map(|_| node::copy(item)));
+            match registered((*item).relation).or(real.map(|entry| (entry, false))) {
                 Some((entry, _)) if entry.hot_table.is_none() && may_analyze(entry.view()) => {
                     // DROP TABLE locks the view first too. SKIP_LOCKED would have to skip it instead of waiting.
                     if !has_option((*original).options, "skip_locked") {

@@ -6,7 +6,7 @@ use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
     analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, dump, guard, late_locks,
-    layout::Layout, like, rename, table_only, triggers, types, using_iceberg,
+    layout::Layout, like, real_statements, rename, table_only, triggers, types, using_iceberg,
 };
 use crate::{
     engine::session,
@@ -149,6 +149,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         if dump::handle(&mut plan) {
             return plan;
         }
+        real_statements::handle(&mut plan);
         let node = (*statement).utilityStmt;
         if is_a(node, pg_sys::NodeTag::T_DoStmt) || is_a(node, pg_sys::NodeTag::T_CallStmt) {
             plan.is_block = true;

@@ -8,9 +8,11 @@ use pgrx::{Spi, pg_guard, pg_sys, pg_sys::NodeTag};
 use super::{copy, dispatch::Plan};
 use crate::{
     catalog::registry,
+    delta::heap_part,
     error::{Error, OrRaise},
     gucs,
     pg::{catalog, config, node, privilege},
+    table,
 };
 
 thread_local! {
@@ -32,9 +34,7 @@ pub unsafe extern "C-unwind" fn observe_query(state: *mut pg_sys::ParseState) {
 
 /// Whether an administrator is running the output of pg_dump, which does not check function bodies.
 pub fn is_restoring() -> bool {
-    // SAFETY: the setting is a plain variable of this process.
-    !unsafe { pg_sys::check_function_bodies }
-        && config::has_dump_settings()
+    table::is_loading_dump()
         // pg_upgrade creates the objects of the extension one by one, and restores no rows.
         && !config::is_binary_upgrade()
         && privilege::is_administrator()
@@ -53,6 +53,12 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
     // SAFETY: each cast follows a check of the node's tag.
     unsafe {
         let statement = (*plan.statement).utilityStmt;
+        if let Some(set) = node::cast::<pg_sys::VariableSetStmt, _>(statement, NodeTag::T_VariableSetStmt)
+            && catalog::text((*set).name) == "TRANSACTION"
+            && config::is_dump_session()
+        {
+            heap_part::set_dumping(true);
+        }
         refuse_unrestorable(statement);
         add_cold_rows(plan);
         if !is_restoring() {

@@ -6,7 +6,7 @@ use coldfront_core::sqlstate;
 use pgrx::{PgList, Spi, pg_guard, pg_sys};
 
 use crate::{
-    catalog::registry,
+    catalog::{real_tables, registry},
     delta,
     error::{Error, OrRaise},
     pg::{catalog, node, privilege, xact},
@@ -61,6 +61,14 @@ fn is_internal(argument: *mut std::ffi::c_void) -> bool {
 }
 
 fn refuse_drop(relation: pg_sys::Oid) {
+    if let Some(entry) = real_tables::entry(relation) {
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot drop {} implicitly, because its rows are stored in Iceberg", entry.relation()),
+            "Drop it with DROP TABLE first.",
+        )
+        .raise();
+    }
     if let Some(entry) = registry::find(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,

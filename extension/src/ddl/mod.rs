@@ -16,6 +16,8 @@ pub mod identity;
 mod late_locks;
 mod layout;
 mod like;
+mod real_statements;
+pub mod real_tables;
 mod rename;
 mod table_only;
 mod triggers;

@@ -6,7 +6,7 @@ use pgrx::{Spi, pg_sys};
 
 use super::guard;
 use crate::{
-    catalog::registry,
+    catalog::{real_tables, registry},
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -51,7 +51,7 @@ pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Opti
 unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
     // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
-    let Some(entry) = registry::find(relation) else {
+    let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) else {
         if catalog::relation_kind(relation) != b'p' || !registry::exists() {
             return None;
         }

@@ -1,14 +1,16 @@
 //! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. PostgreSQL
 //! creates a heap table, which `sql/46_using_iceberg.sql` converts to a decoupled table. Applications that cannot emit
-//! USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`.
+//! USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`. With
+//! `coldfront.real_tables`, the table keeps the access method instead ([`super::real_tables`]).
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{analyze, dispatch::Plan, guard, layout::Layout};
+use super::{analyze, dispatch::Plan, guard, layout::Layout, real_statements};
 use crate::{
     catalog::{extension_version, registry},
     error::{Error, OrRaise},
+    gucs,
     pg::{
         catalog,
         node::{self, c_string},
@@ -63,11 +65,18 @@ pub unsafe fn handle(plan: &mut Plan) {
                     ((*into).rel, &mut (*into).options, (*create).if_not_exists, is_plain)
                 }
             };
+        let schema = pg_sys::RangeVarGetCreationNamespace(relation);
+        let is_permanent = (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
+        let is_table = is_plain || is_a(utility, pg_sys::NodeTag::T_CreateStmt);
+        let is_real = gucs::tables::creates_real_tables() || real_statements::has_mark(*options);
+        if is_real && (!named.is_null() || (is_permanent && is_table && !is_internal(relation))) {
+            (*method(utility), *options) = (named, real_statements::before_create(*options));
+            plan.statement = statement;
+            return;
+        }
         let mut layout = Layout::default();
         *options = layout.take(*options, false);
-        let schema = pg_sys::RangeVarGetCreationNamespace(relation);
-        let is_convertible =
-            is_plain && (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
+        let is_convertible = is_plain && is_permanent;
         if named.is_null() && (!is_convertible || is_internal(relation)) {
             // The default applies only to tables that can be converted. A partitioned table has no access method, and
             // each of its partitions is considered when it is created.
@@ -152,6 +161,7 @@ pub unsafe fn before_drop(plan: &mut Plan) {
         let (mut entries, mut others) = (Vec::new(), Vec::new());
         for name in node::members::<pg_sys::List>((*original).objects) {
             let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
+            real_statements::before_drop(relation);
             let entry = (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation)).flatten();
             if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
                 Error::refused(

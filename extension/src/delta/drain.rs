@@ -9,7 +9,9 @@ use coldfront_core::{
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{OWN_COLUMNS, base_snapshots, conflicts, legacy_drains, overlay, read, shmem, stale_snapshot, tokens};
+use super::{
+    OWN_COLUMNS, base_snapshots, conflicts, heap_part, legacy_drains, overlay, read, shmem, stale_snapshot, tokens,
+};
 use crate::{
     catalog::lake,
     convert::target::targets,
@@ -45,6 +47,10 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
         ));
     }
     lake::require_configured()?;
+    if let Some(table) = heap_part::to_drain(foreign_table) {
+        // Writers and DDL lock the table before its rows too.
+        locks::relation_to_write(table);
+    }
     // The drain moves rows, so it excludes transactions that update or delete them.
     locks::rows_xact(&cold.table.to_string(), true);
     txn::lock_table(&cold.table);
@@ -73,7 +79,8 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
-    let Sent { moved, replaced, mut actions, running } = unsafe { move_rows(cold.clone(), delta) }?;
+    let Sent { moved, replaced, mut actions, running } =
+        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table)) }?;
     base_snapshots::clear(&cold.table);
     begun.has_moved = moved > 0 || shmem::owes_mark(delta);
     if begun.has_moved {
@@ -116,18 +123,21 @@ pub fn drain_shared() -> Result<()> {
     })
 }
 
-/// Empties a delta and sends its rows to the engine.
-unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid) -> Result<Sent> {
+/// Empties a delta and the heap part of its table, if any, and sends their rows to the engine.
+unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::Oid>) -> Result<Sent> {
     // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
     unsafe {
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
         let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
-        let mut sender = RowSender::of_table(cold.clone(), delta, OWN_COLUMNS)?;
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
         let running = xact::running(snapshot);
+        let (mut moved, mut sender) = match table {
+            Some(table) => heap_part::drain(table, cold, snapshot)?,
+            None => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
+        };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
         let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-        let (mut moved, mut replaced) = (0, 0);
+        let mut replaced = 0;
         while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             interrupts::serve();
             pg_sys::slot_getallattrs(slot);
@@ -138,8 +148,8 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid) -> Result<Sent> {
             if read::is_row(slot) {
                 sender.add(slot)?;
             }
+            moved += u64::from(read::is_change(slot) || read::is_row(slot));
             pg_sys::simple_heap_delete(delta, &raw mut (*slot).tts_tid);
-            moved += 1;
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         pg_sys::table_endscan(scan);

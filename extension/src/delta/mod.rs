@@ -19,6 +19,7 @@
 //! * **In a mesh** ([`crate::mesh`]), each server has its own delta. Inserted rows are buffered as usual. A transaction
 //!   that updates or deletes rows takes the mesh-wide write lock and drains at COMMIT, so that no delta refers to rows
 //!   that another server could change.
+//! * **A real table** keeps its undrained rows in its own storage ([`heap_part`]), and its delta holds only [`stubs`].
 //! * **Scheduling** depends on the age of the rows and on the state in [`shmem`]. A drain starts early if the delta is
 //!   large or a COMMIT is waiting for it ([`commit_wait`]).
 
@@ -31,6 +32,7 @@ pub mod drain;
 mod drain_failures;
 pub mod epochs;
 mod file_lock;
+pub mod heap_part;
 mod legacy_drains;
 mod lock;
 mod overlay;
@@ -39,6 +41,7 @@ mod read_check;
 mod report;
 pub mod shmem;
 pub mod stale_snapshot;
+pub mod stubs;
 pub mod tokens;
 mod tombstones;
 mod writer;
@@ -47,6 +50,7 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::real_tables,
     engine::{
         session,
         transaction::{Drain, Transaction},
@@ -106,7 +110,7 @@ pub fn forget_empty() {
     for delta in shmem::urgent_here() {
         // Capture the pending requests before checking for rows.
         let begun = shmem::begin(delta);
-        if catalog::relation_kind(delta) == 0 || !(shmem::owes_mark(delta) || read::has(delta, |_| true)) {
+        if catalog::relation_kind(delta) == 0 || !(shmem::owes_mark(delta) || has_stored_rows(delta)) {
             match shmem::recovery_request().and(shmem::failing(delta)) {
                 // The last drain has not been published yet.
                 Some(failing) => drop(shmem::fail(&begun, &failing.cause(), true)),
@@ -130,13 +134,26 @@ pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
 pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys::Oid> {
     match session::with(|s| s.txn.bypasses_delta(table)) {
         true => None,
-        false => of(foreign_table),
+        false => of(foreign_table).inspect(|_| refuse_real_table(foreign_table)),
+    }
+}
+
+/// A write to the foreign table of a real table would bypass its indexes.
+fn refuse_real_table(foreign_table: pg_sys::Oid) {
+    if let Some(table) = real_tables::of_foreign_table(foreign_table) {
+        let name = catalog::qualified_name(table);
+        let message = format!("coldfront: cannot change or lock rows of {name} through its foreign table");
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use the table itself.").raise();
     }
 }
 
 /// Whether a drain in this transaction would find anything.
 pub fn has_rows(delta: pg_sys::Oid) -> bool {
-    bulk::rows(delta) > 0 || read::has(delta, |_| true)
+    bulk::rows(delta) > 0 || has_stored_rows(delta)
+}
+
+fn has_stored_rows(delta: pg_sys::Oid) -> bool {
+    heap_part::of_delta(delta).into_iter().chain([delta]).any(|relation| read::has(relation, |_| true))
 }
 
 /// Rejects dropping a delta that is not empty, because it holds the only copy of its rows.
@@ -145,6 +162,10 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
         return;
     }
     let (schema, name) = catalog::schema_and_name(relation);
+    if schema == SCHEMA && heap_part::of_delta(relation).is_some() {
+        Error::refused("2BP01", format!("coldfront: cannot drop the delta of {name}"), "Drop the table instead.")
+            .raise();
+    }
     if schema == SCHEMA && has_rows(relation) {
         Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
@@ -159,7 +180,7 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
 pub fn rows(delta: pg_sys::Oid) -> f64 {
     // SAFETY: the relation is open while it is measured; the pointers are valid.
     unsafe {
-        let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
+        let relation = pg_sys::table_open(heap_part::of_delta(delta).unwrap_or(delta), pg_sys::AccessShareLock as i32);
         let (mut pages, mut rows, mut visible) = (0, 0.0, 0.0);
         pg_sys::estimate_rel_size(relation, std::ptr::null_mut(), &raw mut pages, &raw mut rows, &raw mut visible);
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
@@ -167,11 +188,12 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
     }
 }
 
-/// Returns each column's zero-based attribute index in the foreign table and in the delta.
+/// Returns each column's zero-based attribute index in the foreign table and in the delta or heap part, which begins with
+/// `own` columns of its own.
 ///
 /// # Safety
 /// The arguments are the tuple descriptors of a foreign table and its delta.
-unsafe fn column_map(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc) -> Vec<(usize, usize)> {
+unsafe fn column_map(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc, own: usize) -> Vec<(usize, usize)> {
     // SAFETY: both descriptors are valid, and every index is below `natts`.
     unsafe {
         let columns = |descriptor: pg_sys::TupleDesc| {
@@ -182,7 +204,7 @@ unsafe fn column_map(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc)
                 .collect::<Vec<_>>()
         };
         let stored = columns(delta);
-        let position = |name| stored[OWN_COLUMNS..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
+        let position = |name| stored[own..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
         columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
     }
 }

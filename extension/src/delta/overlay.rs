@@ -4,7 +4,7 @@
 use coldfront_core::{lake_names::NO_SNAPSHOT, quote};
 use pgrx::pg_sys;
 
-use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, bulk::View, read};
+use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, bulk::View, heap_part, read};
 use crate::{
     convert::{
         nested,
@@ -69,7 +69,13 @@ impl Overlay {
         // SAFETY: `send` keeps the delta open and the snapshot is registered. Each row is deformed before it is used.
         unsafe {
             let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
-            let mut rows = RowBatches::new(targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?, false);
+            let table = with_rows.then(|| heap_part::of_delta((*delta).rd_id)).flatten();
+            let table = table.map(|table| pg_sys::table_open(table, pg_sys::AccessShareLock as i32));
+            let columns = match table {
+                Some(table) => targets(table, |_| true)?,
+                None => targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?,
+            };
+            let mut rows = RowBatches::new(columns, false);
             let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
             let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
             while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
@@ -84,6 +90,12 @@ impl Overlay {
             }
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             pg_sys::table_endscan(scan);
+            if let Some(table) = table {
+                if !heap_part::is_dumping() {
+                    heap_part::for_each(table, snapshot, |row| rows.add(row))?;
+                }
+                pg_sys::table_close(table, pg_sys::NoLock as i32);
+            }
             let column = |(target, value): (&Target, String)| {
                 let name = quote::ident(&target.name);
                 (format!("{} AS {name}", nested::read(target.ty, &name)), value)

@@ -2,7 +2,7 @@
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{FILE, POSITION, bulk::View, column_map};
+use super::{FILE, OWN_COLUMNS, POSITION, bulk::View, column_map, heap_part};
 use crate::{
     engine::{row_set::RowSet, rowid, transaction::Amount},
     error::Result,
@@ -14,7 +14,9 @@ pub type Keys<'a> = &'a dyn Fn(&[(usize, usize)]) -> Vec<pg_sys::ScanKeyData>;
 
 /// Reads a delta with the snapshot of a statement.
 pub struct Rows {
-    delta: pg_sys::Oid,
+    /// The delta or the heap part, or `None` if the scan returns only cold rows.
+    source: Option<pg_sys::Oid>,
+    is_heap_part: bool,
     view: View,
     open: Option<Open>,
     at_end: bool,
@@ -28,8 +30,11 @@ struct Open {
 }
 
 impl Rows {
-    pub fn new(delta: pg_sys::Oid, view: View) -> Self {
-        Self { delta, view, open: None, at_end: false }
+    /// With `is_cold_only`, the heap part of a real table is left out.
+    pub fn new(delta: pg_sys::Oid, view: View, is_cold_only: bool) -> Self {
+        let table = heap_part::of_delta(delta);
+        let source = table.map_or(Some(delta), |table| (!is_cold_only && !heap_part::is_dumping()).then_some(table));
+        Self { source, is_heap_part: table.is_some(), view, open: None, at_end: false }
     }
 
     /// Stores the next row that satisfies the quals in the scan's slot, or returns false at the end. The values are
@@ -41,18 +46,16 @@ impl Rows {
         // SAFETY: `node` is a running scan, and slots have an entry for each attribute of their relation.
         unsafe {
             let into = (*node).ss.ss_ScanTupleSlot;
-            if self.at_end {
-                return false;
-            }
+            let Some(source) = self.source.filter(|_| !self.at_end) else { return false };
             if self.open.is_none() {
-                self.open = Some(Open::new(self.delta, node, keys));
+                self.open = Some(Open::new(source, if self.is_heap_part { 0 } else { OWN_COLUMNS }, node, keys));
             }
             let Some(open) = &self.open else { return false };
             let forward = pg_sys::ScanDirection::ForwardScanDirection;
             while pg_sys::heap_getnextslot(open.scan, forward, open.slot) {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(open.slot);
-                if !is_row(open.slot) || self.view.has_original(open.slot) {
+                if !self.is_heap_part && (!is_row(open.slot) || self.view.has_original(open.slot)) {
                     continue;
                 }
                 copy(open.slot, into, &open.column_map);
@@ -73,7 +76,7 @@ impl Rows {
             // SAFETY: `Open::new` created these objects, and they are released once. The lock is held until the
             // transaction ends.
             unsafe {
-                pg_sys::table_endscan(open.scan);
+                pg_sys::heap_endscan(open.scan);
                 pg_sys::ExecDropSingleTupleTableSlot(open.slot);
                 pg_sys::table_close(open.delta, pg_sys::NoLock as i32);
             }
@@ -82,18 +85,17 @@ impl Rows {
 }
 
 impl Open {
-    unsafe fn new(delta: pg_sys::Oid, node: *mut pg_sys::ForeignScanState, keys: Keys) -> Self {
+    unsafe fn new(delta: pg_sys::Oid, own_columns: usize, node: *mut pg_sys::ForeignScanState, keys: Keys) -> Self {
         // SAFETY: the executor state outlives its nodes and keeps its snapshot registered.
         unsafe {
             let estate = (*node).ss.ps.state;
             PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                 let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-                let column_map = column_map((*(*node).ss.ss_currentRelation).rd_att, (*delta).rd_att);
-                // The scan copies the keys.
+                let column_map = column_map((*(*node).ss.ss_currentRelation).rd_att, (*delta).rd_att, own_columns);
                 let mut keys = keys(&column_map);
                 Self {
                     delta,
-                    scan: pg_sys::table_beginscan(delta, (*estate).es_snapshot, keys.len() as i32, keys.as_mut_ptr()),
+                    scan: heap_part::begin_scan(delta, (*estate).es_snapshot, &mut keys),
                     slot: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
                     column_map,
                 }
@@ -139,8 +141,8 @@ pub unsafe fn copy(
 /// # Safety
 /// As for [`is_row`].
 pub unsafe fn is_change(slot: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the row is deformed, and every delta has the file column.
-    unsafe { !*(*slot).tts_isnull.add(FILE) }
+    // SAFETY: the row is deformed, and every delta has both columns. A stub with the number zero only carries locks.
+    unsafe { !*(*slot).tts_isnull.add(FILE) && (*(*slot).tts_values).value() != 0 }
 }
 
 /// Returns the ID of the row in a data file that a delta row replaces.
@@ -182,12 +184,16 @@ pub unsafe fn replaced_rows_in(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -
 /// Returns the current number and size of a delta's rows.
 pub fn amount(delta: pg_sys::Oid) -> Amount {
     let mut found = Amount::default();
-    search(delta, |slot| {
-        found.rows += 1;
-        // SAFETY: the slot has a row of a heap table.
-        found.bytes += u64::from(unsafe { (*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut())).t_len });
-        false
-    });
+    for relation in heap_part::of_delta(delta).into_iter().chain([delta]) {
+        // SAFETY: the slot has a deformed row of a heap table, and only a delta's row is tested.
+        search(relation, |slot| unsafe {
+            if relation != delta || is_row(slot) || is_change(slot) {
+                let bytes = (*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut())).t_len.into();
+                found.add(Amount { rows: 1, bytes });
+            }
+            false
+        });
+    }
     found
 }
 
@@ -217,7 +223,7 @@ unsafe fn search_in(
     // SAFETY: the relation is open as long as it is used, and the snapshot is registered or static.
     unsafe {
         let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-        let scan = pg_sys::table_beginscan(relation, snapshot, 0, std::ptr::null_mut());
+        let scan = heap_part::begin_scan(relation, snapshot, &mut []);
         let slot = pg_sys::table_slot_create(relation, std::ptr::null_mut());
         let mut found = false;
         while !found && pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
@@ -225,7 +231,7 @@ unsafe fn search_in(
             found = matches(slot);
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);
-        pg_sys::table_endscan(scan);
+        pg_sys::heap_endscan(scan);
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
         found
     }

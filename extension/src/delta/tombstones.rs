@@ -39,6 +39,11 @@ impl Tombstones {
         }
     }
 
+    /// Makes [`Self::has`] return false for all rows.
+    pub fn ignore(&mut self) {
+        self.is_empty = true;
+    }
+
     pub fn close(self) {
         // SAFETY: `open` opened the relation. The lock is held until the transaction ends.
         unsafe { pg_sys::table_close(self.delta, pg_sys::NoLock as i32) };
@@ -73,6 +78,25 @@ pub unsafe fn is_replaced(
     file: &str,
     position: i64,
 ) -> bool {
+    // SAFETY: the first column of a delta is a bigint that is never NULL. Zero marks a stub that only carries locks.
+    unsafe {
+        let has_number = |row| pg_sys::heap_getattr(row, 1, (*delta).rd_att, &mut false).value() != 0;
+        find(delta, index, snapshot, file, position, has_number) == Some(true)
+    }
+}
+
+/// Reads the delta row that a snapshot sees for this file and position.
+///
+/// # Safety
+/// As for [`is_replaced`].
+pub unsafe fn find<T>(
+    delta: pg_sys::Relation,
+    index: Option<pg_sys::Oid>,
+    snapshot: pg_sys::Snapshot,
+    file: &str,
+    position: i64,
+    read: impl FnOnce(pg_sys::HeapTuple) -> T,
+) -> Option<T> {
     // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
     unsafe {
         let mut keys: [pg_sys::ScanKeyData; 2] = std::mem::zeroed();
@@ -87,7 +111,7 @@ pub unsafe fn is_replaced(
         keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
         let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
         let scan = pg_sys::systable_beginscan(delta, index, has_index, snapshot, 2, keys.as_mut_ptr());
-        let found = !pg_sys::systable_getnext(scan).is_null();
+        let found = Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()).map(read);
         pg_sys::systable_endscan(scan);
         found
     }

@@ -67,7 +67,7 @@ impl Writer {
             Self {
                 delta,
                 slot: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
-                column_map: column_map((*foreign_table).rd_att, (*delta).rd_att),
+                column_map: column_map((*foreign_table).rd_att, (*delta).rd_att, OWN_COLUMNS),
                 numbers: owned.get_oid(0).unwrap_or(pg_sys::InvalidOid),
                 held: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
                 written: Amount::default(),
@@ -499,7 +499,7 @@ fn own_drains(delta: pg_sys::Oid) -> usize {
     session::with(|s| s.txn.drains().iter().filter(|drain| drain.has_moved && drain.relation == delta.to_u32()).count())
 }
 
-fn timeline_bits() -> i64 {
+pub(super) fn timeline_bits() -> i64 {
     // SAFETY: rows are written only outside recovery, when the timeline is constant.
     super::first_row_number(unsafe { pg_sys::GetWALInsertionTimeLine() })
 }

@@ -39,6 +39,7 @@ pub mod row_lists;
 pub mod shape;
 mod sources;
 pub mod statement;
+pub mod table_rows;
 pub mod table_scan;
 pub mod template;
 mod text;

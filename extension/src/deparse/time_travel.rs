@@ -11,9 +11,9 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, RTEKind},
 };
 
-use super::template::Piece;
+use super::{table_rows, template::Piece};
 use crate::{
-    catalog::registry,
+    catalog::{real_tables, registry},
     error::{Error, OrRaise, Result},
     pg::{
         catalog::{self, ColdTable},
@@ -25,7 +25,7 @@ use crate::{
 /// Returns the registry entry of a table's view.
 pub fn registered(view: pg_sys::Oid) -> Result<registry::Entry> {
     let entry = (catalog::relation_kind(view) == b'v').then(|| registry::find(view)).flatten();
-    entry.ok_or_else(|| {
+    entry.or_else(|| real_tables::entry(view)).ok_or_else(|| {
         let name =
             if catalog::relation_kind(view) == 0 { "the argument".into() } else { catalog::qualified_name(view) };
         Error::refused(
@@ -165,7 +165,10 @@ unsafe fn replace(
         locks::relation_to_read(view);
         let cold = decoupled(view).or_raise().cold();
         let opened = pg_sys::relation_open(view, pg_sys::NoLock as i32);
-        let rows = node::copy(pg_sys::get_view_query(opened));
+        let rows = match real_tables::is_real(opened) {
+            true => real_rows(opened, cold).or_raise(),
+            false => node::copy(pg_sys::get_view_query(opened)),
+        };
         pg_sys::relation_close(opened, pg_sys::NoLock as i32);
         pg_sys::AcquireRewriteLocks(rows, true, false);
 
@@ -186,13 +189,34 @@ unsafe fn replace(
         (*entry).rellockmode = pg_sys::AccessShareLock as i32;
         // The table may have gained columns since a stored query was parsed.
         let names = &mut (*(*entry).eref).colnames;
-        for name in catalog::column_names(view).iter().skip(node::members::<pg_sys::Node>(*names).len()) {
-            *names = pg_sys::lappend(*names, pg_sys::makeString(node::c_string(name)).cast());
+        let known = node::members::<pg_sys::Node>(*names).len();
+        for output in node::members::<pg_sys::TargetEntry>((*rows).targetList).into_iter().skip(known) {
+            *names = pg_sys::lappend(*names, pg_sys::makeString((*output).resname).cast());
         }
         let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
         (*access).selectedCols = selected_columns(query, index);
     }
+}
+
+/// # Safety
+/// `table` is an open real table.
+unsafe fn real_rows(table: pg_sys::Relation, cold: pg_sys::Oid) -> Result<*mut pg_sys::Query> {
+    // SAFETY: the table is open.
+    let (id, rows) = unsafe { ((*table).rd_id, table_rows::query(table, cold)) };
+    // The plan may be cached for other users, so it must not depend on whom the policies restrict.
+    // SAFETY: the table is open.
+    rows.filter(|_| !unsafe { (*(*table).rd_rel).relrowsecurity }).ok_or_else(|| {
+        let message = format!(
+            "coldfront: cannot read past states of {}, because it has row security",
+            catalog::qualified_name(id)
+        );
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            message,
+            "An administrator can read a snapshot with coldfront.query().",
+        )
+    })
 }
 
 /// Returns the columns of a range table entry that a query uses, which the parser records only for relations.

@@ -6,7 +6,7 @@
 mod analyze;
 mod constraints;
 mod epq;
-mod estimate;
+pub mod estimate;
 mod explain;
 mod modify;
 mod modify_plan;
@@ -19,6 +19,9 @@ mod upper;
 use pgrx::{PgBox, pg_guard, pg_sys};
 
 use crate::error::Error;
+
+pub use paths::{all_columns, select_list};
+pub use scan::flags;
 
 /// Reports that INSERT, UPDATE and DELETE are all supported.
 #[pg_guard]

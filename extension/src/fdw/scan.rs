@@ -33,6 +33,16 @@ use crate::{
 pub use callbacks::{begin, end, explain, iterate, rescan, whole_files_of};
 pub use join_keys::collect_join_keys;
 
+/// Executor flags with which a real table reads its foreign table. PostgreSQL passes them on to the scan.
+pub mod flags {
+    /// The scan leaves out the heap part.
+    pub const COLD_ONLY: i32 = 1 << 20;
+    /// The rows may be changed or locked.
+    pub const FOR_WRITE: i32 = 1 << 21;
+    /// The scan also returns the rows that have tombstones.
+    pub const WITH_DELETED: i32 = 1 << 22;
+}
+
 /// The state of a foreign scan. The executor's memory context owns it.
 struct ForeignScan {
     node: ScanNode,
@@ -56,6 +66,8 @@ struct ForeignScan {
     join_keys: Option<Rc<RefCell<join_keys::JoinKeys>>>,
     /// The stream was opened as the statement started, and no row has been read yet.
     is_early: bool,
+    /// A real table may change or lock the rows.
+    is_for_write: bool,
     /// Set while the scan runs in a parallel plan.
     shared_key: Option<parallel::SharedKey>,
 }
@@ -97,7 +109,7 @@ impl Scan for ForeignScan {
             is_spooled: false,
             outputs: for_cache.iter().flat_map(|rescan| &rescan.columns).chain(&plan.outputs).cloned().collect(),
             with_row_ids: plan.with_row_ids,
-            writes: plan.is_target || plan.locks,
+            writes: plan.is_target || plan.locks || self.is_for_write,
         })
     }
 }

@@ -4,6 +4,7 @@
 
 mod checks;
 pub mod maintenance;
+pub mod tables;
 pub mod vectors;
 mod watermarks;
 
@@ -224,6 +225,7 @@ fn positive(value: i32) -> Option<i32> {
 /// Defines all settings. Runs once, when the library is loaded.
 pub fn init() {
     maintenance::init();
+    tables::init();
     vectors::init();
     watermarks::init();
     let checked = |name: &'static CStr,

@@ -4,7 +4,8 @@
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{guard, types},
+    catalog::real_tables::may_be_open,
+    ddl::{guard, real_tables, types},
     delta::bulk,
 };
 
@@ -27,6 +28,9 @@ unsafe extern "C-unwind" fn object_access(
             bulk::discard(object);
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
             types::column_changed(object);
+        }
+        if class == pg_sys::RelationRelationId && may_be_open() {
+            real_tables::object_accessed(access, object, sub_object);
         }
         if let Some(previous) = PREVIOUS {
             previous(access, class, object, sub_object, argument);

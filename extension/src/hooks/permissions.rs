@@ -9,6 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use crate::{
+    catalog::real_tables,
     error::Error,
     pg::{catalog, privilege},
 };
@@ -29,6 +30,12 @@ fn shows_credentials(relation: pg_sys::Oid, columns: &[i16]) -> bool {
     // A long token is stored out of line.
     let toast = catalog::relation_oid("pg_toast", &format!("pg_toast_{}", pg_sys::UserMappingRelationId.to_u32()));
     [view, toast].contains(&relation.to_u32())
+}
+
+/// Whether a relation is the foreign table of a real table whose policies apply to a user.
+fn bypasses_row_security(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    catalog::is_cold_schema(relation)
+        && real_tables::of_foreign_table(relation).is_some_and(|table| privilege::has_row_security(table, user))
 }
 
 /// The column numbers in a set of an `RTEPermissionInfo`.
@@ -63,7 +70,9 @@ unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
         // SAFETY: the set is null or one of the valid sets of `access`.
         let columns = unsafe { column_numbers(set) };
         let is_protected = match mode {
-            pg_sys::ACL_SELECT => shows_credentials(access.relid, &columns),
+            pg_sys::ACL_SELECT => {
+                shows_credentials(access.relid, &columns) || bypasses_row_security(access.relid, user)
+            }
             _ => INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid).0.as_str()),
         };
         is_protected && !privilege::is_granted(access.relid, &columns, user, mode)

@@ -3,6 +3,7 @@
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::real_tables,
     ddl::identity,
     deparse::time_travel,
     pg::{compat, planner},
@@ -10,6 +11,7 @@ use crate::{
         self, Candidates, cursor, custom_path, raw_calls,
         table_functions::{self, Inlined},
     },
+    table,
     tier::route::Routed,
 };
 
@@ -33,6 +35,10 @@ unsafe extern "C-unwind" fn plan(
             }
             false => (Inlined::NONE, 0),
         };
+        if real_tables::may_be_open() {
+            // They also treat a real table that is only read like a view on its foreign table.
+            table::reads::expand(query, options);
+        }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
         identity::override_user_values(query);
         // 2. Route reads and writes of tiered tables. This creates subqueries on the cold tier for the next step.
@@ -60,7 +66,11 @@ unsafe extern "C-unwind" fn plan(
     }
 }
 
-/// Gives each pushed-down query its custom scan path, and passes conditions to the functions that run engine SQL.
+fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {
+    entry.rtekind == pg_sys::RTEKind::RTE_RELATION && entry.relkind as u8 == b'r' && !entry.inh
+}
+
+/// Gives each pushed-down query and each real table its custom scan path, and passes conditions to the functions that run engine SQL.
 unsafe extern "C-unwind" fn paths(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
@@ -76,11 +86,14 @@ unsafe extern "C-unwind" fn paths(
             custom_path::replace_paths(root, rel, entry);
         } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && !(*rel).baserestrictinfo.is_null() {
             raw_calls::push_conditions(root, rel, entry);
+        } else if real_tables::may_be_open() && is_table(&*entry) {
+            table::paths::replace(root, rel, entry);
         }
     }
 }
 
-/// Keeps the planner from assuming that a past state satisfies NOT NULL constraints, which may be newer.
+/// Keeps the planner from assuming that a past state satisfies NOT NULL constraints, which may be newer, and
+/// corrects the size of a real table.
 unsafe extern "C-unwind" fn relation_info(
     root: *mut pg_sys::PlannerInfo,
     relation: pg_sys::Oid,
@@ -92,8 +105,11 @@ unsafe extern "C-unwind" fn relation_info(
         if let Some(previous) = PREVIOUS_INFO {
             previous(root, relation, is_parent, rel);
         }
-        if time_travel::point(*(*root).simple_rte_array.add((*rel).relid as usize)).is_some() {
+        let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
+        if time_travel::point(entry).is_some() {
             compat::forget_not_null(&mut *rel);
+        } else if real_tables::may_be_open() && is_table(&*entry) {
+            table::paths::add_cold_rows(root, relation, rel);
         }
     }
 }
@@ -102,6 +118,7 @@ pub fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         pg_sys::RegisterCustomScanMethods(custom_path::scan_methods());
+        pg_sys::RegisterCustomScanMethods(table::custom_scan::methods());
         planner::set_next(pg_sys::planner_hook);
         pg_sys::planner_hook = Some(plan);
         PREVIOUS_INFO = pg_sys::get_relation_info_hook;

@@ -5,19 +5,26 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
+    catalog::table_changes,
+    ddl::real_tables,
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
     pg::interrupts,
+    table,
     txn::{commit, drops, subxact},
 };
 
 #[pg_guard]
 unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: *mut std::ffi::c_void) {
     match event {
-        pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => drops::prepare_with(pre_commit).or_raise(),
+        pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
+            settle_real_tables();
+            drops::prepare_with(pre_commit).or_raise()
+        }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            settle_real_tables();
             commit::pre_prepare().and_then(|()| bulk::materialize_all()).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_COMMIT
@@ -28,6 +35,13 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             end(committed);
         }
         _ => {}
+    }
+}
+
+/// Applies the changes that no utility statement has completed, such as the TRUNCATE of a subscription.
+fn settle_real_tables() {
+    if table_changes::position() > 0 {
+        real_tables::settle(0);
     }
 }
 
@@ -55,6 +69,7 @@ fn end(committed: bool) {
     });
     subxact::reset();
     bulk::forget_from(0);
+    table::end_transaction();
     rowid::reset();
 }
 
@@ -70,6 +85,7 @@ unsafe extern "C-unwind" fn on_subxact_event(
         pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => subxact::ended(id, false),
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
             bulk::forget_from(id);
+            table::abort_subtransaction(id);
             subxact::ended(id, true);
         }
         _ => {}

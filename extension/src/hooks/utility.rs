@@ -3,7 +3,8 @@
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{copy_cold, dispatch},
+    catalog::table_changes,
+    ddl::{copy_cold, dispatch, real_tables},
     delta::tokens,
     pg::node,
 };
@@ -48,10 +49,20 @@ unsafe extern "C-unwind" fn process_utility(
         {
             tokens::committed_prepared();
         }
+        let position = table_changes::position();
+        // A subcommand leaves its changes of real tables to the statement that it is part of.
+        let settle = || {
+            if table_changes::position() > position
+                && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
+            {
+                real_tables::settle(position);
+            }
+        };
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
         if plan.is_null() {
             next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
+            settle();
             return;
         }
         if (*plan).rows.is_some() || (*plan).copy_cold.is_some() {
@@ -69,6 +80,7 @@ unsafe extern "C-unwind" fn process_utility(
             next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
         }
         dispatch::after(plan);
+        settle();
     }
 }
 

@@ -291,3 +291,17 @@ pub fn distinct_fraction(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
         })
     }
 }
+
+/// Returns a table and all of its descendants, which it locks in the given mode.
+pub fn with_descendants(table: pg_sys::Oid, lock: u32) -> Vec<pg_sys::Oid> {
+    unsafe extern "C-unwind" {
+        /// `catalog/pg_inherits.h`; not part of the generated bindings.
+        fn find_all_inheritors(table: pg_sys::Oid, lock: i32, parents: *mut *mut pg_sys::List) -> *mut pg_sys::List;
+    }
+    // SAFETY: the function returns a list of OIDs, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        super::node::oids(pg_sys::ffi::pg_guard_ffi_boundary(|| {
+            find_all_inheritors(table, lock as i32, std::ptr::null_mut())
+        }))
+    }
+}

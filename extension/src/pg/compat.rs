@@ -434,3 +434,27 @@ pub unsafe fn login_name(port: *const pg_sys::Port) -> &'static [u8] {
     // SAFETY: the layout is part of the major version's ABI, and the name lasts as long as the process.
     unsafe { std::ffi::CStr::from_ptr((*port.cast::<PortStart>()).user_name).to_bytes() }
 }
+
+/// Begins an index scan without ordering operators or instrumentation.
+///
+/// # Safety
+/// Both relations are open, and the snapshot stays registered during the scan.
+pub unsafe fn index_beginscan(
+    table: pg_sys::Relation,
+    index: pg_sys::Relation,
+    snapshot: pg_sys::Snapshot,
+    keys: i32,
+) -> pg_sys::IndexScanDesc {
+    // SAFETY: both relations are open.
+    unsafe {
+        pg_sys::index_beginscan(
+            table,
+            index,
+            snapshot,
+            #[cfg(feature = "pg18")]
+            std::ptr::null_mut(),
+            keys,
+            0,
+        )
+    }
+}

@@ -16,6 +16,15 @@ pub fn has_dump_settings() -> bool {
     unsafe { *pg_sys::namespace_search_path == 0 }
 }
 
+/// Whether the session is that of pg_dump, which restricts the kinds of relation from PostgreSQL 16.4 on.
+pub fn is_dump_session() -> bool {
+    // SAFETY: the name is a C string, and the result is a C string or null.
+    let setting = |name: &CStr| unsafe { super::catalog::text(pg_sys::GetConfigOption(name.as_ptr(), true, false)) };
+    has_dump_settings()
+        && (setting(c"restrict_nonsystem_relation_kind") == "view, foreign-table"
+            || setting(c"application_name") == "pg_dump")
+}
+
 /// Runs `f` without the restriction that keeps pg_dump from reading views and foreign tables.
 pub fn with_all_relation_kinds<T>(f: impl FnOnce() -> T) -> T {
     let name = c"restrict_nonsystem_relation_kind";

@@ -40,6 +40,15 @@ pub unsafe fn valid_unique(relation: pg_sys::Relation, columns: &[usize]) -> Opt
     unsafe { on_columns(relation, columns, |index| index.indisvalid && index.indisunique) }.pop()
 }
 
+/// Any index on these columns that may be searched.
+///
+/// # Safety
+/// `relation` is open.
+pub unsafe fn valid(relation: pg_sys::Relation, columns: &[usize]) -> Option<pg_sys::Oid> {
+    // SAFETY: the relation is open.
+    unsafe { on_columns(relation, columns, |index| index.indisvalid) }.pop()
+}
+
 /// Adds an entry for a row to each index on these columns.
 ///
 /// # Safety

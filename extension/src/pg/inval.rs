@@ -18,6 +18,7 @@ pub fn changes() -> u64 {
 #[pg_guard]
 unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relation: pg_sys::Oid) {
     CHANGES.set(CHANGES.get().wrapping_add(1));
+    super::internals::keep_heap_routine();
     if let Some(callback) = CALLBACK.get() {
         callback(relation);
     }

@@ -310,3 +310,26 @@ pub unsafe fn column_of_row(row: Datum, number: i16) -> Option<Datum> {
     };
     (!is_null).then_some(value)
 }
+
+/// Returns a hash that is the same in every process and release.
+pub fn hash(bytes: &[u8]) -> u64 {
+    unsafe extern "C" {
+        /// `common/hashfn.h`; not part of the generated bindings.
+        fn hash_bytes_extended(bytes: *const u8, length: i32, seed: u64) -> u64;
+    }
+    // SAFETY: the function reads exactly the bytes of the slice, and cannot fail.
+    unsafe { hash_bytes_extended(bytes.as_ptr(), bytes.len() as i32, 0) }
+}
+
+/// Copies a value into the current memory context.
+///
+/// # Safety
+/// The value has the type of the attribute.
+pub unsafe fn copy(value: Datum, attribute: &pg_sys::FormData_pg_attribute) -> Datum {
+    unsafe extern "C-unwind" {
+        /// `utils/datum.h`; not part of the generated bindings.
+        fn datumCopy(value: Datum, is_by_value: bool, length: i32) -> Datum;
+    }
+    // SAFETY: the attribute describes the value, and the boundary turns an ERROR into an unwinding panic.
+    unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| datumCopy(value, attribute.attbyval, attribute.attlen.into())) }
+}

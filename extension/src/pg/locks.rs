@@ -142,6 +142,12 @@ pub fn relation_to_read(relation: pg_sys::Oid) {
     unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessShareLock as i32) };
 }
 
+/// Takes a ROW EXCLUSIVE lock for the rest of the transaction.
+pub fn relation_to_write(relation: pg_sys::Oid) {
+    // SAFETY: any OID can be locked. Later users of the relation look it up again.
+    unsafe { pg_sys::LockRelationOid(relation, pg_sys::RowExclusiveLock as i32) };
+}
+
 /// Returns the key of a table's write lock, `hashtextextended('coldfront_iceberg:' || ref, 0)`. `pg_locks` shows it in
 /// two halves.
 pub fn key_of(table_ref: &str) -> i64 {

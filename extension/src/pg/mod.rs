@@ -9,6 +9,7 @@ pub mod config;
 pub mod executor;
 pub mod expressions;
 pub mod index;
+pub mod internals;
 pub mod interrupts;
 pub mod inval;
 pub mod io;

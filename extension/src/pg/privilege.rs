@@ -50,6 +50,25 @@ pub fn as_restricted_owner<T>(owner: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
     })
 }
 
+/// Runs `f` so that row security does not apply to the owner of a table, as in the checks of a foreign key.
+pub fn without_forced_row_security<T>(f: impl FnOnce() -> T) -> T {
+    as_user(current_user(), || {
+        let (mut user, mut context) = (pg_sys::InvalidOid, 0_i32);
+        // SAFETY: the out-pointers are valid, and `as_user` restores the context.
+        unsafe {
+            pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut context);
+            pg_sys::SetUserIdAndSecContext(user, context | pg_sys::SECURITY_NOFORCE_RLS as i32);
+        }
+        f()
+    })
+}
+
+/// Whether row security restricts what `user` sees of a table.
+pub fn has_row_security(table: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    // SAFETY: the lookup accepts any OIDs, and is told not to raise an error.
+    unsafe { pg_sys::check_enable_rls(table, user, true) == pg_sys::CheckEnableRlsResult::RLS_ENABLED as i32 }
+}
+
 /// Runs `f` with a search path on which the user cannot supply operators or functions.
 pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
     super::config::with_setting(c"search_path", c"pg_catalog, pg_temp", f)

@@ -1,11 +1,18 @@
 //! Wrappers for the state of the current transaction and process.
 
-use std::ffi::CStr;
+use std::{cell::Cell, ffi::CStr};
 
 use coldfront_core::commit::Running;
 use pgrx::pg_sys;
 
 use super::config::with_value;
+
+/// A command ID that is greater than that of any command.
+pub const LAST_COMMAND: u32 = u32::MAX - 1;
+
+thread_local! {
+    static IGNORES_ISOLATION: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Returns the name of the current database.
 pub fn database_name() -> String {
@@ -19,7 +26,40 @@ pub fn database_name() -> String {
 /// Whether the isolation level is REPEATABLE READ or SERIALIZABLE.
 pub fn uses_transaction_snapshot() -> bool {
     // SAFETY: only the backend's single thread accesses this variable.
-    unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 }
+    unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 && !IGNORES_ISOLATION.get() }
+}
+
+/// Runs `f`, whose reads of the lake follow their own snapshots as at READ COMMITTED. PostgreSQL checks constraints with
+/// snapshots that are newer than the transaction's.
+pub fn ignoring_isolation<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: the variable lives as long as the process, which has a single thread.
+    unsafe { with_value(IGNORES_ISOLATION.with(Cell::as_ptr), true, f) }
+}
+
+/// Runs `f` with a registered snapshot that sees all committed rows and all changes of this transaction.
+pub fn with_newest_snapshot<T>(f: impl FnOnce(pg_sys::Snapshot) -> T) -> T {
+    // SAFETY: registering makes a private copy. After an error, its resource owner releases it.
+    unsafe {
+        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        (*snapshot).curcid = LAST_COMMAND;
+        let result = f(snapshot);
+        pg_sys::UnregisterSnapshot(snapshot);
+        result
+    }
+}
+
+/// Runs `f` with `snapshot` as the active one.
+///
+/// # Safety
+/// The snapshot is a valid MVCC snapshot.
+pub unsafe fn with_active<T>(snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
+    // SAFETY: the snapshot is popped here, or by the abort that follows an error.
+    unsafe {
+        pg_sys::PushActiveSnapshot(snapshot);
+        let result = f();
+        pg_sys::PopActiveSnapshot();
+        result
+    }
 }
 
 pub fn is_serializable() -> bool {

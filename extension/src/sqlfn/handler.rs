@@ -1,15 +1,11 @@
-//! Handler and validator of the foreign data wrapper.
+//! The handlers of the foreign data wrapper and of the access method, and the wrapper's validator.
 
-use coldfront_core::sqlstate;
 use pgrx::{
     pg_extern, pg_guard,
     pg_sys::{self, Datum},
 };
 
-use crate::{
-    error::{Error, OrRaise},
-    fdw,
-};
+use crate::{error::OrRaise, fdw, table};
 
 /// Declares the handler's calling convention, like `PG_FUNCTION_INFO_V1`.
 #[unsafe(no_mangle)]
@@ -29,17 +25,11 @@ pub extern "C" fn pg_finfo_coldfront_iceberg_method() -> &'static pg_sys::Pg_fin
     &crate::sqlfn::VERSION_1
 }
 
-/// Handler of the access method `iceberg`, which is only a placeholder. CREATE TABLE is intercepted before it gets
-/// here.
+/// The handler of the access method `iceberg`.
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_iceberg_method(_info: pg_sys::FunctionCallInfo) -> Datum {
-    Error::refused(
-        sqlstate::FEATURE_NOT_SUPPORTED,
-        "coldfront: cannot change the access method of an existing table to iceberg",
-        "Use CREATE TABLE … USING iceberg AS SELECT …, with coldfront in shared_preload_libraries.",
-    )
-    .raise()
+    Datum::from(table::method::routine())
 }
 
 #[pg_extern]

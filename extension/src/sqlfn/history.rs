@@ -7,7 +7,7 @@ use coldfront_core::{
 use pgrx::{JsonB, Spi, datum::TimestampWithTimeZone, iter::SetOfIterator, pg_extern, pg_sys};
 
 use crate::{
-    catalog::{embedded, registry},
+    catalog::{embedded, real_tables, registry},
     delta,
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
@@ -72,6 +72,10 @@ fn lock(view: pg_sys::Oid) -> Result<registry::Entry> {
     let relation = time_travel::decoupled(view)?.relation();
     if !privilege::owns_relation(view, privilege::current_user()) {
         return Err(Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: must be owner of {relation}")));
+    }
+    if real_tables::is_real_table(view) {
+        let message = format!("coldfront: cannot roll back {relation}, because a past state could violate its keys");
+        return Err(Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Copy the rows from coldfront.as_of()."));
     }
     txn::refuse_read_only(&relation);
     let refused = |when, hint| {

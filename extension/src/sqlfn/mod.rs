@@ -13,6 +13,7 @@ mod row_hash;
 mod secrets;
 mod snowflake;
 mod statistics;
+mod table_size;
 mod tables;
 mod typed_rows;
 mod unguarded;

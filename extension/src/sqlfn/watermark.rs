@@ -51,7 +51,7 @@ fn parse(text: &str) -> Result<Watermark> {
 
 /// Returns the registry entry of a relation. Requires the SELECT privilege.
 fn readable_entry(relation: pg_sys::Oid) -> registry::Entry {
-    let Some(entry) = registry::find(relation) else {
+    let Some(entry) = registry::find(relation).or_else(|| crate::catalog::real_tables::entry(relation)) else {
         Error::refused(
             sqlstate::UNDEFINED_TABLE,
             format!("coldfront: relation {} is not registered", catalog::qualified_name(relation)),

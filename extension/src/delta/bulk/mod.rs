@@ -7,7 +7,7 @@
 
 mod commit;
 pub mod row_locks;
-mod spool;
+pub mod spool;
 mod statement;
 mod view;
 mod write;

@@ -1,4 +1,4 @@
-//! A local copy of the rows of a bulk write, from which they can be written to the delta without the engine.
+//! A local copy of rows, such as those of a bulk write, from which they can be read again without the engine.
 //!
 //! The spools of a transaction share one temporary file. It has no name, so it disappears with the process. Unlike
 //! PostgreSQL's temporary files, it can be closed during an abort without any risk of an error.
@@ -29,6 +29,12 @@ pub struct Spool {
     /// The file, offset and length in words of each block that has left memory.
     blocks: Vec<(Rc<File>, u64, usize)>,
     buffer: Vec<u64>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Place {
+    block: u32,
+    word: u32,
 }
 
 impl Spool {
@@ -62,6 +68,25 @@ impl Spool {
             self.write_block().map_err(failed)?;
         }
         Ok(bytes)
+    }
+
+    /// Returns the place at which [`Self::read`] finds the next row that is appended.
+    pub fn next_place(&self) -> Place {
+        Place { block: self.blocks.len() as u32, word: self.buffer.len() as u32 }
+    }
+
+    /// Returns one row as a composite datum.
+    pub fn read(&self, place: Place) -> Result<Vec<u64>> {
+        let read = |skipped: usize, length: usize| {
+            let start = place.word as usize + skipped;
+            let Some((file, offset, _)) = self.blocks.get(place.block as usize) else {
+                return Ok(self.buffer[start..start + length].to_vec());
+            };
+            let mut words = vec![0; length];
+            file.read_exact_at(as_bytes(&mut words), offset + (start * WORD_BYTES) as u64).map_err(failed)?;
+            Ok(words)
+        };
+        read(2, read(1, 1)?[0] as usize)
     }
 
     /// Moves all rows out of memory.

@@ -2,7 +2,7 @@
 
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{ForeignScan, whole_files::WholeFiles};
+use super::{ForeignScan, flags, whole_files::WholeFiles};
 use crate::{
     delta,
     engine::session,
@@ -87,19 +87,23 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             is_started: false,
             delta_rows: delta
                 .filter(|_| (*scan_plan).scan.scanrelid > 0 && !(*scan_plan).scan.plan.parallel_aware)
-                .map(|delta| delta::Rows::new(delta, view)),
+                .map(|delta| delta::Rows::new(delta, view, eflags & flags::COLD_ONLY != 0)),
             locker: None,
             tombstones: None,
             cache: RescanCache::Counting(0),
             whole_files: WholeFiles::default(),
             join_keys: None,
             is_early: false,
+            is_for_write: eflags & flags::FOR_WRITE != 0,
             shared_key: None,
         };
         (*node).fdw_state = context.leak_and_drop_on_delete(scan).cast();
         let Some(scan) = state(node) else { return };
         if let Some(delta) = delta.filter(|_| scan.plan.checks_tombstones && scan.delta_rows.is_some()) {
             scan.tombstones = Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)));
+        }
+        if eflags & flags::WITH_DELETED != 0 {
+            scan.tombstones.iter_mut().for_each(delta::Tombstones::ignore);
         }
         // EvalPlanQual initializes all subplans in a second executor, but may run none of them.
         if !(*estate).es_epq_active.is_null() {

@@ -1,0 +1,272 @@
+//! Adjusts the statements that create or change real tables before PostgreSQL runs them.
+
+use std::cell::RefCell;
+
+use coldfront_core::sqlstate;
+use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
+
+use super::{dispatch::Plan, dump, layout::Layout, real_tables::call};
+use crate::{
+    catalog::{
+        real_tables,
+        table_changes::{self, Change, Options},
+    },
+    delta::stale_snapshot,
+    error::{Error, OrRaise},
+    pg::{catalog, config, locks, node, privilege},
+    table,
+};
+
+/// The storage option that marks a real table in a dump. PostgreSQL would reject it, so it is taken out of each statement.
+const HAS_COLD_ROWS: &str = "has_cold_rows";
+
+thread_local! {
+    /// The options of the real table that the running statement creates next.
+    static OPTIONS: RefCell<Options> = RefCell::default();
+}
+
+pub fn take_options() -> Options {
+    OPTIONS.take()
+}
+
+/// # Safety
+/// The list holds DefElem nodes.
+pub unsafe fn has_mark(options: *mut pg_sys::List) -> bool {
+    // SAFETY: the list holds DefElem nodes.
+    unsafe { node::members(options).into_iter().any(|option| is_mark(option)) }
+}
+
+unsafe fn is_mark(option: *mut pg_sys::DefElem) -> bool {
+    // SAFETY: the name of a DefElem is a C string.
+    unsafe { catalog::text((*option).defname) == HAS_COLD_ROWS }
+}
+
+/// Takes ColdFront's options out of those of CREATE TABLE, and returns the rest.
+///
+/// # Safety
+/// The list holds DefElem nodes.
+pub unsafe fn before_create(options: *mut pg_sys::List) -> *mut pg_sys::List {
+    let mut layout = Layout::default();
+    // SAFETY: the list holds DefElem nodes.
+    unsafe {
+        // Outside a restore, the option comes from a definition that was copied for a new table.
+        let has_cold_rows = has_mark(options) && (table::is_loading_dump() || config::is_binary_upgrade());
+        let others = node::members(layout.take(options, false)).into_iter().filter(|option| !is_mark(*option));
+        OPTIONS.set(Options { has_cold_rows, partition_by: layout.partition_by, sort_by: layout.sort_by });
+        node::list(others)
+    }
+}
+
+/// Returns the real table that a statement names, if the user owns it.
+unsafe fn owned(range: *mut pg_sys::RangeVar) -> Option<pg_sys::Oid> {
+    // SAFETY: `range` is null or a RangeVar.
+    let table = unsafe { catalog::resolve(range) };
+    (real_tables::is_real_table(table) && privilege::owns_relation(table, privilege::current_user())).then_some(table)
+}
+
+/// Replaces the plan's statement with a copy, because the original may be cached, and returns its utility statement.
+unsafe fn edit<'a, T>(plan: &mut Plan) -> &'a mut T {
+    // SAFETY: the caller has checked the tag of the utility statement.
+    unsafe {
+        plan.statement = node::copy(plan.statement);
+        &mut *(*plan.statement).utilityStmt.cast()
+    }
+}
+
+/// # Safety
+/// The plan's statement is a PlannedStmt with a utility statement.
+pub unsafe fn handle(plan: &mut Plan) {
+    // SAFETY: each cast follows a check of the tag.
+    unsafe {
+        let statement = (*plan.statement).utilityStmt;
+        match (*statement).type_ {
+            Tag::T_AlterTableStmt => before_alter(plan),
+            Tag::T_IndexStmt => {
+                // A drain could move a duplicate out of the sight of a concurrent build.
+                let index = &*statement.cast::<pg_sys::IndexStmt>();
+                if index.unique && index.concurrent && owned(index.relation).is_some() {
+                    pgrx::notice!(
+                        "coldfront: writes to {} wait until the unique index is complete",
+                        catalog::text((*index.relation).relname)
+                    );
+                    edit::<pg_sys::IndexStmt>(plan).concurrent = false;
+                }
+            }
+            Tag::T_CreateTrigStmt => refuse_repack(&*statement.cast()),
+            Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(&*statement.cast()),
+            Tag::T_TruncateStmt if dump::is_restoring() => skip_truncate_of_restore(plan),
+            _ => {}
+        }
+    }
+}
+
+unsafe fn before_alter(plan: &mut Plan) {
+    // SAFETY: `cmds` is a list of AlterTableCmds, whose subtype determines the type of `def`.
+    unsafe {
+        let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
+        let table = owned(original.relation);
+        if dump::is_restoring() {
+            skip_validation(plan, table.is_some());
+        }
+        let Some(table) = table else {
+            OPTIONS.take();
+            return;
+        };
+        let alter = edit::<pg_sys::AlterTableStmt>(plan);
+        let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
+        pg_sys::LockRelationOid(table, pg_sys::AlterTableGetLockLevel(alter.cmds));
+        let foreign_table = real_tables::foreign_table(table);
+        let (mut layout, mut has_options) = (Layout::default(), false);
+        layout.take_from_alter(alter);
+        for command in commands {
+            match (*command).subtype {
+                At::AT_ResetRelOptions if foreign_table.is_none() && has_mark((*command).def.cast()) => {
+                    locks::relation_xact(table);
+                    table_changes::note(table, Change::Created(Options::default()));
+                }
+                At::AT_SetRelOptions | At::AT_ResetRelOptions => has_options = true,
+                At::AT_AlterColumnType => force_rewrite(table, &*command),
+                // PostgreSQL validates a foreign key with the latest snapshot.
+                At::AT_AddConstraint | At::AT_ValidateConstraint if !dump::is_restoring() => {
+                    foreign_table.map(stale_snapshot::refuse_stale_lake).transpose().or_raise();
+                }
+                _ => {}
+            }
+        }
+        if has_options {
+            let reset: *mut pg_sys::AlterTableCmd = node::make(Tag::T_AlterTableCmd);
+            let mark = pg_sys::makeDefElem(node::c_string(HAS_COLD_ROWS), std::ptr::null_mut(), -1);
+            ((*reset).subtype, (*reset).def) = (At::AT_ResetRelOptions, node::list([mark]).cast());
+            alter.cmds = pg_sys::lcons(reset.cast(), alter.cmds);
+            let Layout { partition_by, sort_by } = layout;
+            table_changes::note(table, Change::Options(Options { has_cold_rows: true, partition_by, sort_by }));
+        }
+    }
+}
+
+/// PostgreSQL keeps the rows for some changes of type that Iceberg cannot follow, such as to a domain or to another collation.
+/// A conversion that is not a bare column makes it rewrite them.
+unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) {
+    // SAFETY: the command belongs to a copy of the statement, and its definition is a ColumnDef with a type name.
+    unsafe {
+        let (column, name) = (command.def.cast::<pg_sys::ColumnDef>(), catalog::text(command.name));
+        let (mut ty, mut typmod) = (pg_sys::InvalidOid, -1);
+        pg_sys::typenameTypeIdAndMod(std::ptr::null_mut(), (*column).typeName, &raw mut ty, &raw mut typmod);
+        let collation = pg_sys::GetColumnDefCollation(std::ptr::null_mut(), column, ty);
+        let query = "SELECT coldfront._keeps_values($1::pg_catalog.regclass, $2::pg_catalog.name, $3, $4, $5)";
+        if call(table, query, &[name.into(), ty.into(), typmod.into(), collation.into()]) != Some(false) {
+            return;
+        }
+        let value = (*column).raw_default.as_mut().map_or_else(
+            || {
+                let reference: *mut pg_sys::ColumnRef = node::make(Tag::T_ColumnRef);
+                ((*reference).fields, (*reference).location) = (node::list([pg_sys::makeString(command.name)]), -1);
+                reference.cast()
+            },
+            std::ptr::from_mut,
+        );
+        // COALESCE would make a literal a text, and a literal causes a rewrite anyway.
+        if (*value).type_ != Tag::T_A_Const && !is_generated(table, command) {
+            let wrapped: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+            ((*wrapped).args, (*wrapped).location) = (node::list([value]), -1);
+            (*column).raw_default = wrapped.cast();
+        }
+    }
+}
+
+unsafe fn is_generated(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
+    // SAFETY: the command names a column.
+    let number = catalog::column_number(table, unsafe { std::ffi::CStr::from_ptr(command.name) });
+    number.is_some_and(|number| catalog::is_generated(table, number))
+}
+
+/// A restore may have no access to the lake yet, and the original has enforced its foreign keys.
+unsafe fn skip_validation(plan: &mut Plan, is_real: bool) {
+    // SAFETY: the statement is an AlterTableStmt, and the definition of ADD CONSTRAINT is a Constraint.
+    unsafe {
+        let foreign_keys = |statement: *mut pg_sys::Node| {
+            let commands = node::members::<pg_sys::AlterTableCmd>((*statement.cast::<pg_sys::AlterTableStmt>()).cmds);
+            let added = commands.into_iter().filter(|command| (**command).subtype == At::AT_AddConstraint);
+            added.map(|command| (*command).def.cast::<pg_sys::Constraint>()).filter(|constraint| {
+                (**constraint).contype == pg_sys::ConstrType::CONSTR_FOREIGN
+                    && (is_real || real_tables::is_real_table(catalog::resolve((**constraint).pktable)))
+            })
+        };
+        if foreign_keys((*plan.statement).utilityStmt).next().is_some() {
+            foreign_keys(edit(plan)).for_each(|constraint| (*constraint).skip_validation = true);
+        }
+    }
+}
+
+/// pg_repack copies all rows with a query and exchanges the storage, which would duplicate the cold rows.
+unsafe fn refuse_repack(trigger: &pg_sys::CreateTrigStmt) {
+    // SAFETY: a trigger has a name and a relation.
+    if let Some(table) =
+        unsafe { owned(trigger.relation).filter(|_| catalog::text(trigger.trigname) == "repack_trigger") }
+    {
+        let message = format!("coldfront: cannot use pg_repack on {}", catalog::qualified_name(table));
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            message,
+            "Use VACUUM FULL, which rewrites only the undrained rows.",
+        )
+        .raise();
+    }
+}
+
+/// A dump of single tables has neither their cold rows nor the objects that refer to them.
+unsafe fn refuse_partial_restore(copy: &pg_sys::CopyStmt) {
+    // SAFETY: the relation of a COPY is null or a RangeVar.
+    let table = unsafe { catalog::resolve(copy.relation) };
+    let is_unbound = copy.is_from && real_tables::is_real_table(table) && real_tables::foreign_table(table).is_none();
+    if is_unbound && call(table, "SELECT coldfront._awaits_registry($1::pg_catalog.regclass)", &[]) != Some(true) {
+        Error::refused(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            format!(
+                "coldfront: cannot restore {}, because the dump lacks its cold rows",
+                catalog::qualified_name(table)
+            ),
+            "Restore a dump of the whole database, or export the table with COPY TO.",
+        )
+        .raise();
+    }
+}
+
+/// A parallel restore truncates each new table before it loads it, which must not remove the original's cold rows.
+unsafe fn skip_truncate_of_restore(plan: &mut Plan) {
+    // SAFETY: the statement is a TruncateStmt, whose relations are RangeVars.
+    unsafe {
+        let truncate = &*(*plan.statement).utilityStmt.cast::<pg_sys::TruncateStmt>();
+        if let [range] = node::members::<pg_sys::RangeVar>(truncate.relations)[..]
+            && let Some(table) = owned(range).filter(|_| !(*range).inh)
+            && call(
+                table,
+                "SELECT pg_catalog.pg_relation_size($1) OPERATOR(pg_catalog.=) 0 AND coldfront._is_being_restored(NULL)",
+                &[],
+            ) == Some(true)
+        {
+            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+        }
+    }
+}
+
+/// Removes the Iceberg tables of the real tables among a relation and its partitions. DROP TABLE then drops the rest.
+pub fn before_drop(relation: pg_sys::Oid) {
+    if !real_tables::is_real_table(relation) && catalog::relation_kind(relation) != b'p' {
+        return;
+    }
+    let tables = |lock: u32| {
+        let all = match catalog::relation_kind(relation) {
+            b'p' => catalog::with_descendants(relation, lock),
+            _ => vec![relation],
+        };
+        all.into_iter().filter(|table| real_tables::is_real_table(*table))
+    };
+    if tables(pg_sys::NoLock).next().is_some() {
+        privilege::require_owner(relation);
+        locks::relation_xact(relation);
+        for table in tables(pg_sys::AccessExclusiveLock) {
+            call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Utility statements on real tables. PostgreSQL runs them itself, while [`object_accessed`] notes what they change. When a
+//! statement has ended, [`settle`] applies that to the lake. This covers changes that reach a table indirectly, such as
+//! through its partitioned parent or by CASCADE.
+
+use coldfront_core::{quote, sqlstate};
+use pgrx::{FromDatum, IntoDatum, JsonB, Spi, datum::DatumWithOid, pg_guard, pg_sys};
+
+use super::{dump, guard, layout::Layout, real_statements};
+use crate::{
+    catalog::{
+        extension_version, real_tables,
+        table_changes::{self, Change, Options},
+    },
+    delta::{self, stale_snapshot},
+    engine::{session, transaction::Amount},
+    error::{Error, OrRaise},
+    gucs,
+    pg::{catalog, compat, config, io, locks, node, privilege, xact},
+};
+
+/// Notes a change of a relation, or of its column `attribute`.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn object_accessed(
+    access: pg_sys::ObjectAccessType::Type,
+    relation: pg_sys::Oid,
+    attribute: i32,
+) {
+    use pg_sys::ObjectAccessType::{OAT_DROP, OAT_POST_ALTER, OAT_POST_CREATE};
+    if guard::is_suspended() {
+        return;
+    }
+    // The system caches do not show the change yet.
+    let change = match (access, attribute as i16) {
+        (OAT_POST_CREATE, 0) => return relation_created(relation),
+        _ if !real_tables::is_real_table(relation) => return,
+        (OAT_POST_CREATE, added) => Change::ColumnAdded(added),
+        (OAT_POST_ALTER | OAT_DROP, altered @ 1..) => {
+            Change::ColumnAltered(altered, catalog::column_name(relation, altered))
+        }
+        (OAT_POST_ALTER, _) => Change::Other,
+        _ => return,
+    };
+    table_changes::note(relation, change);
+}
+
+fn relation_created(relation: pg_sys::Oid) {
+    // SAFETY: the statement that creates the relation has it open, although the catalog does not show it yet.
+    let (class, is_real) = unsafe {
+        let Some(opened) = pg_sys::RelationIdGetRelation(relation).as_mut() else { return };
+        let found = (*opened.rd_rel, real_tables::is_real(opened));
+        pg_sys::RelationClose(opened);
+        found
+    };
+    // A rewrite fills a transient table, and then exchanges their storage.
+    let rewritten = Some(class.relrewrite).filter(|table| *table != pg_sys::InvalidOid && class.relkind as u8 != b't');
+    let table = rewritten.unwrap_or(relation);
+    if is_real && (class.relkind as u8, class.relpersistence as u8) != (b'r', b'p') {
+        let message = "coldfront: only a permanent table can use the access method iceberg";
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Omit TEMPORARY, UNLOGGED and MATERIALIZED.").raise();
+    }
+    if rewritten.is_some_and(real_tables::is_real_table) {
+        // SAFETY: the rewrite has locked the table.
+        let file = unsafe { with_table(table, |opened| (*(*opened).rd_rel).relfilenode) };
+        table_changes::note(table, Change::Rewritten(file));
+    } else if is_real {
+        let options = real_statements::take_options();
+        if !(gucs::tables::creates_real_tables() || options.has_cold_rows) {
+            Error::refused(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "coldfront: cannot change the access method of an existing table to iceberg",
+                "Use CREATE TABLE … USING iceberg AS SELECT …, or turn coldfront.real_tables on.",
+            )
+            .raise();
+        }
+        table_changes::note(table, Change::Created(options));
+    } else if class.relkind as u8 == b'i' {
+        // The index does not show its table yet.
+        table_changes::note(relation, Change::IndexCreated);
+    }
+}
+
+/// # Safety
+/// The table exists and is locked.
+unsafe fn with_table<T>(table: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation) -> T) -> T {
+    // SAFETY: the table is open while `f` runs.
+    unsafe {
+        let opened = pg_sys::relation_open(table, pg_sys::NoLock as i32);
+        let result = f(opened);
+        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
+        result
+    }
+}
+
+/// Applies the changes that were noted after a position. Those of indexes come last, because they read their tables.
+#[pg_guard]
+pub extern "C-unwind" fn settle(position: usize) {
+    let mut indexes = Vec::new();
+    while let Some(relation) = table_changes::changed_since(position) {
+        xact::see_last_command();
+        match catalog::relation_kind(relation) {
+            b'r' => xact::with_snapshot(|| settle_table(relation)),
+            b'i' => indexes.push(relation),
+            _ => {}
+        }
+        table_changes::forget(relation);
+    }
+    for index in indexes.into_iter().filter(|_| !config::is_binary_upgrade()) {
+        // SAFETY: the lookup accepts any OID.
+        let table = unsafe { pg_sys::IndexGetRelation(index, true) };
+        if real_tables::is_real_table(table) {
+            xact::with_snapshot(|| check_index(table, index));
+        }
+    }
+}
+
+fn settle_table(table: pg_sys::Oid) {
+    let changes = table_changes::of(table);
+    let is_real = real_tables::is_real_table(table);
+    let created = changes.iter().rev().find_map(|change| match change {
+        Change::Created(options) => Some(options),
+        _ => None,
+    });
+    let is_bound = !config::is_binary_upgrade() && real_tables::foreign_table(table).is_some();
+    match created {
+        _ if !is_real => call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]),
+        Some(options) if !options.has_cold_rows => bind(table, options),
+        Some(_) if is_bound && !dump::is_restoring() => Error::refused(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            format!(
+                "coldfront: cannot restore {}, because its cold rows are still registered",
+                catalog::qualified_name(table)
+            ),
+            "Restore it as a member of coldfront_admin.",
+        )
+        .raise(),
+        None if is_bound => mirror(table, &changes),
+        _ => None,
+    };
+    call::<()>(table, include_str!("../../sql/query/mark_table.sql"), &[is_real.into()]);
+    xact::see_last_command();
+}
+
+/// Runs a query of the extension, whose first parameter is the table, with the privileges that the lake requires.
+pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, others: &[DatumWithOid]) -> Option<T> {
+    // SAFETY: the arguments are copied with their types, and the originals outlive the query.
+    let others = others.iter().map(|other| match other.datum() {
+        Some(value) => unsafe { DatumWithOid::new(value.sans_lifetime(), other.oid()) },
+        None => DatumWithOid::null_oid(other.oid()),
+    });
+    let arguments: Vec<_> = [table.into()].into_iter().chain(others).collect();
+    let run = || {
+        Spi::connect_mut(|client| {
+            let rows = client.update(query, None, &arguments)?;
+            if rows.is_empty() || T::type_oid() == pg_sys::VOIDOID { Ok(None) } else { rows.first().get_one::<T>() }
+        })
+    };
+    guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
+}
+
+fn failed(table: pg_sys::Oid, error: &pgrx::spi::Error) -> Error {
+    Error::value(
+        sqlstate::INTERNAL,
+        format!("coldfront: could not alter table {}: {error}", catalog::qualified_name(table)),
+    )
+}
+
+fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
+    extension_version::check().or_raise();
+    let layout = [options.partition_by.clone().into(), options.sort_by.clone().into()];
+    call::<()>(table, "SELECT coldfront._bind_table($1::pg_catalog.regclass, $2, $3)", &layout);
+    let (schema, name) = catalog::schema_and_name(table);
+    Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(&schema, &name);
+    // SET ACCESS METHOD keeps the indexes, which have checked all rows.
+    // SAFETY: the statement has locked the table.
+    for index in unsafe { with_table(table, |opened| node::oids(pg_sys::RelationGetIndexList(opened))) } {
+        call::<String>(index, CHECK_INDEX, &[]);
+    }
+    count_heap_part(table)
+}
+
+/// Schedules the drain of rows that were written while the table had no delta, or another one.
+fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
+    let delta = delta::of(real_tables::foreign_table(table)?).filter(|delta| delta::has_rows(*delta))?;
+    let rows = delta::rows(delta).max(1.0) as u64;
+    session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
+    Some(())
+}
+
+fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
+    let foreign_table = real_tables::foreign_table(table)?;
+    let (mut renames, mut added, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new());
+    // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
+    let is_obsolete = unsafe {
+        with_table(table, |opened| {
+            for at in 0..(*(*opened).rd_att).natts {
+                let attribute = &*compat::attribute((*opened).rd_att, at);
+                let name = catalog::text(attribute.attname.data.as_ptr());
+                match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
+                    _ if attribute.attisdropped => {}
+                    Some(former) if former != name => drop(renames.insert(former, name.into())),
+                    Some(_) => {}
+                    None => {
+                        let mut is_null = true;
+                        let value = pg_sys::getmissingattr((*opened).rd_att, at + 1, &raw mut is_null);
+                        if !is_null {
+                            let value = io::copy(value, attribute);
+                            fills.push((quote::ident(&name), DatumWithOid::new(value, attribute.atttypid)));
+                        }
+                        added.push(name);
+                    }
+                }
+            }
+            table_changes::is_lake_obsolete(opened)
+        })
+    };
+    if is_obsolete || changes.iter().any(|change| matches!(change, Change::ColumnAdded(_) | Change::ColumnAltered(..)))
+    {
+        // An open cursor reads the foreign table, so PostgreSQL's own check has missed it.
+        locks::relation_to_read(foreign_table);
+        // SAFETY: the foreign table is locked.
+        unsafe {
+            with_table(foreign_table, |opened| pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr()))
+        };
+        stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
+    }
+    let arguments = [JsonB(renames.into()).into(), added.into(), is_obsolete.into()];
+    let has_no_delta = call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4)", &arguments)?;
+    if has_no_delta {
+        if !is_obsolete && !fills.is_empty() {
+            // Each value has its column's type already, so no constraint of a domain runs.
+            let (names, values): (Vec<_>, Vec<_>) = fills.into_iter().unzip();
+            let items: Vec<_> = names.iter().zip(2..).map(|(name, number)| format!("{name} = ${number}")).collect();
+            let target = quote::ident(&catalog::schema_and_name(foreign_table).1);
+            call::<()>(table, &format!("UPDATE coldfront_cold.{target} SET {}", items.join(", ")), &values);
+        }
+        call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
+        count_heap_part(table);
+    }
+    let (schema, name) = catalog::schema_and_name(table);
+    for change in changes {
+        if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
+            Layout { partition_by, sort_by }.apply(&schema, &name);
+        }
+    }
+    Some(())
+}
+
+const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
+
+/// The build of an index has seen the heap part only.
+fn check_index(table: pg_sys::Oid, index: pg_sys::Oid) {
+    let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
+    // A restore may have no access to the lake yet, and the original has enforced the key.
+    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !dump::is_restoring()) else { return };
+    if delta::of(foreign_table).is_none()
+        || session::with(|s| s.txn.has_created(&catalog::cold_table(foreign_table).table) && s.txn.drains().is_empty())
+    {
+        return;
+    }
+    // The predicate of the index is the owner's code.
+    let find = || {
+        privilege::without_forced_row_security(|| {
+            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| latest_value(&query)))
+        })
+    };
+    if let Some(key) = privilege::as_restricted_owner(catalog::owner(table), find) {
+        Error::Refused {
+            sqlstate: "23505",
+            message: format!("could not create unique index \"{}\"", catalog::schema_and_name(index).1),
+            detail: Some(format!("Key {key} is duplicated.")),
+            hint: None,
+        }
+        .raise();
+    }
+}
+
+/// Returns the text that a query finds with the latest snapshot.
+fn latest_value(query: &str) -> Option<String> {
+    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
+    Spi::connect(|_| unsafe {
+        let plan = pg_sys::SPI_prepare(node::c_string(query), 0, std::ptr::null_mut());
+        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
+        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
+        let rows = &*pg_sys::SPI_tuptable;
+        (rows.numvals > 0).then(|| catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
+    })
+}

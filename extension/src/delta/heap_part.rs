@@ -1,0 +1,105 @@
+//! The heap part of a real table: the table's own storage, which holds its undrained rows in place of the delta.
+
+use std::cell::Cell;
+
+use pgrx::pg_sys;
+
+use crate::{
+    catalog::{real_tables, table_changes},
+    error::Result,
+    pg::{catalog, internals, interrupts},
+    txn::{joint, row_sender::RowSender},
+};
+
+thread_local! {
+    static IS_DUMPING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// In a transaction of pg_dump, a real table shows only its heap part, and its foreign table only its cold rows.
+pub fn is_dumping() -> bool {
+    IS_DUMPING.get()
+}
+
+pub fn set_dumping(is_dumping: bool) {
+    IS_DUMPING.set(is_dumping);
+}
+
+/// Returns the real table to which a delta belongs.
+pub fn of_delta(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1);
+    real_tables::of_foreign_table(Some(foreign_table).filter(|oid| *oid != 0)?.into())
+}
+
+/// Returns the heap part that a drain empties. A table that a statement is changing keeps its rows, because they may not
+/// fit the Iceberg table yet.
+pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    real_tables::of_foreign_table(foreign_table).filter(|table| !table_changes::is_changing(*table))
+}
+
+/// Begins a scan of a relation's own storage, which `heap_getnextslot` continues and `heap_endscan` ends.
+///
+/// # Safety
+/// The relation is open and stored like a heap table, and the snapshot is registered or static.
+pub unsafe fn begin_scan(
+    relation: pg_sys::Relation,
+    snapshot: pg_sys::Snapshot,
+    keys: &mut [pg_sys::ScanKeyData],
+) -> pg_sys::TableScanDesc {
+    use pg_sys::ScanOptions::{SO_ALLOW_PAGEMODE, SO_ALLOW_STRAT, SO_ALLOW_SYNC, SO_TYPE_SEQSCAN};
+    let flags = SO_TYPE_SEQSCAN | SO_ALLOW_STRAT | SO_ALLOW_SYNC | SO_ALLOW_PAGEMODE;
+    // SAFETY: the relation is open, and the scan copies the keys.
+    unsafe {
+        pg_sys::heap_beginscan(relation, snapshot, keys.len() as i32, keys.as_mut_ptr(), std::ptr::null_mut(), flags)
+    }
+}
+
+/// Passes each row that a snapshot sees to `visit`.
+///
+/// # Safety
+/// As for [`begin_scan`].
+pub(super) unsafe fn for_each(
+    table: pg_sys::Relation,
+    snapshot: pg_sys::Snapshot,
+    mut visit: impl FnMut(*mut pg_sys::TupleTableSlot) -> Result<()>,
+) -> Result<()> {
+    // SAFETY: the table is open. After an error, PostgreSQL releases the scan and the slot.
+    unsafe {
+        let (scan, slot) =
+            (begin_scan(table, snapshot, &mut []), pg_sys::table_slot_create(table, std::ptr::null_mut()));
+        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
+            interrupts::serve();
+            visit(slot)?;
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+        pg_sys::heap_endscan(scan);
+        Ok(())
+    }
+}
+
+/// Deletes the rows that a snapshot sees, and returns their number and the sender that has them.
+///
+/// # Safety
+/// The snapshot is registered, and the transaction has the locks of a drain.
+pub(super) unsafe fn drain(
+    table: pg_sys::Oid,
+    cold: catalog::ColdTable,
+    snapshot: pg_sys::Snapshot,
+) -> Result<(u64, RowSender)> {
+    // SAFETY: the table is open while its rows are read and deleted.
+    unsafe {
+        let table = pg_sys::table_open(table, pg_sys::RowExclusiveLock as i32);
+        // A deferred check skips a row that is deleted by then, and a running statement would skip it too.
+        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        let (mut sender, mut moved) = (RowSender::of_table(cold, table, 0)?, 0);
+        for_each(table, snapshot, |row| {
+            sender.add(row)?;
+            moved += 1;
+            match internals::delete_moved(table, &raw mut (*row).tts_tid) {
+                true => Ok(()),
+                false => Err(joint::serialization_failure("A row changed while it was being drained.")),
+            }
+        })?;
+        pg_sys::table_close(table, pg_sys::NoLock as i32);
+        Ok((moved, sender))
+    }
+}

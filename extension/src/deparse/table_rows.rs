@@ -1,0 +1,67 @@
+//! Builds queries on the foreign table of a real table, which returns the rows of both its parts.
+
+use pgrx::pg_sys::{self, NodeTag as Tag};
+
+use crate::pg::{catalog, compat, node};
+
+/// Returns a query on a foreign table with an empty select list. It needs no privileges.
+pub fn empty_query(foreign_table: pg_sys::Oid) -> *mut pg_sys::Query {
+    let lock = pg_sys::AccessShareLock as i32;
+    // SAFETY: the relation is open while its entry is built, and stays locked. All nodes are new.
+    unsafe {
+        let (state, opened) = (pg_sys::make_parsestate(std::ptr::null_mut()), pg_sys::table_open(foreign_table, lock));
+        let item = pg_sys::addRangeTableEntryForRelation(state, opened, lock, std::ptr::null_mut(), false, true);
+        (*(*item).p_perminfo).requiredPerms = 0;
+        pg_sys::table_close(opened, pg_sys::NoLock as i32);
+        let query: *mut pg_sys::Query = node::make(Tag::T_Query);
+        ((*query).commandType, (*query).canSetTag) = (pg_sys::CmdType::CMD_SELECT, true);
+        ((*query).rtable, (*query).rteperminfos) = ((*state).p_rtable, (*state).p_rteperminfos);
+        (*query).jointree = pg_sys::makeFromExpr(node::list([node::table_ref(1)]), std::ptr::null_mut());
+        query
+    }
+}
+
+/// Returns a reference to a column of the foreign table in [`empty_query`], if it exists.
+pub fn column(foreign_table: pg_sys::Oid, name: &str) -> Option<*mut pg_sys::Var> {
+    let number = catalog::column_number(foreign_table, &std::ffi::CString::new(name).ok()?)?;
+    let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, -1, pg_sys::InvalidOid);
+    // SAFETY: the column exists, and the out-pointers are valid.
+    unsafe {
+        pg_sys::get_atttypetypmodcoll(foreign_table, number, &raw mut ty, &raw mut typmod, &raw mut collation);
+        Some(pg_sys::makeVar(1, number, ty, typmod, collation, 0))
+    }
+}
+
+/// Appends an item to a select list.
+///
+/// # Safety
+/// Both nodes are valid.
+pub unsafe fn select(query: *mut pg_sys::Query, expression: *mut pg_sys::Expr, name: &str) {
+    // SAFETY: the target list is NIL or a list of pointers.
+    unsafe {
+        let number = (*query).targetList.as_ref().map_or(0, |list| list.length) + 1;
+        let entry = pg_sys::makeTargetEntry(expression, number as i16, node::c_string(name), false);
+        (*query).targetList = pg_sys::lappend((*query).targetList, entry.cast());
+    }
+}
+
+/// Returns a query with one output for each attribute of a table, or `None` if the foreign table lacks a column.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn query(table: pg_sys::Relation, foreign_table: pg_sys::Oid) -> Option<*mut pg_sys::Query> {
+    let query = empty_query(foreign_table);
+    // SAFETY: the descriptor is valid while the table is open.
+    unsafe {
+        for at in 0..(*(*table).rd_att).natts {
+            let attribute = &*compat::attribute((*table).rd_att, at);
+            let name = catalog::text(attribute.attname.data.as_ptr());
+            let expression = match attribute.attisdropped {
+                true => pg_sys::makeNullConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid).cast(),
+                false => column(foreign_table, &name).filter(|var| (**var).vartype == attribute.atttypid)?.cast(),
+            };
+            select(query, expression, &name);
+        }
+    }
+    Some(query)
+}

@@ -1,0 +1,20 @@
+//! The settings of new tables.
+
+use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
+
+static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(false);
+
+pub fn creates_real_tables() -> bool {
+    REAL_TABLES.get()
+}
+
+pub(super) fn init() {
+    GucRegistry::define_bool_guc(
+        c"coldfront.real_tables",
+        c"Makes USING iceberg create a table instead of a view.",
+        c"Such a table can have keys, triggers and row security.",
+        &REAL_TABLES,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+}

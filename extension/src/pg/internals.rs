@@ -1,0 +1,102 @@
+//! The uses of PostgreSQL's internals that its interfaces do not promise. Real tables need them, and each must be checked
+//! against every new major version.
+
+use std::cell::RefCell;
+
+use pgrx::{PgMemoryContexts, pg_sys};
+
+thread_local! {
+    /// The open relations that [`as_heap`] is presenting as heap tables.
+    static AS_HEAP: RefCell<Vec<pg_sys::Relation>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs a closure when dropped, including after an ERROR.
+struct Finally<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for Finally<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
+/// Runs `f` while a table has heap's routine, on which heap's index builds insist.
+///
+/// # Safety
+/// The table is open, its storage has heap's format, and an ERROR leaves `f` by unwinding.
+pub unsafe fn as_heap<T>(table: pg_sys::Relation, f: impl FnOnce() -> T) -> T {
+    // SAFETY: the table stays open until this function returns or unwinds.
+    unsafe {
+        let own = (*table).rd_tableam;
+        AS_HEAP.with_borrow_mut(|all| all.push(table));
+        let _restore = Finally(|| {
+            AS_HEAP.with_borrow_mut(Vec::pop);
+            (*table).rd_tableam = own;
+        });
+        keep_heap_routine();
+        f()
+    }
+}
+
+/// Repeats the change of [`as_heap`], which a rebuild of the relation cache undoes.
+pub fn keep_heap_routine() {
+    // SAFETY: a relation is listed only while it is open, and a rebuild does not move an open entry.
+    AS_HEAP.with_borrow(|all| {
+        all.iter().for_each(|table| unsafe { (**table).rd_tableam = pg_sys::GetHeapamTableAmRoutine() })
+    });
+}
+
+/// Replaces the routine of an index until its relation cache entry is discarded, which cannot happen while it is open.
+///
+/// # Safety
+/// The index is referenced, and `routine` is static and understands its storage.
+pub unsafe fn set_index_routine(index: pg_sys::Relation, routine: *mut pg_sys::IndexAmRoutine) {
+    // SAFETY: the former routine belongs to the index's memory context, so nothing frees the pointer that is stored here.
+    unsafe { (*index).rd_indam = routine };
+}
+
+/// Inserts a row that every snapshot sees at once, and that stays if the transaction aborts.
+///
+/// # Safety
+/// The heap table is open, and the tuple has its row type.
+pub unsafe fn insert_frozen(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
+    let options = (pg_sys::HEAP_INSERT_FROZEN | pg_sys::HEAP_INSERT_NO_LOGICAL) as i32;
+    // SAFETY: the table is open. The command ID of a frozen tuple is never read.
+    unsafe { pg_sys::heap_insert(table, tuple, 0, options, std::ptr::null_mut()) };
+}
+
+/// Deletes a row that moves to another storage of its table. A writer that still finds it gets a serialization failure,
+/// and pgoutput sends no DELETE, because the record has no old key. Returns false if the row was changed concurrently.
+///
+/// # Safety
+/// The table is open, and `at` is a row of its heap storage that this transaction sees.
+pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointerData) -> bool {
+    // SAFETY: the cached row of pg_class is private to this process, and is restored on every path.
+    unsafe {
+        let identity = std::mem::replace(&mut (*(*table).rd_rel).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
+        let _restore = Finally(|| (*(*table).rd_rel).relreplident = identity);
+        let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
+        pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), false, &raw mut failure, true)
+            == pg_sys::TM_Result::TM_Ok
+    }
+}
+
+/// Runs `f`, in which no update of the table is a HOT update.
+///
+/// # Safety
+/// The table is open, and an ERROR leaves `f` by unwinding.
+pub unsafe fn without_hot_updates<T>(table: pg_sys::Relation, f: impl FnOnce() -> T) -> T {
+    // heap_update considers the whole row changed if an index refers to it.
+    let whole_row = -pg_sys::FirstLowInvalidHeapAttributeNumber;
+    // SAFETY: the first call fills the cached set, which lives in the cache's memory context.
+    unsafe {
+        let kind = pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_HOT_BLOCKING;
+        if pg_sys::bms_is_member(whole_row, pg_sys::RelationGetIndexAttrBitmap(table, kind)) {
+            return f();
+        }
+        (*table).rd_hotblockingattr = PgMemoryContexts::CacheMemoryContext
+            .switch_to(|_| pg_sys::bms_add_member((*table).rd_hotblockingattr, whole_row));
+        let _restore =
+            Finally(|| (*table).rd_hotblockingattr = pg_sys::bms_del_member((*table).rd_hotblockingattr, whole_row));
+        f()
+    }
+}

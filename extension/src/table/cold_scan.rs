@@ -1,0 +1,177 @@
+//! Reads the cold rows of a real table by running a query on its foreign table in a nested executor. Snapshots, tombstones
+//! and the pushdown of conditions are therefore those of every other scan.
+
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use super::{lake::Lake, old_rows};
+use crate::{
+    catalog::table_changes,
+    deparse::table_rows,
+    engine::rowid,
+    error::Result,
+    fdw::flags,
+    pg::{catalog, compat, config, node, planner, xact},
+};
+
+/// What a scan reads, and why.
+pub struct Request<'a> {
+    /// The row type of the slots that the scan fills. During ALTER TABLE it can differ from the table's.
+    pub descriptor: pg_sys::TupleDesc,
+    /// Whether an attribute is needed. The others are NULL.
+    pub needs: &'a dyn Fn(i16) -> bool,
+    /// Conditions on the table's attributes. The scan may ignore any of them.
+    pub conditions: &'a [*mut pg_sys::Node],
+    pub parameters: pg_sys::ParamListInfo,
+    pub snapshot: pg_sys::Snapshot,
+    /// The snapshot may be newer than the transaction's.
+    pub ignores_isolation: bool,
+    /// [`flags`] of the foreign scan.
+    pub flags: i32,
+}
+
+/// After an error, PostgreSQL releases what an open scan holds.
+pub struct ColdScan {
+    table: pg_sys::Oid,
+    context: pg_sys::MemoryContext,
+    description: *mut pg_sys::QueryDesc,
+    /// The zero-based attribute that each output after the row ID fills.
+    attributes: Vec<usize>,
+    values: Vec<pg_sys::Datum>,
+    nulls: Vec<bool>,
+    ignores_isolation: bool,
+    has_started: bool,
+}
+
+impl ColdScan {
+    /// # Safety
+    /// The request's nodes are valid, and its snapshot is an MVCC snapshot. `parent` outlives the scan.
+    pub unsafe fn open(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext) -> Self {
+        // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
+        unsafe {
+            let context =
+                pg_sys::AllocSetContextCreateInternal(parent, c"coldfront cold scan".as_ptr(), 0, 8 << 10, 1 << 20);
+            let count = (*request.descriptor).natts as usize;
+            let mut scan = Self {
+                table: lake.table,
+                context,
+                description: std::ptr::null_mut(),
+                attributes: Vec::new(),
+                values: vec![pg_sys::Datum::null(); count],
+                nulls: vec![true; count],
+                ignores_isolation: request.ignores_isolation,
+                has_started: false,
+            };
+            let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
+            scan.description = scan.in_scope(request.snapshot, || {
+                let (text, parameters, none) = (c"".as_ptr(), request.parameters, std::ptr::null_mut());
+                let plan = || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, text, 0, parameters));
+                let (plan, receiver) = (config::with_all_relation_kinds(plan), pg_sys::None_Receiver);
+                let snapshot = pg_sys::GetActiveSnapshot();
+                let description =
+                    pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, parameters, none.cast(), 0);
+                (*plan).jitFlags = 0;
+                pg_sys::standard_ExecutorStart(description, request.flags | flags::COLD_ONLY);
+                description
+            });
+            scan
+        }
+    }
+
+    unsafe fn query(&mut self, lake: &Lake, request: &Request) -> *mut pg_sys::Query {
+        let (query, changes) = (table_rows::empty_query(lake.foreign_table), table_changes::of(lake.table));
+        // SAFETY: the descriptor is valid, and the conditions are copied before they are changed.
+        unsafe {
+            let column = |number: i16| {
+                let attribute = &*compat::attribute(request.descriptor, i32::from(number) - 1);
+                let name =
+                    table_changes::name_in_lake(&changes, number, catalog::text(attribute.attname.data.as_ptr()));
+                table_rows::column(lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
+            };
+            let row_id = pg_sys::SelfItemPointerAttributeNumber as i16;
+            table_rows::select(query, pg_sys::makeVar(1, row_id, pg_sys::TIDOID, -1, pg_sys::InvalidOid, 0).cast(), "");
+            for number in (1..=(*request.descriptor).natts as i16).filter(|number| (request.needs)(*number)) {
+                let at = number as usize - 1;
+                match column(number) {
+                    Some(var) => {
+                        table_rows::select(query, var.cast(), "");
+                        self.attributes.push(at);
+                    }
+                    None => {
+                        self.values[at] =
+                            pg_sys::getmissingattr(request.descriptor, number.into(), &raw mut self.nulls[at])
+                    }
+                }
+            }
+            let translate = |condition: &*mut pg_sys::Node| {
+                let copy = node::copy(*condition);
+                let lacks_column = node::walk(copy, &mut |found, _| {
+                    let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var) else { return node::Step::Into };
+                    column((*var).varattno).filter(|cold| (**cold).vartype == (*var).vartype).map_or(
+                        node::Step::Found,
+                        |cold| {
+                            *var = *cold;
+                            node::Step::Past
+                        },
+                    )
+                });
+                (!lacks_column).then_some(copy)
+            };
+            let conditions = node::list(request.conditions.iter().filter_map(translate));
+            (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();
+        }
+        query
+    }
+
+    unsafe fn in_scope<T>(&self, snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
+        // SAFETY: the context lives until `close`, and the snapshot is registered.
+        let run = || unsafe { PgMemoryContexts::For(self.context).switch_to(|_| xact::with_active(snapshot, f)) };
+        if self.ignores_isolation { xact::ignoring_isolation(run) } else { run() }
+    }
+
+    /// Stores the next row in a slot, and returns its ID.
+    ///
+    /// # Safety
+    /// The slot has the row type of the request.
+    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Option<u64>> {
+        // SAFETY: the executor has started, and its rows have the row ID and then one value for each of `attributes`.
+        unsafe {
+            let (plan, estate) = ((*self.description).planstate, (*self.description).estate);
+            let fetch = || {
+                let next = (*plan).ExecProcNode.expect("an initialized node has a function");
+                PgMemoryContexts::For((*estate).es_query_cxt)
+                    .switch_to(|_| pg_sys::ffi::pg_guard_ffi_boundary(|| next(plan)))
+            };
+            // The first fetch chooses the state of the lake.
+            let row = match std::mem::replace(&mut self.has_started, true) {
+                true => fetch(),
+                false => self.in_scope((*self.description).snapshot, fetch),
+            };
+            if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
+                pg_sys::ExecClearTuple(slot);
+                return Ok(None);
+            }
+            pg_sys::slot_getallattrs(row);
+            for (at, output) in self.attributes.iter().zip(1..) {
+                (self.values[*at], self.nulls[*at]) = (*(*row).tts_values.add(output), *(*row).tts_isnull.add(output));
+            }
+            let id = rowid::from_item_pointer((*(*row).tts_values).cast_mut_ptr());
+            let (descriptor, values, nulls) =
+                ((*slot).tts_tupleDescriptor, self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
+            old_rows::store(self.table, id, slot, || pg_sys::heap_form_tuple(descriptor, values, nulls))?;
+            Ok(Some(id))
+        }
+    }
+
+    pub fn close(self) {
+        // SAFETY: `open` has started the executor, which is ended once. A SELECT leaves nothing for `ExecutorFinish`.
+        unsafe {
+            (*(*self.description).estate).es_finished = true;
+            pg_sys::standard_ExecutorEnd(self.description);
+            pg_sys::FreeQueryDesc(self.description);
+            pg_sys::MemoryContextDelete(self.context);
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! The scan of a real table that a statement changes, locks, reads by key or reads under row security. It returns the heap
+//! part and then the cold rows, with their TIDs. The node itself evaluates all conditions; those that it passes to the
+//! engine only save work.
+
+use std::{ffi::CStr, ptr::null_mut, rc::Rc};
+
+use pgrx::{
+    PgMemoryContexts, pg_guard,
+    pg_sys::{self, CustomScanState, NodeTag as Tag, TupleTableSlot},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    cold_scan::{ColdScan, Request},
+    lake::Lake,
+    old_rows,
+};
+use crate::{
+    delta::heap_part,
+    error::OrRaise,
+    fdw::flags,
+    pg::{catalog, compat, expressions, node, xact},
+    scan::{explain::Explain, plan},
+};
+
+pub const NAME: &CStr = c"Iceberg Table";
+
+/// A table of callbacks in a static.
+pub struct Methods<T>(pub T);
+// SAFETY: the tables are never changed, and a backend has a single thread.
+unsafe impl<T> Sync for Methods<T> {}
+
+/// The private data of the plan node. Its expressions are the operands of `operators`, and then the engine's conditions.
+#[derive(Serialize, Deserialize)]
+pub struct Plan {
+    pub attributes: Vec<i16>,
+    /// The statement may change or lock the rows.
+    pub is_for_write: bool,
+    /// The executor may fetch the rows by TID.
+    pub is_fetched_again: bool,
+    /// The unique index that finds the row in the heap part.
+    pub index: Option<u32>,
+    pub operators: Vec<u32>,
+}
+
+enum Phase {
+    Start,
+    Sequential(pg_sys::TableScanDesc),
+    Index(pg_sys::IndexScanDesc),
+    Cold(ColdScan),
+    Done,
+}
+
+struct State {
+    plan: Plan,
+    key_values: Vec<*mut pg_sys::ExprState>,
+    /// Holds the values of the key during a scan. The node's own context is reset for each row.
+    key_context: *mut pg_sys::ExprContext,
+    /// The conditions for the engine, whose parameters are numbered like `parameters`.
+    conditions: Vec<*mut pg_sys::Node>,
+    parameters: Vec<(pg_sys::Oid, *mut pg_sys::ExprState)>,
+    phase: Phase,
+    has_found_key: bool,
+}
+
+#[repr(C)]
+struct Node {
+    base: CustomScanState,
+    /// The executor's memory context owns the state.
+    state: *mut State,
+}
+
+static SCAN_METHODS: Methods<pg_sys::CustomScanMethods> =
+    Methods(pg_sys::CustomScanMethods { CustomName: NAME.as_ptr(), CreateCustomScanState: Some(create) });
+
+static EXEC_METHODS: Methods<pg_sys::CustomExecMethods> = Methods(pg_sys::CustomExecMethods {
+    CustomName: NAME.as_ptr(),
+    BeginCustomScan: Some(begin),
+    ExecCustomScan: Some(execute),
+    EndCustomScan: Some(end),
+    ReScanCustomScan: Some(rescan),
+    ExplainCustomScan: Some(explain),
+    // SAFETY: a null pointer stands for a missing callback.
+    ..unsafe { std::mem::zeroed() }
+});
+
+pub fn methods() -> *const pg_sys::CustomScanMethods {
+    &raw const SCAN_METHODS.0
+}
+
+/// # Safety
+/// The lists hold expressions on the range table entry `relid`.
+pub unsafe fn node(
+    relid: pg_sys::Index,
+    targets: *mut pg_sys::List,
+    quals: *mut pg_sys::List,
+    private: &Plan,
+    expressions: *mut pg_sys::List,
+) -> *mut pg_sys::Plan {
+    // SAFETY: the node is new.
+    unsafe {
+        let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        ((*scan).scan.scanrelid, (*scan).scan.plan.targetlist, (*scan).scan.plan.qual) = (relid, targets, quals);
+        ((*scan).methods, (*scan).flags) = (methods(), pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
+        ((*scan).custom_private, (*scan).custom_exprs) = (plan::pack(private), expressions);
+        scan.cast()
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
+    // SAFETY: the struct begins with the node that the tag names.
+    unsafe {
+        let node: *mut Node = node::make(Tag::T_CustomScanState);
+        ((*node).base.methods, (*node).base.slotOps) =
+            (&raw const EXEC_METHODS.0, &raw const pg_sys::TTSOpsBufferHeapTuple);
+        node.cast()
+    }
+}
+
+unsafe fn state<'a>(node: *mut CustomScanState) -> &'a mut State {
+    // SAFETY: `create` has allocated the node, and `begin` its state.
+    unsafe { &mut *(*node.cast::<Node>()).state }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sys::EState, flags: i32) {
+    // SAFETY: the executor has opened the table. The conditions are copied before they are changed.
+    unsafe {
+        let (planned, parent) = ((*node).ss.ps.plan.cast::<pg_sys::CustomScan>(), &raw mut (*node).ss.ps);
+        let plan: Plan = plan::unpack((*planned).custom_private);
+        let mut key_values = node::members::<pg_sys::Node>(node::copy((*planned).custom_exprs));
+        let conditions = key_values.split_off(plan.operators.len());
+        let key_values = key_values.into_iter().map(|value| pg_sys::ExecInitExpr(value.cast(), parent)).collect();
+        let mut parameters = Vec::new();
+        node::walk(node::list(conditions.clone()).cast(), &mut |found, _| {
+            if let Some(parameter) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
+                parameters.push(((*parameter).paramtype, pg_sys::ExecInitExpr(node::copy(parameter).cast(), parent)));
+                ((*parameter).paramkind, (*parameter).paramid) =
+                    (pg_sys::ParamKind::PARAM_EXTERN, parameters.len() as i32);
+            }
+            node::Step::Into
+        });
+        // If this waits for a drain, the ExecutorStart hook restarts the statement with a new snapshot.
+        if plan.is_for_write
+            && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
+            && let Some(lake) = Lake::of((*node).ss.ss_currentRelation).or_raise()
+        {
+            lake.lock_rows().or_raise();
+        }
+        let key_context = pg_sys::CreateExprContext(estate);
+        let state =
+            State { plan, key_values, key_context, conditions, parameters, phase: Phase::Start, has_found_key: false };
+        (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
+    }
+}
+
+impl State {
+    fn switch_to(&mut self, phase: Phase) {
+        // SAFETY: each scan was begun when its phase was entered, and is ended once.
+        unsafe {
+            match std::mem::replace(&mut self.phase, phase) {
+                Phase::Sequential(scan) => pg_sys::heap_endscan(scan),
+                Phase::Index(scan) => {
+                    let index = (*scan).indexRelation;
+                    pg_sys::index_endscan(scan);
+                    pg_sys::index_close(index, pg_sys::NoLock as i32);
+                }
+                Phase::Cold(scan) => scan.close(),
+                Phase::Start | Phase::Done => {}
+            }
+        }
+    }
+
+    unsafe fn begin_heap_part(&mut self, node: &pg_sys::ScanState) -> Phase {
+        // SAFETY: the table is open, and the plan has an operator and a value for each key column of its index.
+        unsafe {
+            let (table, snapshot) = (node.ss_currentRelation, (*node.ps.state).es_snapshot);
+            self.has_found_key = false;
+            let Some(index) = self.plan.index else {
+                return Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
+            };
+            pg_sys::MemoryContextReset((*self.key_context).ecxt_per_tuple_memory);
+            let values: Vec<_> =
+                self.key_values.iter().map(|value| expressions::evaluate(*value, self.key_context)).collect();
+            if values.iter().any(|(_, is_null)| *is_null) {
+                return Phase::Done;
+            }
+            let index = pg_sys::index_open(index.into(), pg_sys::AccessShareLock as i32);
+            let mut keys = vec![pg_sys::ScanKeyData::default(); values.len()];
+            for (at, key) in keys.iter_mut().enumerate() {
+                let (operator, mut left, mut right) =
+                    (self.plan.operators[at].into(), pg_sys::InvalidOid, pg_sys::InvalidOid);
+                pg_sys::op_input_types(operator, &raw mut left, &raw mut right);
+                let (column, equals) = (at as i16 + 1, pg_sys::BTEqualStrategyNumber as u16);
+                let (collation, function) = (*(*index).rd_indcollation.add(at), pg_sys::get_opcode(operator));
+                pg_sys::ScanKeyEntryInitialize(key, 0, column, equals, right, collation, function, values[at].0);
+            }
+            let scan = compat::index_beginscan(table, index, snapshot, keys.len() as i32);
+            pg_sys::index_rescan(scan, keys.as_mut_ptr(), keys.len() as i32, null_mut(), 0);
+            Phase::Index(scan)
+        }
+    }
+
+    unsafe fn begin_cold_rows(&self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
+        unsafe extern "C-unwind" {
+            /// `storage/predicate.h`; not part of the generated bindings.
+            fn PredicateLockRelation(table: pg_sys::Relation, snapshot: pg_sys::Snapshot);
+        }
+        // SAFETY: the list has room for each parameter. The planner copies the values, because they are marked as constant.
+        unsafe {
+            let (table, estate) = (node.ss_currentRelation, &*node.ps.state);
+            pg_sys::ffi::pg_guard_ffi_boundary(|| PredicateLockRelation(table, estate.es_snapshot));
+            let parameters = pg_sys::makeParamList(self.parameters.len() as i32);
+            for (slot, (ptype, value)) in
+                (*parameters).params.as_mut_slice(self.parameters.len()).iter_mut().zip(&self.parameters)
+            {
+                let (value, isnull) = expressions::evaluate(*value, node.ps.ps_ExprContext);
+                *slot =
+                    pg_sys::ParamExternData { value, isnull, pflags: pg_sys::PARAM_FLAG_CONST as u16, ptype: *ptype };
+            }
+            let request = Request {
+                descriptor: (*table).rd_att,
+                needs: &|attribute| self.plan.attributes.binary_search(&attribute).is_ok(),
+                conditions: &self.conditions,
+                parameters,
+                snapshot: estate.es_snapshot,
+                // Foreign keys look for rows that the transaction's snapshot does not see.
+                ignores_isolation: !estate.es_crosscheck_snapshot.is_null(),
+                flags: if self.plan.is_for_write { flags::FOR_WRITE } else { 0 },
+            };
+            let scan = ColdScan::open(&lake, &request, estate.es_query_cxt);
+            pg_sys::pfree(parameters.cast());
+            Phase::Cold(scan)
+        }
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
+    let forward = pg_sys::ScanDirection::ForwardScanDirection;
+    // SAFETY: `begin` has initialized the node, whose slot can hold a heap tuple in a buffer.
+    unsafe {
+        let (state, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        loop {
+            let is_found = match &mut state.phase {
+                Phase::Start => {
+                    state.phase = state.begin_heap_part(&*node);
+                    continue;
+                }
+                Phase::Sequential(scan) => pg_sys::heap_getnextslot(*scan, forward, slot),
+                Phase::Index(scan) => {
+                    let is_found = pg_sys::index_getnext_slot(*scan, forward, slot);
+                    state.has_found_key |= is_found;
+                    is_found
+                }
+                Phase::Cold(scan) => {
+                    match scan.next(slot).or_raise() {
+                        Some(id) if state.plan.is_fetched_again => {
+                            old_rows::remember(id, slot, state.plan.is_for_write).or_raise()
+                        }
+                        Some(_) => {}
+                        None => state.switch_to(Phase::Done),
+                    }
+                    return slot;
+                }
+                Phase::Done => return pg_sys::ExecClearTuple(slot),
+            };
+            if is_found {
+                return slot;
+            }
+            state.switch_to(Phase::Done);
+            // A transaction snapshot can see a row that was deleted since, beside the transaction's own row with that key.
+            if (!state.has_found_key || xact::uses_transaction_snapshot())
+                && let Some(lake) = Lake::of((*node).ss_currentRelation).or_raise()
+            {
+                state.phase = state.begin_cold_rows(&*node, lake);
+            }
+        }
+    }
+}
+
+unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut TupleTableSlot {
+    // Declared without pgrx's guard, so that the errors of conditions pass through unchanged.
+    unsafe extern "C-unwind" {
+        fn ExecScan(
+            node: *mut pg_sys::ScanState,
+            next: pg_sys::ExecScanAccessMtd,
+            recheck: pg_sys::ExecScanRecheckMtd,
+        ) -> *mut TupleTableSlot;
+    }
+    unsafe extern "C-unwind" fn recheck(_node: *mut pg_sys::ScanState, _row: *mut TupleTableSlot) -> bool {
+        true
+    }
+    // SAFETY: the node begins with a scan state.
+    unsafe { ExecScan(node.cast(), Some(next), Some(recheck)) }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
+    // SAFETY: `begin` has initialized the node.
+    unsafe {
+        state(node).switch_to(Phase::Start);
+        pg_sys::ExecScanReScan(node.cast());
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
+    // SAFETY: `begin` has initialized the node.
+    unsafe { state(node) }.switch_to(Phase::Done);
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn explain(
+    node: *mut CustomScanState,
+    _ancestors: *mut pg_sys::List,
+    es: *mut pg_sys::ExplainState,
+) {
+    // SAFETY: EXPLAIN passes its state and an initialized node.
+    unsafe {
+        let (state, out) = (state(node), Explain::new(es));
+        if let Some(index) = state.plan.index {
+            out.text(c"Key", &catalog::schema_and_name(index.into()).1);
+        }
+        out.number(c"Conditions For Cold Rows", state.conditions.len() as u64);
+    }
+}

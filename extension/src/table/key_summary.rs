@@ -1,0 +1,294 @@
+//! What a process knows about the keys in the lake, which lets most new keys pass without a query.
+//!
+//! A key is absent if its first column is above the greatest value, or if a Bloom filter lacks it. The filter is built once
+//! the queries that it would have saved have cost as much. Both may cover keys that no longer exist, so they only grow.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{HashMap, HashSet},
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
+use coldfront_core::{frame::Scope, key_filter::KeyFilter, quote, types::ColumnType};
+use pgrx::pg_sys::{self, Datum};
+
+use super::{keys::Key, lake::Lake, writes::in_temporary_context};
+use crate::{
+    catalog::{embedded, lake_state},
+    engine::{query, session},
+    error::Result,
+    fdw,
+    pg::{catalog, compat, interrupts, xact},
+    scan::{batch, plan::Output},
+};
+
+/// One query for a key costs about as much as adding this many keys to a filter.
+const KEYS_PER_PROBE: u64 = 20_000;
+/// A commit of another program to a REST catalog is noticed after this time.
+const REST_REFRESH_US: i64 = 1_000_000;
+
+/// A fingerprint of the newest state of an Iceberg table, as this transaction sees it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct LakeState(u64);
+
+thread_local! {
+    static SUMMARIES: RefCell<HashMap<pg_sys::Oid, Summary>> = RefCell::default();
+    /// Counts the ends of transactions and the aborts of subtransactions.
+    static ROLLBACKS: Cell<u64> = const { Cell::new(0) };
+    /// The last committed state that was looked up: its foreign table, the number of completed transactions, and its hash.
+    static COMMITTED: Cell<(pg_sys::Oid, u64, u64)> = const { Cell::new((pg_sys::InvalidOid, 0, 0)) };
+}
+
+pub fn transaction_changed() {
+    ROLLBACKS.set(ROLLBACKS.get() + 1);
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl LakeState {
+    pub const UNKNOWN: Self = Self(0);
+
+    pub fn of(lake: &Lake) -> Result<Self> {
+        // SAFETY: the static snapshot is read at once.
+        let completed = unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount };
+        let (table, is_embedded) = (&lake.cold.table, embedded::is_used());
+        // Only a commit changes the state, so the statements of a quiet server look it up once.
+        let committed = match COMMITTED.get() {
+            (known, count, hash) if (known, count) == (lake.foreign_table, completed) => hash,
+            _ if is_embedded => hash_of(embedded::newest(table)?),
+            _ => hash_of(lake_state::newest(table)?.map(|row| (row.rows_changed_by, row.state.pointer.stamp()))),
+        };
+        COMMITTED.set((lake.foreign_table, completed, committed));
+        let own = Some(own_changes(lake)).filter(|changes| *changes > 0).map(|changes| (changes, ROLLBACKS.get()));
+        Ok(Self(hash_of((committed, own, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
+    }
+}
+
+fn own_changes(lake: &Lake) -> u32 {
+    session::with(|s| s.txn.changes_of(&lake.cold.table))
+}
+
+#[derive(Default)]
+struct Summary {
+    /// The state that the other fields cover.
+    state: Option<LakeState>,
+    /// The greatest value of the first column: its literal in the engine, and its bytes.
+    greatest: Option<(String, [u64; 2])>,
+    filter: Option<KeyFilter>,
+    /// The files whose keys the filter has.
+    files: HashSet<String>,
+    /// The queries that have found nothing since the filter was last considered.
+    misses: u64,
+    /// The key that the last such query looked for. ON CONFLICT asks for each key twice.
+    last_absent: Option<Vec<u8>>,
+}
+
+/// Returns the rows that `probe` finds, unless the key is known to be absent. `image` returns the key's bytes.
+///
+/// # Safety
+/// The key's relations are open, and its values have the types of its columns.
+pub unsafe fn unless_absent(
+    lake: &Lake,
+    key: &Key,
+    state: LakeState,
+    image: impl Fn() -> Vec<u8>,
+    probe: impl FnOnce() -> Result<Vec<u64>>,
+) -> Result<Vec<u64>> {
+    // SAFETY: the index is open.
+    let index = unsafe { (*key.index).rd_id };
+    // An error may leave a summary half updated, so it is put back only after a success.
+    let mut summary = SUMMARIES.with_borrow_mut(|all| all.remove(&index)).unwrap_or_else(|| {
+        let known: Vec<_> = SUMMARIES.with_borrow(|all| all.keys().copied().collect());
+        for dropped in known.into_iter().filter(|index| catalog::relation_kind(*index) == 0) {
+            SUMMARIES.with_borrow_mut(|all| all.remove(&dropped));
+        }
+        Summary::default()
+    });
+    // SAFETY: the key is valid.
+    let found = unsafe {
+        if summary.state != Some(state) {
+            summary.refresh(lake, key)?;
+            (summary.state, summary.last_absent) = (Some(state), None);
+        }
+        match summary.lacks(key) || summary.last_absent.as_ref().is_some_and(|absent| *absent == image()) {
+            true => Vec::new(),
+            false => {
+                let found = in_temporary_context(probe)?;
+                if found.is_empty() {
+                    summary.last_absent = Some(image());
+                    summary.count_miss(lake, key)?;
+                }
+                found
+            }
+        }
+    };
+    SUMMARIES.with_borrow_mut(|all| all.insert(index, summary));
+    Ok(found)
+}
+
+/// Runs engine SQL on the newest state of the table.
+fn scan(lake: &Lake, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
+    let scope = if own_changes(lake) > 0 { Scope::Write } else { Scope::Read(0) };
+    let mut take = |batch: &RecordBatch| {
+        interrupts::serve();
+        in_temporary_context(|| take(batch)).map(|()| true)
+    };
+    // SAFETY: the snapshot is registered during the query.
+    let run = |snapshot| unsafe { xact::with_active(snapshot, || query::scan(sql, scope, &mut take)) };
+    xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
+}
+
+/// Returns the foreign table's columns for a key, or `None` if a statement is changing one of them.
+unsafe fn columns(lake: &Lake, key: &Key) -> Result<Option<Vec<Output>>> {
+    // SAFETY: the foreign table is open while its columns are read.
+    let all = unsafe {
+        let opened = pg_sys::table_open(lake.foreign_table, pg_sys::AccessShareLock as i32);
+        let all = fdw::all_columns(opened, lake.foreign_table);
+        pg_sys::table_close(opened, pg_sys::NoLock as i32);
+        all?
+    };
+    let column = |number: &i16| {
+        let wanted = catalog::column_name(lake.table, *number);
+        all.iter().find(|column| matches!(column, Output::Column { name, .. } if *name == wanted)).cloned()
+    };
+    Ok(key.attributes().iter().map(column).collect())
+}
+
+/// Whether the first key column has a fixed-length type that the engine orders as PostgreSQL does.
+unsafe fn has_bound(key: &Key) -> bool {
+    // SAFETY: the table is open, and the key has a column.
+    let column = unsafe { &*compat::attribute((*key.table).rd_att, i32::from(key.attributes()[0]) - 1) };
+    use ColumnType::{Date, Int2, Int4, Int8, Timestamp, Timestamptz, Uuid};
+    matches!(
+        ColumnType::from_postgres(column.atttypid.to_u32(), column.atttypmod),
+        Ok(Int2 | Int4 | Int8 | Date | Timestamp | Timestamptz | Uuid)
+    )
+}
+
+/// Returns a function that hashes a key so that equal keys agree, if all of its types have one.
+unsafe fn hasher(key: &Key) -> Option<impl Fn(&dyn Fn(usize) -> Option<Datum>) -> u64> {
+    // SAFETY: entries of the type cache are never freed, and the values have the types of the columns.
+    unsafe {
+        let function = |(at, number): (usize, &i16)| {
+            let ty = (*compat::attribute((*key.table).rd_att, i32::from(*number) - 1)).atttypid;
+            let entry = pg_sys::lookup_type_cache(ty, pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO as i32);
+            ((*entry).hash_extended_proc != pg_sys::InvalidOid)
+                .then(|| (&raw mut (*entry).hash_extended_proc_finfo, *(*key.index).rd_indcollation.add(at)))
+        };
+        let functions: Vec<_> = key.attributes().iter().enumerate().map(function).collect::<Option<_>>()?;
+        Some(move |value: &dyn Fn(usize) -> Option<Datum>| {
+            functions.iter().enumerate().fold(0, |seed: u64, (at, (function, collation))| {
+                value(at).map_or(!seed, |value| {
+                    pg_sys::FunctionCall2Coll(*function, *collation, value, seed.into()).value() as u64
+                })
+            })
+        })
+    }
+}
+
+impl Summary {
+    unsafe fn lacks(&self, key: &Key) -> bool {
+        // SAFETY: the bytes of the greatest value have the representation of the first column.
+        unsafe {
+            let is_above = key.values[0].filter(|_| has_bound(key)).is_some_and(|value| {
+                self.greatest.as_ref().is_none_or(|(_, bytes)| {
+                    let is_by_value = (*compat::attribute((*key.index).rd_att, 0)).attbyval;
+                    let greatest = if is_by_value { Datum::from(bytes[0]) } else { Datum::from(bytes.as_ptr()) };
+                    let compare = pg_sys::index_getprocinfo(key.index, 1, 1);
+                    pg_sys::FunctionCall2Coll(compare, pg_sys::InvalidOid, value, greatest).value() as i32 > 0
+                })
+            });
+            is_above
+                || self
+                    .filter
+                    .as_ref()
+                    .is_some_and(|filter| hasher(key).is_some_and(|hash| !filter.contains(hash(&|at| key.values[at]))))
+        }
+    }
+
+    unsafe fn refresh(&mut self, lake: &Lake, key: &Key) -> Result<()> {
+        // SAFETY: the key is valid, and the engine returns a value of its first column, which has at most 16 bytes.
+        unsafe {
+            let columns = columns(lake, key)?.ok_or_else(|| lake.changing())?;
+            if let Output::Column { name, ty, .. } = &columns[0]
+                && has_bound(key)
+            {
+                // The condition lets the engine skip the files that it has seen.
+                let name = quote::ident(name);
+                let above = |(literal, _): &(String, _)| {
+                    format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type())
+                };
+                let condition = self.greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
+                let rows = format!("SELECT {name} FROM {} WHERE {condition} ORDER BY 1 DESC LIMIT 1", lake.cold.table);
+                let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({rows})", fdw::select_list(&columns[..1], false));
+                scan(lake, &sql, |found| {
+                    let (converted, literals) =
+                        (batch::convert(&columns[..1], false, found)?, found.column(1).as_string::<i32>());
+                    if let Some(value) = (converted.rows > 0).then(|| converted.value(0, 0)).flatten() {
+                        let bytes = match ty {
+                            ColumnType::Uuid => value.cast_mut_ptr::<[u64; 2]>().read_unaligned(),
+                            _ => [value.value() as u64, 0],
+                        };
+                        self.greatest = Some((literals.value(0).to_owned(), bytes));
+                    }
+                    Ok(())
+                })?;
+            }
+            if self.filter.is_some() { self.fill_filter(lake, key) } else { Ok(()) }
+        }
+    }
+
+    unsafe fn count_miss(&mut self, lake: &Lake, key: &Key) -> Result<()> {
+        self.misses += 1;
+        let rows = || fdw::estimate::table_rows(&lake.cold.table).map_or(0, |rows| rows as u64);
+        // A few keys that arrive out of order do not justify a filter.
+        if self.filter.is_none() && self.misses.is_multiple_of(16) && self.misses * KEYS_PER_PROBE >= rows() {
+            // SAFETY: the key is valid.
+            return unsafe { self.fill_filter(lake, key) };
+        }
+        Ok(())
+    }
+
+    /// Adds the keys of the files that the filter lacks, and replaces a filter that is missing or full.
+    unsafe fn fill_filter(&mut self, lake: &Lake, key: &Key) -> Result<()> {
+        // SAFETY: the key is valid.
+        let Some((hash, columns)) = (unsafe { hasher(key).zip(columns(lake, key)?) }) else { return Ok(()) };
+        let table = &lake.cold.table;
+        loop {
+            let mut files = HashMap::new();
+            scan(lake, &format!("SELECT filename, count(*) FROM {table} GROUP BY 1"), |found| {
+                let (names, counts) = (found.column(0).as_string::<i32>(), found.column(1).as_primitive::<Int64Type>());
+                files.extend(
+                    names.iter().flatten().map(str::to_owned).zip(counts.values().iter().map(|count| *count as u64)),
+                );
+                Ok(())
+            })?;
+            self.files.retain(|known| files.contains_key(known));
+            if self.filter.as_ref().is_none_or(KeyFilter::is_full) {
+                (self.filter, self.files) = (KeyFilter::for_keys(files.values().sum()), HashSet::new());
+            }
+            files.retain(|name, _| !self.files.contains(name));
+            let Some(filter) = self.filter.as_mut().filter(|_| !files.is_empty()) else { return Ok(()) };
+            let (names, mut rows): (Vec<_>, _) = (files.keys().map(|name| quote::literal(name)).collect(), 0);
+            let sql =
+                format!("{} FROM {table} WHERE filename IN ({})", fdw::select_list(&columns, false), names.join(", "));
+            scan(lake, &sql, |found| {
+                let found = batch::convert(&columns, false, found)?;
+                (0..found.rows).for_each(|row| filter.insert(hash(&|at| found.value(at, row))));
+                rows += found.rows as u64;
+                Ok(())
+            })?;
+            // A commit between the two queries may have moved keys to other files.
+            if rows == files.values().sum::<u64>() {
+                // A rollback would bring back the rows that this transaction has deleted from these files.
+                self.files.extend(files.into_keys().filter(|_| own_changes(lake) == 0));
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Finds the objects that hold the cold rows of a real table.
+
+use std::{cell::RefCell, collections::HashMap, rc::Rc};
+
+use coldfront_core::sqlstate;
+use pgrx::pg_sys;
+
+use crate::{
+    catalog::{real_tables, table_changes},
+    delta::{self, heap_part},
+    engine::{session, transaction::Amount, version::Version},
+    error::{Error, Result},
+    pg::{catalog, config, inval, xact},
+    txn::{self, joint},
+};
+
+pub struct Lake {
+    pub table: pg_sys::Oid,
+    pub foreign_table: pg_sys::Oid,
+    pub delta: pg_sys::Oid,
+    pub cold: catalog::ColdTable,
+}
+
+thread_local! {
+    /// Each entry is valid until any relation changes.
+    static KNOWN: RefCell<HashMap<pg_sys::Oid, (u64, Rc<Lake>)>> = RefCell::default();
+}
+
+/// Whether the session runs the output of pg_dump, in which a table comes before its registry entry.
+pub fn is_loading_dump() -> bool {
+    // SAFETY: the setting is a plain variable of this process.
+    config::has_dump_settings() && !unsafe { pg_sys::check_function_bodies }
+}
+
+impl Lake {
+    /// Returns `None` if only the heap part counts.
+    ///
+    /// # Errors
+    /// 55000 if a partial restore has left the table without its cold rows.
+    ///
+    /// # Safety
+    /// `table` is an open real table.
+    pub unsafe fn of(table: pg_sys::Relation) -> Result<Option<Rc<Self>>> {
+        // SAFETY: the table is open.
+        let (id, is_copy, is_obsolete) = unsafe {
+            (
+                (*table).rd_id,
+                (*(*table).rd_rel).relrewrite != pg_sys::InvalidOid,
+                table_changes::is_lake_obsolete(table),
+            )
+        };
+        if is_copy || is_obsolete || heap_part::is_dumping() || config::is_binary_upgrade() {
+            return Ok(None);
+        }
+        match Self::find(id) {
+            None if !is_loading_dump() => Err(missing(id)),
+            found => Ok(found),
+        }
+    }
+
+    fn find(table: pg_sys::Oid) -> Option<Rc<Self>> {
+        let changes = inval::changes();
+        if let Some((_, known)) = KNOWN.with_borrow(|all| all.get(&table).cloned()).filter(|(at, _)| *at == changes) {
+            return Some(known);
+        }
+        let foreign_table = real_tables::foreign_table(table)?;
+        let (delta, cold) = (delta::of(foreign_table)?, catalog::cold_table(foreign_table));
+        let lake = Rc::new(Self { table, foreign_table, delta, cold });
+        KNOWN.with_borrow_mut(|all| all.insert(table, (changes, lake.clone())));
+        Some(lake)
+    }
+
+    /// Keeps drains and compaction from moving rows until the transaction ends.
+    pub fn lock_rows(&self) -> Result<()> {
+        txn::lock_rows(&self.cold.table, &self.cold.relation)
+    }
+
+    pub fn holds_rows(&self) -> bool {
+        session::with(|s| s.txn.row_locks().contains(&self.cold.table))
+    }
+
+    /// Returns the error for a use of the lake that has to wait for the end of a running ALTER TABLE.
+    pub fn changing(&self) -> Error {
+        let message =
+            format!("coldfront: cannot check the keys of {} while its columns are being changed", self.cold.relation);
+        Error::refused("55006", message, "Write to the table after ALTER TABLE has ended.")
+    }
+
+    /// Counts a write towards the next drain.
+    pub fn count(&self, rows: u64, bytes: u64) {
+        session::with(|s| s.txn.add_delta_write(self.delta, Amount { rows, bytes }));
+    }
+
+    /// Whether a snapshot sees every cold row that exists now.
+    ///
+    /// # Safety
+    /// The snapshot is valid.
+    pub unsafe fn is_seen_by(&self, snapshot: pg_sys::Snapshot) -> Result<bool> {
+        // SAFETY: the snapshot is valid.
+        Ok(xact::ignoring_isolation(|| unsafe { joint::version(&self.cold.table, snapshot) })? == Version::Head)
+    }
+}
+
+fn missing(table: pg_sys::Oid) -> Error {
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        format!(
+            "coldfront: cannot use {}, because it was restored without its cold rows",
+            catalog::qualified_name(table)
+        ),
+        "Restore a dump of the whole database with its data. To keep only the rows that were restored, run ALTER TABLE … \
+         RESET (has_cold_rows).",
+    )
+}

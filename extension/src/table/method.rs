@@ -1,0 +1,173 @@
+//! The routine of the access method, and its callbacks for DDL.
+
+use std::ffi::c_void;
+
+use pgrx::{pg_guard, pg_sys};
+
+use super::{keys, sequential, writes};
+use crate::{
+    catalog::{
+        real_tables,
+        table_changes::{self, Change},
+    },
+    pg::{catalog, internals},
+};
+
+/// Calls one of heap's callbacks. Its errors pass through by a long jump with all their fields, so the caller must not hold
+/// a value with a destructor.
+macro_rules! heap {
+    ($callback:ident($($argument:expr),* $(,)?)) => {
+        (*pgrx::pg_sys::GetHeapamTableAmRoutine()).$callback.expect("heap has every required callback")($($argument),*)
+    };
+}
+pub(super) use heap;
+
+pub fn routine() -> *const pg_sys::TableAmRoutine {
+    real_tables::routine(|| pg_sys::TableAmRoutine {
+        scan_begin: Some(sequential::begin),
+        scan_getnextslot: Some(sequential::next),
+        scan_rescan: Some(sequential::rescan),
+        scan_end: Some(sequential::end),
+        scan_set_tidrange: None,
+        scan_getnextslot_tidrange: None,
+        index_fetch_begin: Some(keys::begin_fetch),
+        index_fetch_tuple: Some(keys::fetch),
+        tuple_fetch_row_version: Some(writes::fetch),
+        tuple_tid_valid: Some(writes::is_valid),
+        tuple_get_latest_tid: Some(writes::latest),
+        tuple_satisfies_snapshot: Some(writes::satisfies),
+        tuple_insert: Some(writes::insert),
+        tuple_insert_speculative: Some(writes::insert_speculative),
+        multi_insert: Some(writes::insert_many),
+        tuple_update: Some(writes::update),
+        tuple_delete: Some(writes::delete),
+        tuple_lock: Some(writes::lock),
+        relation_set_new_filelocator: Some(set_new_file),
+        relation_nontransactional_truncate: Some(truncate_in_place),
+        relation_copy_for_cluster: Some(copy_for_cluster),
+        relation_toast_am: Some(toast_method),
+        index_build_range_scan: Some(build_index),
+        index_validate_scan: Some(validate_index),
+        // SAFETY: heap's routine is static.
+        ..unsafe { *pg_sys::GetHeapamTableAmRoutine() }
+    })
+}
+
+/// TRUNCATE replaces the storage of a table. A new table gets its first storage before it appears in the catalog.
+#[pg_guard]
+unsafe extern "C-unwind" fn note_truncation(table: pg_sys::Relation) {
+    // SAFETY: the table is open.
+    let table = unsafe { (*table).rd_id };
+    if catalog::relation_kind(table) != 0 {
+        table_changes::note(table, Change::Truncated);
+    }
+}
+
+unsafe extern "C-unwind" fn set_new_file(
+    table: pg_sys::Relation,
+    locator: *const pg_sys::RelFileLocator,
+    persistence: std::ffi::c_char,
+    frozen_xid: *mut pg_sys::TransactionId,
+    minimum_multixact: *mut pg_sys::MultiXactId,
+) {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        note_truncation(table);
+        heap!(relation_set_new_filelocator(table, locator, persistence, frozen_xid, minimum_multixact));
+    }
+}
+
+unsafe extern "C-unwind" fn truncate_in_place(table: pg_sys::Relation) {
+    // SAFETY: the table is open.
+    unsafe {
+        note_truncation(table);
+        heap!(relation_nontransactional_truncate(table));
+    }
+}
+
+#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
+unsafe extern "C-unwind" fn copy_for_cluster(
+    old: pg_sys::Relation,
+    new: pg_sys::Relation,
+    index: pg_sys::Relation,
+    sorts: bool,
+    oldest_xid: pg_sys::TransactionId,
+    xid_cutoff: *mut pg_sys::TransactionId,
+    multixact_cutoff: *mut pg_sys::MultiXactId,
+    live: *mut f64,
+    removed: *mut f64,
+    dead: *mut f64,
+) {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        table_changes::cancel_rewrite((*old).rd_id);
+        heap!(relation_copy_for_cluster(
+            old,
+            new,
+            index,
+            sorts,
+            oldest_xid,
+            xid_cutoff,
+            multixact_cutoff,
+            live,
+            removed,
+            dead
+        ));
+    }
+}
+
+unsafe extern "C-unwind" fn toast_method(_table: pg_sys::Relation) -> pg_sys::Oid {
+    pg_sys::HEAP_TABLE_AM_OID
+}
+
+/// An index covers the heap part only.
+#[pg_guard]
+#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
+unsafe extern "C-unwind" fn build_index(
+    table: pg_sys::Relation,
+    index: pg_sys::Relation,
+    info: *mut pg_sys::IndexInfo,
+    allows_sync: bool,
+    any_visible: bool,
+    reports_progress: bool,
+    first_block: pg_sys::BlockNumber,
+    blocks: pg_sys::BlockNumber,
+    callback: pg_sys::IndexBuildCallback,
+    state: *mut c_void,
+    scan: pg_sys::TableScanDesc,
+) -> f64 {
+    // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        let build = || {
+            heap!(index_build_range_scan(
+                table,
+                index,
+                info,
+                allows_sync,
+                any_visible,
+                reports_progress,
+                first_block,
+                blocks,
+                callback,
+                state,
+                scan
+            ))
+        };
+        internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(build))
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn validate_index(
+    table: pg_sys::Relation,
+    index: pg_sys::Relation,
+    info: *mut pg_sys::IndexInfo,
+    snapshot: pg_sys::Snapshot,
+    state: *mut pg_sys::ValidateIndexState,
+) {
+    // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        let validate = || heap!(index_validate_scan(table, index, info, snapshot, state));
+        internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(validate));
+    }
+}

@@ -1,0 +1,45 @@
+//! Real tables: the table access method `iceberg`. `docs/internals/real-tables.md` describes the design.
+//!
+//! The routine is heap's with some callbacks replaced ([`method`]). A table's own storage holds its undrained rows. A cold
+//! row stays in its file, and the callbacks answer for it when the executor locks, changes or looks for it ([`writes`],
+//! [`keys`]). PostgreSQL therefore implements constraints, triggers and row security itself.
+//!
+//! Plain reads become reads of the table's foreign table ([`reads`]), to which pushdown applies. Every other scan is a
+//! custom scan ([`paths`], [`custom_scan`]).
+
+mod cold_scan;
+pub mod custom_scan;
+mod key_summary;
+mod keys;
+mod lake;
+mod lookups;
+pub mod method;
+mod old_rows;
+pub mod paths;
+pub mod reads;
+mod sequential;
+mod storable;
+mod tid;
+mod writes;
+
+pub use lake::is_loading_dump;
+
+use crate::{
+    catalog::{real_tables, table_changes},
+    delta::heap_part,
+};
+
+/// Forgets the state of a transaction. Cannot fail.
+pub fn end_transaction() {
+    heap_part::set_dumping(false);
+    if real_tables::may_be_open() {
+        abort_subtransaction(0);
+        old_rows::reset();
+        tid::reset();
+    }
+}
+
+pub fn abort_subtransaction(id: u32) {
+    table_changes::forget_from(id);
+    key_summary::transaction_changed();
+}

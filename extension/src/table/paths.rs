@@ -1,0 +1,203 @@
+//! Plans the scan of a real table. PostgreSQL's own paths would read the heap part only, so all of them are replaced.
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
+};
+
+use super::{custom_scan, lake::Lake, lookups};
+use crate::{
+    catalog::real_tables,
+    error::{Error, OrRaise},
+    fdw::estimate,
+    pg::{catalog, node},
+};
+
+/// The cost of one query in the engine, of each row that it reads, and of each row that it returns.
+const QUERY_COST: f64 = 25.0;
+const READ_COST: f64 = 0.001;
+const ROW_COST: f64 = 0.025;
+const ROWS_PER_PAGE: f64 = 100.0;
+
+/// Runs `f` if a relation is a real table. The planner has locked it.
+unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation)) {
+    // SAFETY: the relation is locked, and stays open while `f` runs.
+    unsafe {
+        let table = pg_sys::table_open(relation, pg_sys::NoLock as i32);
+        if real_tables::is_real(table) {
+            f(table);
+        }
+        pg_sys::table_close(table, pg_sys::NoLock as i32);
+    }
+}
+
+/// Adds the cold rows to the size of a real table.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: pg_sys::Oid, rel: *mut RelOptInfo) {
+    // SAFETY: the planner has just filled `rel`, whose index list holds IndexOptInfo nodes.
+    unsafe {
+        let statement = &*(*root).parse;
+        // The target of an INSERT is not scanned, and must not need the engine.
+        if statement.commandType == pg_sys::CmdType::CMD_INSERT
+            && statement.resultRelation as pg_sys::Index == (*rel).relid
+        {
+            return;
+        }
+        with_real_table(relation, |table| {
+            let lake = Lake::of(table).or_raise();
+            let rows = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)).unwrap_or(0.0);
+            (*rel).tuples += rows;
+            (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);
+            for index in node::members::<pg_sys::IndexOptInfo>((*rel).indexlist) {
+                (*index).tuples += rows;
+            }
+        });
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn replace(
+    root: *mut PlannerInfo,
+    rel: *mut RelOptInfo,
+    entry: *mut pg_sys::RangeTblEntry,
+) {
+    // SAFETY: the planner passes valid nodes of a relation whose own paths are complete.
+    unsafe {
+        if pg_sys::is_dummy_rel(rel) {
+            return;
+        }
+        with_real_table((*entry).relid, |table| {
+            ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
+            let restrictions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
+            let paths = node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist));
+            if restrictions.iter().any(|info| pgrx::is_a((**info).clause.cast(), Tag::T_CurrentOfExpr)) {
+                (*rel).pathlist = node::list(paths.into_iter().filter(|path| (**path).pathtype == Tag::T_TidScan));
+                return;
+            }
+            refuse_blocks(&*entry, &restrictions);
+            let complete = pg_sys::get_baserel_parampathinfo(root, rel, (*rel).lateral_relids);
+            add_path(rel, table, complete, false);
+            // The index paths show which joins could supply a key.
+            for parameters in
+                paths.into_iter().map(|path| (*path).param_info).filter(|info| !info.is_null() && *info != complete)
+            {
+                add_path(rel, table, parameters, true);
+            }
+        });
+    }
+}
+
+/// Rejects scans that select blocks. Programs that copy a table in ranges of `ctid` would silently miss its cold rows.
+unsafe fn refuse_blocks(entry: &pg_sys::RangeTblEntry, restrictions: &[*mut pg_sys::RestrictInfo]) {
+    let ranges = [pg_sys::F_TIDLT, pg_sys::F_TIDLE, pg_sys::F_TIDGT, pg_sys::F_TIDGE];
+    // SAFETY: each cast follows a check of the tag.
+    let has_range = restrictions.iter().any(|info| unsafe {
+        node::cast::<pg_sys::OpExpr, _>((**info).clause, Tag::T_OpExpr).is_some_and(|call| {
+            let is_ctid = |operand| {
+                node::cast::<pg_sys::Var, pg_sys::Node>(operand, Tag::T_Var).is_some_and(|var| (*var).varattno < 0)
+            };
+            ranges.contains(&pg_sys::get_opcode((*call).opno).to_u32())
+                && node::members((*call).args).into_iter().any(is_ctid)
+        })
+    });
+    if has_range || !entry.tablesample.is_null() {
+        let (what, name) =
+            (if has_range { "a range of ctid" } else { "TABLESAMPLE" }, catalog::qualified_name(entry.relid));
+        let message = format!("coldfront: cannot use {what} on {name}, because its cold rows are not stored in blocks");
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Select the rows by their columns.").raise();
+    }
+}
+
+/// Returns the conditions that may be evaluated before those of row security, and in the engine.
+unsafe fn repeatable(
+    rel: *mut RelOptInfo,
+    conditions: impl IntoIterator<Item = *mut pg_sys::RestrictInfo>,
+) -> Vec<*mut pg_sys::Node> {
+    // SAFETY: the conditions are RestrictInfo nodes of `rel`.
+    unsafe {
+        let is_safe = |info: &*mut pg_sys::RestrictInfo| {
+            !(**info).pseudoconstant && pg_sys::restriction_is_securely_promotable(*info, rel)
+        };
+        let clauses = conditions.into_iter().filter(is_safe).map(|info| (*info).clause.cast());
+        clauses.filter(|clause| lookups::is_repeatable(*clause, (*rel).relid)).collect()
+    }
+}
+
+unsafe fn add_path(
+    rel: *mut RelOptInfo,
+    table: pg_sys::Relation,
+    parameters: *mut pg_sys::ParamPathInfo,
+    needs_key: bool,
+) {
+    // SAFETY: `parameters` is null or belongs to `rel`, and the path is new.
+    unsafe {
+        let joins = parameters.as_ref().map_or_else(Vec::new, |info| node::members(info.ppi_clauses));
+        let conditions = repeatable(rel, node::members((*rel).baserestrictinfo).into_iter().chain(joins));
+        let is_lookup = lookups::find(table, (*rel).relid, &conditions).is_some();
+        if needs_key && !is_lookup {
+            return;
+        }
+        let rows = parameters.as_ref().map_or((*rel).rows, |info| info.ppi_rows);
+        let returned = if conditions.is_empty() { (*rel).tuples } else { rows };
+        let custom: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
+        let path = &mut (*custom).path;
+        (path.pathtype, path.parent, path.pathtarget, path.param_info) =
+            (Tag::T_CustomScan, rel, (*rel).reltarget, parameters);
+        path.rows = rows;
+        path.total_cost = QUERY_COST + if is_lookup { 0.0 } else { (*rel).tuples * READ_COST + returned * ROW_COST };
+        pg_sys::add_path(rel, path);
+    }
+}
+
+static PATH_METHODS: custom_scan::Methods<pg_sys::CustomPathMethods> =
+    custom_scan::Methods(pg_sys::CustomPathMethods {
+        CustomName: custom_scan::NAME.as_ptr(),
+        PlanCustomPath: Some(plan),
+        ReparameterizeCustomPathByChild: None,
+    });
+
+#[pg_guard]
+unsafe extern "C-unwind" fn plan(
+    root: *mut PlannerInfo,
+    rel: *mut RelOptInfo,
+    _path: *mut pg_sys::CustomPath,
+    targets: *mut pg_sys::List,
+    clauses: *mut pg_sys::List,
+    _children: *mut pg_sys::List,
+) -> *mut pg_sys::Plan {
+    // SAFETY: the planner passes valid nodes, and has locked the relation.
+    unsafe {
+        let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
+        let conditions = repeatable(rel, node::members(clauses));
+        let mut lookup = None;
+        with_real_table((**(*root).simple_rte_array.add(relid as usize)).relid, |table| {
+            lookup = lookups::find(table, relid, &conditions)
+        });
+        // A physical target list names all columns, but nothing reads the others.
+        let mut used = std::ptr::null_mut();
+        pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), relid, &raw mut used);
+        pg_sys::pull_varattnos(quals.cast(), relid, &raw mut used);
+        let is_used =
+            |attribute: i32| pg_sys::bms_is_member(attribute - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
+        let mark = node::members::<pg_sys::PlanRowMark>((*root).rowMarks)
+            .into_iter()
+            .map(|mark| &*mark)
+            .find(|mark| mark.rti == relid);
+        let is_for_write = pg_sys::bms_is_member(relid as i32, (*root).all_result_relids)
+            || mark.is_some_and(|mark| mark.strength != pg_sys::LockClauseStrength::LCS_NONE);
+        let is_fetched_again = is_for_write || mark.is_some();
+        let plan = custom_scan::Plan {
+            attributes: (1..=(*rel).max_attr)
+                .filter(|number| is_fetched_again || is_used(0) || is_used((*number).into()))
+                .collect(),
+            is_for_write,
+            is_fetched_again,
+            index: lookup.as_ref().map(|lookup| lookup.index.to_u32()),
+            operators: lookup.iter().flat_map(|lookup| &lookup.keys).map(|(operator, _)| operator.to_u32()).collect(),
+        };
+        let values = lookup.iter().flat_map(|lookup| &lookup.keys).map(|(_, value)| *value);
+        custom_scan::node(relid, targets, quals, &plan, node::copy(node::list(values.chain(conditions))))
+    }
+}

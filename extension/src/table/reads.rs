@@ -1,0 +1,97 @@
+//! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for a
+//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it.
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use super::{lake::Lake, lookups};
+use crate::{
+    catalog::{real_tables, table_changes},
+    deparse::table_rows,
+    error::OrRaise,
+    pg::node::{self, Step},
+};
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i32) {
+    let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
+    // SAFETY: the planner owns the tree, and its relations are locked.
+    unsafe {
+        node::walk(statement.cast(), &mut |found, _| {
+            let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
+            for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
+                if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION || (*entry).relkind as u8 != b'r' {
+                    continue;
+                }
+                let table = pg_sys::table_open((*entry).relid, pg_sys::NoLock as i32);
+                if real_tables::is_real(table)
+                    && is_plain_read(query, &*entry, index, table)
+                    && (query != statement || is_cursor || !is_lookup(query, index, table))
+                    && let Some(lake) = Lake::of(table).or_raise()
+                    && let Some(rows) = table_rows::query(table, lake.foreign_table)
+                {
+                    // Like that of a view, the entry keeps its relation for privileges, locks and invalidation.
+                    ((*entry).rtekind, (*entry).relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
+                    ((*entry).subquery, (*entry).inh) = (rows, false);
+                    name_new_columns(entry, rows);
+                }
+                pg_sys::table_close(table, pg_sys::NoLock as i32);
+            }
+            Step::Into
+        });
+    }
+}
+
+/// The table may have gained columns since a view on it was defined.
+unsafe fn name_new_columns(entry: *mut pg_sys::RangeTblEntry, rows: *mut pg_sys::Query) {
+    // SAFETY: an entry has an alias with a list of String nodes, and each output has a name.
+    unsafe {
+        let names = &mut (*(*entry).eref).colnames;
+        let known = node::members::<pg_sys::Node>(*names).len();
+        for output in node::members::<pg_sys::TargetEntry>((*rows).targetList).into_iter().skip(known) {
+            *names = pg_sys::lappend(*names, pg_sys::makeString((*output).resname).cast());
+        }
+    }
+}
+
+/// Whether a query needs nothing of a table that a view would lack.
+unsafe fn is_plain_read(
+    query: *mut pg_sys::Query,
+    entry: &pg_sys::RangeTblEntry,
+    index: i32,
+    table: pg_sys::Relation,
+) -> bool {
+    // SAFETY: the query is valid, and the table is open.
+    unsafe {
+        let uses_system_column = || {
+            node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+                Some(var) if (*var).varno == index && (*var).varlevelsup + 1 == depth && (*var).varattno < 0 => {
+                    Step::Found
+                }
+                _ => Step::Into,
+            })
+        };
+        (*query).resultRelation != index
+            && pg_sys::get_parse_rowmark(query, index as pg_sys::Index).is_null()
+            && (*query).constraintDeps.is_null()
+            && entry.securityQuals.is_null()
+            && entry.tablesample.is_null()
+            && !(entry.inh && (*(*table).rd_rel).relhassubclass)
+            && !table_changes::is_changing(entry.relid)
+            && !uses_system_column()
+    }
+}
+
+/// Whether a statement reads one row by its key, which the index may find in the heap part.
+unsafe fn is_lookup(query: *mut pg_sys::Query, index: i32, table: pg_sys::Relation) -> bool {
+    // SAFETY: a query with a range table has a join tree.
+    unsafe {
+        let (tree, index) = (&*(*query).jointree, index as pg_sys::Index);
+        let mut conditions = node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(tree.quals.cast()));
+        conditions.retain(|condition| lookups::is_repeatable(*condition, index));
+        matches!(node::members::<pg_sys::Node>(tree.fromlist)[..], [only] if (*only).type_ == Tag::T_RangeTblRef)
+            && lookups::find(table, index, &conditions).is_some()
+    }
+}

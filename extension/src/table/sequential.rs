@@ -1,0 +1,152 @@
+//! The sequential scan of the access method, which returns the heap part and then the cold rows. COPY TO, ALTER TABLE and
+//! other code that bypasses the planner use it, so such code is slow at worst.
+
+use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
+
+use coldfront_core::sqlstate;
+use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
+
+use super::{
+    cold_scan::{ColdScan, Request},
+    lake::Lake,
+};
+use crate::error::{Error, OrRaise};
+
+enum Phase {
+    HeapPart,
+    Cold(ColdScan),
+    Done,
+}
+
+/// The state of a scan that may reach cold rows. The memory context of the heap scan owns it.
+struct State {
+    scan: pg_sys::TableScanDesc,
+    phase: Phase,
+}
+
+thread_local! {
+    static SCANS: RefCell<HashMap<pg_sys::TableScanDesc, *mut State>> = RefCell::default();
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        SCANS.with_borrow_mut(|all| {
+            // A later scan may have the same address.
+            if all.get(&self.scan).is_some_and(|state| std::ptr::eq(*state, self)) {
+                all.remove(&self.scan);
+            }
+        });
+    }
+}
+
+impl State {
+    unsafe fn of<'a>(scan: pg_sys::TableScanDesc) -> Option<&'a mut Self> {
+        // SAFETY: a state removes its entry when it is dropped.
+        SCANS.with_borrow(|all| all.get(&scan).map(|state| unsafe { &mut **state }))
+    }
+
+    fn switch_to(&mut self, phase: Phase) {
+        if let Phase::Cold(cold) = std::mem::replace(&mut self.phase, phase) {
+            cold.close();
+        }
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn begin(
+    table: pg_sys::Relation,
+    snapshot: pg_sys::Snapshot,
+    key_count: i32,
+    keys: *mut pg_sys::ScanKeyData,
+    parallel: pg_sys::ParallelTableScanDesc,
+    flags: u32,
+) -> pg_sys::TableScanDesc {
+    // SAFETY: the arguments are those of the callback, and a sequential scan has a snapshot.
+    unsafe {
+        let scan = pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
+        // Index builds, VACUUM FULL, CLUSTER and ANALYZE work on the heap part.
+        if flags & pg_sys::ScanOptions::SO_TYPE_SEQSCAN == 0
+            || !parallel.is_null()
+            || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
+        {
+            return scan;
+        }
+        let Some(lake) = Lake::of(table).or_raise() else { return scan };
+        if key_count > 0 || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC {
+            let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
+            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "A subscribed table needs a primary key.").raise();
+        }
+        let state =
+            PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(State { scan, phase: Phase::HeapPart });
+        SCANS.with_borrow_mut(|all| all.insert(scan, state));
+        scan
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn next(
+    scan: pg_sys::TableScanDesc,
+    direction: pg_sys::ScanDirection::Type,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    // SAFETY: `begin` has started the scan, and the slot has the row type that the caller expects.
+    unsafe {
+        let Some(state) = State::of(scan) else { return pg_sys::heap_getnextslot(scan, direction, slot) };
+        assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
+        if matches!(state.phase, Phase::HeapPart) {
+            if pg_sys::heap_getnextslot(scan, direction, slot) {
+                return true;
+            }
+            let request = Request {
+                descriptor: (*slot).tts_tupleDescriptor,
+                needs: &|_| true,
+                conditions: &[],
+                parameters: null_mut(),
+                snapshot: (*scan).rs_snapshot,
+                ignores_isolation: true,
+                flags: 0,
+            };
+            let context = pg_sys::GetMemoryChunkContext(scan.cast());
+            let lake = Lake::of((*scan).rs_rd).or_raise();
+            state.phase = lake.map_or(Phase::Done, |lake| Phase::Cold(ColdScan::open(&lake, &request, context)));
+        }
+        let found = match &mut state.phase {
+            Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
+            _ => false,
+        };
+        if !found {
+            state.switch_to(Phase::Done);
+        }
+        found
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn rescan(
+    scan: pg_sys::TableScanDesc,
+    keys: *mut pg_sys::ScanKeyData,
+    sets_parameters: bool,
+    allows_strategy: bool,
+    allows_sync: bool,
+    allows_page_mode: bool,
+) {
+    // SAFETY: `begin` has started the scan.
+    unsafe {
+        if let Some(state) = State::of(scan) {
+            state.switch_to(Phase::HeapPart);
+        }
+        pg_sys::heap_rescan(scan, keys, sets_parameters, allows_strategy, allows_sync, allows_page_mode);
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn end(scan: pg_sys::TableScanDesc) {
+    // SAFETY: `begin` has started the scan, which is ended once.
+    unsafe {
+        if let Some(state) = State::of(scan) {
+            state.switch_to(Phase::Done);
+            SCANS.with_borrow_mut(|all| all.remove(&scan));
+        }
+        pg_sys::heap_endscan(scan);
+    }
+}
