@@ -6,6 +6,7 @@ import itertools
 import re
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import lake
 import psycopg
@@ -292,6 +293,24 @@ def test_a_drain_that_is_killed(own_stack, db, gates, t, kill: Callable[[Stack],
         insert(after, t, 12, 12)
         assert drain(after, t) == 1
         assert in_lake(own_stack, after, t) == list(range(1, 13))
+
+
+def test_writers_that_queue_behind_its_drain_do_not_starve_the_compactor(own_stack, db, t, tmp_path):
+    for first in range(1, 30, 5):
+        insert(db, t, first, first + 4)
+        drain(db, t)
+    compactor = Compactor(own_stack, tmp_path)
+    reference = db.execute("SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = %s", [t.split(".")[0]]).fetchone()[0]
+    with own_stack.connect() as holder, own_stack.connect() as writer, ThreadPoolExecutor() as pool:
+        with holder.transaction():
+            holder.execute(f"DELETE FROM {t} WHERE id = -1")
+            compaction = pool.submit(compactor.compact, t)
+            compactor.waits_for_turn(db)
+            update = Running(writer, f"UPDATE {t} SET n = 1 WHERE id = 1")
+            waits_for(db, update.pid, "Lock")
+        compaction.result()
+        assert update.works().rowcount == 1
+    assert len(list(load(own_stack, reference).scan().plan_files())) == 1
 
 
 def test_the_compactor_knows_changed_rows(own_stack, db, t, tmp_path):

@@ -268,6 +268,17 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._keep_rows_locked(p_ref text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_keep_rows_locked_wrapper';
+
+-- Like _drain_changes, but blocks new changes until the session's next transaction has ended too. The writers that have
+-- queued behind the drain would otherwise always come before that transaction.
+CREATE OR REPLACE FUNCTION coldfront._drain_before_claim(p_ref text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._drain_changes(p_ref);
+    SELECT coldfront._keep_rows_locked(p_ref) WHERE coldfront._wal_table(p_ref) IS NOT NULL;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._keep_places(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

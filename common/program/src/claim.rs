@@ -19,9 +19,9 @@ impl<'a> Claim<'a> {
         reference: &str,
     ) -> Result<Self, DatabaseError> {
         let what = format!("locking {relation} for a commit");
-        // Undrained changes may refer to the table's files, so drain them first in a separate transaction. The lock is
-        // refused if new changes arrive in between.
-        sqlx::query("SELECT coldfront._drain_changes($1)")
+        // Undrained changes may refer to the table's files, so drain them first in a separate transaction. New changes
+        // wait until the next one has ended.
+        sqlx::query("SELECT coldfront._drain_before_claim($1)")
             .bind(reference)
             .execute(&mut *connection)
             .await

@@ -11,7 +11,7 @@ use crate::{
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
-    pg::interrupts,
+    pg::{interrupts, locks},
     table,
     txn::{commit, drops, subxact},
 };
@@ -61,6 +61,7 @@ fn end(committed: bool) {
     // A dropped table keeps its name in the catalog until its last commit has arrived there.
     drops::finish(committed && unpublished.is_none());
     mesh::release();
+    locks::end_transaction(committed);
     session::try_with(|s| {
         if committed {
             delta::committed(&s.txn, unpublished.as_deref());

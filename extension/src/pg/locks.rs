@@ -1,6 +1,13 @@
 //! Relation locks, and the cluster-wide advisory locks that serve as local write locks and as locks for the programs.
 
+use std::cell::Cell;
+
 use pgrx::{IntoDatum, pg_sys};
+
+thread_local! {
+    /// The key of the lock that [`keep_rows`] has taken, and whether its first transaction is still running.
+    static KEPT: Cell<Option<(i64, bool)>> = const { Cell::new(None) };
+}
 
 /// An advisory lock without a database, because the databases of a cluster may share a lake.
 fn tag(key: i64) -> pg_sys::LOCKTAG {
@@ -27,6 +34,25 @@ pub fn rows_xact(table_ref: &str, is_exclusive: bool) {
         key("coldfront_rows:", table_ref),
         if is_exclusive { pg_sys::ExclusiveLock } else { pg_sys::ShareLock },
     );
+}
+
+/// Takes the exclusive lock on a table's rows until the session's next transaction has ended, or this one aborts.
+pub fn keep_rows(table_ref: &str) {
+    if KEPT.get().is_none() {
+        let key = key("coldfront_rows:", table_ref);
+        // SAFETY: the lock tag is fully initialized, and `end_transaction` or the backend's exit releases the lock.
+        unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
+        KEPT.set(Some((key, true)));
+    }
+}
+
+/// Releases the lock of [`keep_rows`] when its time has come. Cannot fail.
+pub fn end_transaction(committed: bool) {
+    match KEPT.take() {
+        Some((key, true)) if committed => KEPT.set(Some((key, false))),
+        Some((key, _)) => _ = release_session(key),
+        None => {}
+    }
 }
 
 /// Takes the lock on a table's files. The session that commits a program's rewrite holds it exclusively, because the

@@ -66,6 +66,11 @@ fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
 }
 
 #[pg_extern]
+fn _keep_rows_locked(table_ref: &str) {
+    locks::keep_rows(table_ref);
+}
+
+#[pg_extern]
 fn _forget_drains(table_ref: &str) {
     let table = registry::parse_table_ref(table_ref);
     base_snapshots::clear(&table);
