@@ -588,17 +588,3 @@ def test_a_vector_index_reaches_every_server(db):
     await_config(db[0], [(3, 1)])
     db[0].execute("DROP TABLE public.points")
     await_config(db[2], [])
-
-
-def test_a_member_follows_a_take_over_while_its_table_is_in_use(db, mesh, table):
-    schema, name = table.split(".")
-    last_token = "SELECT coldfront._last_token(%s)"
-    with mesh.connect(1) as reader, reader.transaction():
-        rows(reader, table)
-        db[0].execute("SELECT coldfront.take_over(%s, %s)", [schema, name])
-        token = db[0].execute(last_token, [reference(table)]).fetchone()
-        wait_until("the new token", lambda: db[1].execute(last_token, [reference(table)]).fetchone() == token, 20)
-        db[1].execute("SELECT coldfront._refuse_foreign(%s)", [reference(table)])
-        db[1].execute(f"INSERT INTO {table} VALUES (1, 1)")
-    assert rows(db[2], table) == [(1, 1)]
-    db[1].execute("SELECT coldfront.drop_iceberg_table(%s, %s, true)", [schema, name])

@@ -186,9 +186,8 @@ def test_a_drain_does_not_hide_rows_from_a_deferred_check(connect):
 def test_an_old_snapshot_neither_misses_keys_nor_leaves_orphans(connect):
     db = connect()
     db.execute("CREATE TABLE child (id integer REFERENCES t ON DELETE CASCADE) USING iceberg")
-    for number, (sql, state) in enumerate(
-        [("INSERT INTO t VALUES ({}, 0)", "23505"), ("INSERT INTO t VALUES ({}, 0) ON CONFLICT DO NOTHING", "40001"), ("DELETE FROM t WHERE id = 1", "40001")], 6
-    ):
+    insert = "INSERT INTO t VALUES ({}, 0)"
+    for number, sql, state in (6, insert, "23505"), (7, f"{insert} ON CONFLICT DO NOTHING", "40001"), (8, "DELETE FROM t WHERE id = 1", "40001"):
         old = connect()
         old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t; TABLE child")
         db.execute(f"INSERT INTO t VALUES ({number}, 1); INSERT INTO child VALUES (1)")
@@ -252,6 +251,14 @@ def test_the_foreign_table_does_not_bypass_row_security(connect):
     assert rows(db) == []
     fails(db, f"TABLE {cold}", "42501")
     fails(db, "SELECT * FROM coldfront.as_of(NULL::t, now())", "0A000")
+
+
+def test_a_session_that_looks_like_pg_dump_cannot_insert_a_duplicate(connect):
+    db = connect()
+    table = db.execute("SELECT current_schema || '.t'").fetchone()[0]
+    db.execute("SET search_path = ''; SET application_name = pg_dump")
+    db.execute("BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    fails(db, f"INSERT INTO {table} VALUES (1, 1)", "23505")
 
 
 def test_a_prepared_transaction_keeps_its_row_locks_through_a_crash(bare, connect):

@@ -25,10 +25,13 @@ TABLES = {
     "random": f"""CREATE TABLE random (id uuid DEFAULT gen_random_uuid(), v integer, s text);
                   INSERT INTO random (v, s) SELECT g % 1000, 'row' FROM generate_series(1, {ROWS}) AS g; ALTER TABLE random ADD PRIMARY KEY (id)""",
     "tpcb": f"""CREATE TABLE pgbench_branches AS SELECT bid, 0 AS bbalance, NULL::char(88) AS filler FROM generate_series(1, {SCALE}) AS bid;
-                CREATE TABLE pgbench_tellers AS SELECT tid, (tid - 1) / 10 + 1 AS bid, 0 AS tbalance, NULL::char(84) AS filler FROM generate_series(1, {10 * SCALE}) AS tid;
-                CREATE TABLE pgbench_accounts AS SELECT aid, (aid - 1) / 100000 + 1 AS bid, 0 AS abalance, ''::char(84) AS filler FROM generate_series(1, {100_000 * SCALE}) AS aid;
+                CREATE TABLE pgbench_tellers AS SELECT tid, (tid - 1) / 10 + 1 AS bid, 0 AS tbalance, NULL::char(84) AS filler
+                    FROM generate_series(1, {10 * SCALE}) AS tid;
+                CREATE TABLE pgbench_accounts AS SELECT aid, (aid - 1) / 100000 + 1 AS bid, 0 AS abalance, ''::char(84) AS filler
+                    FROM generate_series(1, {100_000 * SCALE}) AS aid;
                 CREATE TABLE pgbench_history (tid integer, bid integer, aid integer, delta integer, mtime timestamp, filler char(22));
-                ALTER TABLE pgbench_branches ADD PRIMARY KEY (bid); ALTER TABLE pgbench_tellers ADD PRIMARY KEY (tid); ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)""",
+                ALTER TABLE pgbench_branches ADD PRIMARY KEY (bid); ALTER TABLE pgbench_tellers ADD PRIMARY KEY (tid);
+                ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)""",
 }
 WORKLOADS = {"rising": ("INSERT with a rising key", 0.5), "random": ("INSERT with a random uuid", 0.25), "tpcb": ("pgbench's TPC-B", 0.25)}
 

@@ -48,6 +48,7 @@ class Load:
         self.bare, self.is_over = bare, threading.Event()
         self.acknowledged: list[uuid.UUID] = []
         self.unexpected: list[str] = []
+        self.only_inserts = False
         self.threads = [threading.Thread(target=self.write, args=[random.Random(f"{seed}/{n}")], daemon=True) for n in range(WRITERS)]
         self.threads.append(threading.Thread(target=self.compact, daemon=True))
         for thread in self.threads:
@@ -58,7 +59,7 @@ class Load:
             try:
                 with self.bare.connect() as db:
                     while not self.is_over.is_set():
-                        sql, count = rng.choices([(UPSERT, 3), (DELETE, 1), (INSERT, 1)], [8, 1, 1])[0]
+                        sql, count = rng.choices([(UPSERT, 3), (DELETE, 1), (INSERT, 1)], [0, 0, 1] if self.only_inserts else [8, 1, 1])[0]
                         name = uuid.uuid4()
                         with suppress(psycopg.errors.UniqueViolation if sql == INSERT else ()):
                             # The keys are sorted, so that the writers cannot deadlock.
@@ -73,7 +74,10 @@ class Load:
         environment = {**os.environ, "COLDFRONT_COMPACTOR_DSN": f"postgres://{pg.user}@127.0.0.1:{pg.port}/{pg.dbname}"}
         command = [PG_HOME / "bin/coldfront-compactor", "run", "--table", "public.t", "--task", "compact", "--min-input-files", "2"]
         while not self.is_over.wait(1):
+            # The compactor gives up on files whose rows keep changing, so the writers spare them during some runs.
+            self.only_inserts = random.random() < 0.3
             subprocess.run(command, env=environment, capture_output=True)
+            self.only_inserts = False
 
 
 def kill(bare: Bare, victim: str, rng: random.Random) -> None:

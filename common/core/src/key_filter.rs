@@ -25,7 +25,7 @@ impl KeyFilter {
         // PostgreSQL's hash functions mix the two halves weakly.
         let bits = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mask = (1..=PROBES).fold(0, |mask, probe| mask | 1 << (bits >> (64 - 6 * probe) & 63));
-        (((hash & 0xffff_ffff) * self.words.len() as u64 >> 32) as usize, mask)
+        ((((hash & 0xffff_ffff) * self.words.len() as u64) >> 32) as usize, mask)
     }
 
     pub fn insert(&mut self, hash: u64) {

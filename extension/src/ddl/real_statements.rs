@@ -201,9 +201,8 @@ unsafe fn skip_validation(plan: &mut Plan, is_real: bool) {
 /// pg_repack copies all rows with a query and exchanges the storage, which would duplicate the cold rows.
 unsafe fn refuse_repack(trigger: &pg_sys::CreateTrigStmt) {
     // SAFETY: a trigger has a name and a relation.
-    if let Some(table) =
-        unsafe { owned(trigger.relation).filter(|_| catalog::text(trigger.trigname) == "repack_trigger") }
-    {
+    let repacked = unsafe { owned(trigger.relation).filter(|_| catalog::text(trigger.trigname) == "repack_trigger") };
+    if let Some(table) = repacked {
         let message = format!("coldfront: cannot use pg_repack on {}", catalog::qualified_name(table));
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,

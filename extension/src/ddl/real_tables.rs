@@ -142,8 +142,8 @@ fn settle_table(table: pg_sys::Oid) {
 
 /// Runs a query of the extension, whose first parameter is the table, with the privileges that the lake requires.
 pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, others: &[DatumWithOid]) -> Option<T> {
-    // SAFETY: the arguments are copied with their types, and the originals outlive the query.
     let others = others.iter().map(|other| match other.datum() {
+        // SAFETY: the argument is copied with its type, and the original outlives the query.
         Some(value) => unsafe { DatumWithOid::new(value.sans_lifetime(), other.oid()) },
         None => DatumWithOid::null_oid(other.oid()),
     });

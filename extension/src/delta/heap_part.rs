@@ -17,7 +17,8 @@ thread_local! {
 
 /// In a transaction of pg_dump, a real table shows only its heap part, and its foreign table only its cold rows.
 pub fn is_dumping() -> bool {
-    IS_DUMPING.get()
+    // SAFETY: the flag is a plain variable of this process. A transaction that may write must see all keys.
+    IS_DUMPING.get() && unsafe { pg_sys::XactReadOnly }
 }
 
 pub fn set_dumping(is_dumping: bool) {

@@ -117,8 +117,9 @@ unsafe extern "C-unwind" fn relation_info(
 pub fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
-        pg_sys::RegisterCustomScanMethods(custom_path::scan_methods());
-        pg_sys::RegisterCustomScanMethods(table::custom_scan::methods());
+        for methods in [custom_path::scan_methods(), table::custom_scan::methods()] {
+            pg_sys::RegisterCustomScanMethods(methods);
+        }
         planner::set_next(pg_sys::planner_hook);
         pg_sys::planner_hook = Some(plan);
         PREVIOUS_INFO = pg_sys::get_relation_info_hook;

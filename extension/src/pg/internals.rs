@@ -40,9 +40,8 @@ pub unsafe fn as_heap<T>(table: pg_sys::Relation, f: impl FnOnce() -> T) -> T {
 /// Repeats the change of [`as_heap`], which a rebuild of the relation cache undoes.
 pub fn keep_heap_routine() {
     // SAFETY: a relation is listed only while it is open, and a rebuild does not move an open entry.
-    AS_HEAP.with_borrow(|all| {
-        all.iter().for_each(|table| unsafe { (**table).rd_tableam = pg_sys::GetHeapamTableAmRoutine() })
-    });
+    let change = |table: &pg_sys::Relation| unsafe { (**table).rd_tableam = pg_sys::GetHeapamTableAmRoutine() };
+    AS_HEAP.with_borrow(|all| all.iter().for_each(change));
 }
 
 /// Replaces the routine of an index until its relation cache entry is discarded, which cannot happen while it is open.

@@ -180,9 +180,11 @@ impl State {
             let Some(index) = self.plan.index else {
                 return Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
             };
-            pg_sys::MemoryContextReset((*self.key_context).ecxt_per_tuple_memory);
+            let memory = (*self.key_context).ecxt_per_tuple_memory;
+            pg_sys::MemoryContextReset(memory);
+            let evaluate = |value: &*mut pg_sys::ExprState| expressions::evaluate(*value, self.key_context);
             let values: Vec<_> =
-                self.key_values.iter().map(|value| expressions::evaluate(*value, self.key_context)).collect();
+                PgMemoryContexts::For(memory).switch_to(|_| self.key_values.iter().map(evaluate).collect());
             if values.iter().any(|(_, is_null)| *is_null) {
                 return Phase::Done;
             }

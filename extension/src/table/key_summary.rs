@@ -170,8 +170,11 @@ unsafe fn has_bound(key: &Key) -> bool {
     )
 }
 
+/// Returns the value of the key column with a zero-based index.
+type Values<'a> = &'a dyn Fn(usize) -> Option<Datum>;
+
 /// Returns a function that hashes a key so that equal keys agree, if all of its types have one.
-unsafe fn hasher(key: &Key) -> Option<impl Fn(&dyn Fn(usize) -> Option<Datum>) -> u64> {
+unsafe fn hasher(key: &Key) -> Option<impl Fn(Values) -> u64> {
     // SAFETY: entries of the type cache are never freed, and the values have the types of the columns.
     unsafe {
         let function = |(at, number): (usize, &i16)| {
@@ -181,7 +184,7 @@ unsafe fn hasher(key: &Key) -> Option<impl Fn(&dyn Fn(usize) -> Option<Datum>) -
                 .then(|| (&raw mut (*entry).hash_extended_proc_finfo, *(*key.index).rd_indcollation.add(at)))
         };
         let functions: Vec<_> = key.attributes().iter().enumerate().map(function).collect::<Option<_>>()?;
-        Some(move |value: &dyn Fn(usize) -> Option<Datum>| {
+        Some(move |value: Values| {
             functions.iter().enumerate().fold(0, |seed: u64, (at, (function, collation))| {
                 value(at).map_or(!seed, |value| {
                     pg_sys::FunctionCall2Coll(*function, *collation, value, seed.into()).value() as u64

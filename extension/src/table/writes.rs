@@ -308,9 +308,6 @@ unsafe extern "C-unwind" fn release_key(
     // SAFETY: the table is open, and `at` is a row of its heap part.
     in_temporary_context(|| unsafe {
         let Some(lake) = Lake::of(table).or_raise() else { return true };
-        if new.is_null() {
-            lake.count(1, 0);
-        }
         let old = pg_sys::table_slot_create(table, null_mut());
         let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, old));
         let key = if pg_sys::ffi::pg_guard_ffi_boundary(fetch) { keys::image(table, old) } else { Vec::new() };
@@ -407,10 +404,19 @@ pub unsafe extern "C-unwind" fn delete(
         if tid::is_cold(*at) {
             delete_cold(table, at, command, crosscheck, waits, failure, moves)
         } else if release_key(table, at, null_mut(), blocking(waits)) {
+            count_deletion(table);
             heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves))
         } else {
             TM_Result::TM_BeingModified
         }
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn count_deletion(table: Relation) {
+    // SAFETY: the table is open.
+    if let Some(lake) = unsafe { Lake::of(table) }.or_raise() {
+        lake.count(1, 0);
     }
 }
 
