@@ -22,11 +22,12 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass) RETURNS text[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH attached (class, oid, kind, name, statement) AS (
-        -- The column definitions have already created NOT NULL constraints, but under other names.
-        SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname, format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
+        -- The column definitions of a foreign table have already created NOT NULL constraints, but under other names.
+        (SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname, format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
                    'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname, pg_get_constraintdef(k.oid))
           FROM pg_constraint AS k LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
-         WHERE k.conrelid = p_relation
+                                                               AND NOT coldfront._is_real(p_relation)
+         WHERE k.conrelid = p_relation AND k.contype NOT IN ('f', 't') ORDER BY k.contype)
         UNION ALL
         SELECT tableoid, oid, 'RULE', rulename, pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_class = p_relation AND rulename <> '_RETURN'
         UNION ALL
@@ -34,7 +35,7 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
     SELECT ARRAY(SELECT statement FROM attached)
         || ARRAY(SELECT format('ALTER TABLE %s %s TRIGGER %I', p_relation,
                             CASE tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END, tgname)
-                   FROM pg_trigger WHERE tgrelid = p_relation AND tgenabled <> 'O')
+                   FROM pg_trigger WHERE tgrelid = p_relation AND tgenabled <> 'O' AND NOT tgisinternal)
         || ARRAY(SELECT format('COMMENT ON %s %I ON %s IS %L', a.kind, a.name, p_relation, d.description)
                    FROM attached AS a JOIN pg_description AS d ON (d.classoid, d.objoid) = (a.class, a.oid))
         || ARRAY(SELECT format('COMMENT ON %s %s IS %L', CASE WHEN d.objsubid = 0 THEN o.type ELSE 'COLUMN' END, o.identity, d.description)
@@ -58,13 +59,17 @@ BEGIN
     END LOOP;
     v_all := v_all
         || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', p_cold, p_description ->> 'columns', p_description ->> 'options')
-        || format('CREATE VIEW %s %s AS %s', p_view,
-                  (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view), p_description ->> 'query')
-        || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
-                   FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null')));
+        || CASE WHEN coldfront._is_real(p_view) THEN ARRAY[coldfront._table_statement(p_view)]
+                ELSE format('CREATE VIEW %s %s AS %s', p_view,
+                            (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view), p_description ->> 'query')
+                     || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
+                                FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null'))) END;
     FOREACH v_object IN ARRAY v_sequences || p_cold || p_view LOOP
         v_all := v_all || coldfront._attachment_statements(v_object) || coldfront._privilege_statements(v_object);
     END LOOP;
+    IF coldfront._is_real(p_view) THEN
+        v_all := v_all || coldfront._real_table_statements(p_view);
+    END IF;
     RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column") FROM coldfront._sequences_of(p_view));
 END
 $$;
@@ -81,14 +86,14 @@ DECLARE
     v_cold        regclass := format('coldfront_cold.%I', v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
-    v_sequences   jsonb := (SELECT jsonb_object_agg(v_placeholder || c.oid, c.relname)
-                              FROM coldfront._sequences_of(v_view) AS s JOIN pg_class AS c ON c.oid = s.sequence);
+    v_parts       regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_view));
+    v_sequences   jsonb := (SELECT jsonb_object_agg(v_placeholder || oid, relname) FROM pg_class WHERE oid = ANY (v_parts));
     v_statements  text[];
 BEGIN
     BEGIN
         PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', object, name))
            FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder)
-                 UNION ALL SELECT sequence, v_placeholder || sequence::oid FROM coldfront._sequences_of(v_view)) AS o (object, name);
+                 UNION ALL SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name);
         UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder WHERE iceberg_table = v_entry.iceberg_table;
         v_statements := coldfront._definition_statements(v_view, v_cold, coldfront._describe_relation(v_entry.iceberg_table));
         -- Undo the renames, so that the messages and event triggers of the drop see the real names.
@@ -98,7 +103,7 @@ BEGIN
     UPDATE coldfront.kept_table
        SET definition = jsonb_build_object('statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
-               'vectors', coldfront._describe_vectors(v_entry),
+               'vectors', coldfront._describe_vectors(v_entry), 'is_real', coldfront._is_real(v_view),
                'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold]))
      WHERE table_uuid = p_uuid;
 END
@@ -112,8 +117,8 @@ DECLARE
     v_cold     regclass := format('coldfront_cold.%I', p.foreign_table);
     v_delta    regclass := coldfront._delta(p.foreign_table);
     v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
-    v_is_view  boolean := (SELECT relkind = 'v' FROM pg_class WHERE oid = v_view);
-    v_obstacle text := CASE WHEN NOT v_is_view THEN 'The definition of a real table is not saved.' END;
+    v_has_left boolean := (SELECT relkind = 'r' FROM pg_class WHERE oid = v_view) AND NOT coldfront._is_real(v_view);
+    v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.' END;
 BEGIN
     IF v_uuid IS NULL THEN
         RETURN false;
@@ -124,7 +129,7 @@ BEGIN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
     -- drop_iceberg_table(…, false) refuses undrained rows instead. DROP TABLE must work even if a table cannot be drained.
-    IF p_expires AND coldfront._has_rows(v_delta) AND (v_is_view OR coldfront._is_real(v_view)) THEN
+    IF p_expires AND coldfront._has_rows(v_delta) AND NOT v_has_left THEN
         BEGIN
             PERFORM coldfront._drain(v_cold);
         EXCEPTION WHEN lock_not_available OR transaction_rollback THEN
@@ -135,7 +140,7 @@ BEGIN
         END;
     END IF;
     PERFORM coldfront._keep_table(p, v_uuid, coldfront._lake_token(p.iceberg_table), p_expires, v_obstacle);
-    PERFORM coldfront._save_definition(v_uuid) WHERE v_is_view;
+    PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_has_left;
     RETURN true;
 END
 $$;
@@ -150,6 +155,9 @@ DECLARE
     v_statement   text;
     v_sequence    record;
 BEGIN
+    IF (p.definition -> 'is_real')::boolean AND EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN
+        RAISE EXCEPTION 'coldfront: cannot restore the real table %.% on a member of a mesh', quote_ident(p.schema_name), quote_ident(p_name) USING ERRCODE = '0A000';
+    END IF;
     PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', format('%I.%I', p.schema_name, p.table_name),
                                            current_user);
     FOR v_statement IN SELECT jsonb_array_elements_text(p.definition -> 'statements') LOOP
@@ -161,9 +169,10 @@ BEGIN
     EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET table_name %L, SET relation %L)',
         v_placeholder, (parse_ident(p_ref))[3], p.schema_name || '.' || p_name);
     EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I RENAME TO %I', v_placeholder, v_foreign);
-    EXECUTE format('ALTER VIEW %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);
+    EXECUTE format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);
     FOR v_sequence IN SELECT * FROM jsonb_each_text(nullif(p.definition -> 'sequences', 'null')) LOOP
-        EXECUTE format('ALTER SEQUENCE %I.%I RENAME TO %I', p.schema_name, v_sequence.key, coldfront._unused_name(p.schema_name, v_sequence.value));
+        -- The list also has the indexes of a real table, apart from any that were invalid.
+        EXECUTE format('ALTER TABLE IF EXISTS %I.%I RENAME TO %I', p.schema_name, v_sequence.key, coldfront._unused_name(p.schema_name, v_sequence.value));
     END LOOP;
     -- Commit stamps are named after created_at. With a new one, older backups would take later commits for another
     -- writer's and show them.
@@ -175,7 +184,11 @@ BEGIN
                       nullif(p.definition -> 'maintenance', 'null') || jsonb_build_object('schema_name', p.schema_name, 'table_name', p_name)) AS m
      WHERE m.table_name IS NOT NULL;
     PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
-    PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
+    IF coldfront._heap_part(v_foreign) IS NULL THEN
+        PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
+    ELSE
+        PERFORM coldfront._create_stubs(coldfront._heap_part(v_foreign));
+    END IF;
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %', quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM
         USING ERRCODE = SQLSTATE, HINT = 'Create the missing object, and try again.';

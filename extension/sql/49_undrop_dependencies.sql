@@ -38,7 +38,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_dependency(p_class oid, p_object 
 $$;
 
 -- Lists what the relations use, directly or indirectly. is_evaluated marks the objects whose code can run while the
--- definition is executed: PostgreSQL plans generation expressions, and checks the domains inside array, range and
+-- definition is executed: PostgreSQL plans generation expressions and a real table's constraints and indexes, and checks the domains inside array, range and
 -- composite literals when it parses them.
 CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -47,7 +47,9 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
         UNION SELECT d.tableoid, d.oid, true, a.attgenerated <> ''
                 FROM pg_attrdef AS d JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
                WHERE d.adrelid = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, false FROM pg_constraint WHERE conrelid = ANY (p_relations)
+        UNION SELECT tableoid, oid, true, coldfront._is_real(conrelid) FROM pg_constraint WHERE conrelid = ANY (p_relations)
+        UNION SELECT 'pg_class'::regclass, indexrelid, true, true FROM pg_index WHERE indrelid = ANY (p_relations)
+        UNION SELECT tableoid, oid, true, false FROM pg_policy WHERE polrelid = ANY (p_relations)
         UNION SELECT tableoid, oid, true, false FROM pg_rewrite WHERE ev_class = ANY (p_relations)
         UNION SELECT tableoid, oid, true, false FROM pg_trigger WHERE tgrelid = ANY (p_relations)
         UNION
