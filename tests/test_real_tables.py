@@ -119,6 +119,15 @@ def test_the_background_worker_drains_a_real_table(connect):
     assert drain(db) == 0
 
 
+def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
+    db, locker = connect(), connect()
+    db.execute("CREATE TABLE u (id integer) USING iceberg")
+    with locker.transaction():
+        locker.execute("LOCK t")
+        db.execute("SET statement_timeout = '60s'; SET coldfront.commit_wait = lake; INSERT INTO u VALUES (1)")
+    assert drain(db, "u") == 0
+
+
 @pytest.mark.parametrize(
     "sql",
     [
@@ -324,6 +333,34 @@ def test_dumps_restore_each_row_once(bare):
         fails(copy, "TABLE t", "55000")
         copy.execute("ALTER TABLE t RESET (has_cold_rows); INSERT INTO t VALUES (1, 1)")
         assert drain(copy) == 1
+
+
+def test_undrop_restores_the_definition_and_the_rows(bare):
+    db = database(
+        bare,
+        "undropped",
+        """CREATE EXTENSION coldfront; CREATE TABLE parent (id integer PRIMARY KEY); INSERT INTO parent VALUES (1);
+           CREATE TABLE t (id bigint GENERATED ALWAYS AS IDENTITY (INCREMENT 2) PRIMARY KEY, n serial UNIQUE DEFERRABLE, p integer DEFAULT 1 CHECK (p > 0),
+                           s text COLLATE "C" NOT NULL, g integer GENERATED ALWAYS AS (n * 2) STORED) USING iceberg WITH (fillfactor = 90);
+           ALTER TABLE t ADD FOREIGN KEY (p) REFERENCES parent NOT VALID, ENABLE ROW LEVEL SECURITY, REPLICA IDENTITY FULL, OWNER TO app;
+           CREATE INDEX ON t (lower(s)); CREATE POLICY own ON t FOR SELECT TO app USING (p = 1); GRANT SELECT (s) ON t TO PUBLIC;
+           CREATE CONSTRAINT TRIGGER quiet AFTER DELETE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+           COMMENT ON TABLE t IS 'kept'; INSERT INTO t (s) VALUES ('a'), ('b')""",
+    )
+
+    def state() -> tuple:
+        return rows(db), [line for line in client(bare, "pg_dump", "-s", "-n", "public", "undropped").stdout.splitlines() if "restrict" not in line]
+
+    with db:
+        before = state()
+        db.execute("DROP TABLE t")
+        db.execute("SELECT coldfront.undrop_table('public', 't')")
+        assert state() == before
+        fails(db, "INSERT INTO t (n, s) VALUES (2, 'c')", "23505")
+        assert db.execute("INSERT INTO t (s) VALUES ('c') RETURNING id, n").fetchone() == (7, 3)
+        db.execute("SELECT FROM t FOR UPDATE")
+        assert db.execute("SELECT problem FROM coldfront.check() WHERE severity = 'error'").fetchall() == []
+        assert drain(db) == 1
 
 
 def test_logical_replication_works_in_both_directions(bare):

@@ -289,6 +289,10 @@ BEGIN
 END
 $$;
 
+-- Returns false instead of waiting if the real table of a delta is locked.
+CREATE OR REPLACE FUNCTION coldfront._heap_part_has_pages(p_delta oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_heap_part_has_pages_wrapper';
+
 -- Lists the relations whose delta may contain rows. It returns names, because the background worker keeps no locks on
 -- them.
 CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
@@ -297,7 +301,7 @@ BEGIN
     -- The worker calls this function regularly, so it also applies pending replicated definitions.
     PERFORM coldfront._merge_relations();
     RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
-                  WHERE pg_relation_size(delta) > 0 OR pg_relation_size(coldfront._heap_part(foreign_table)) > 0 OR coldfront._owes_mark(delta);
+                  WHERE pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta);
 END
 $$;
 

@@ -68,6 +68,13 @@ BEGIN
         v_conflicts := coldfront._conflicts(v_foreign);
     END IF;
 
+    IF coldfront._is_real(p_relation) THEN
+        -- Without its tombstone, the old version of an updated row would return beside the new one in the heap part.
+        EXECUTE format('SELECT count(successor) FROM %s WHERE abs(rowid) = ANY ($1)', v_delta) INTO v_unknown USING v_conflicts;
+        PERFORM coldfront._refuse_real(v_entry, 'set aside updates of', 'Roll the Iceberg table back to the snapshot before the other program''s commit.')
+          WHERE v_unknown > 0;
+    END IF;
+
     IF cardinality(v_conflicts) > 0 THEN
         v_aside := format('%I.%I', v_entry.schema_name,
                           left(v_entry.table_name, CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)

@@ -52,7 +52,7 @@ BEGIN
          WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL OR to_regclass(format('coldfront_cold.%I', foreign_table)) IS NULL;
     FOR v_entry IN SELECT schema_name, table_name, delta FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta WHERE delta IS NOT NULL LOOP
         BEGIN
-            EXECUTE format('SELECT count(*) - count(DISTINCT rowid) FROM %s', v_entry.delta) INTO v_copies;
+            EXECUTE format('SELECT count(*) - count(DISTINCT rowid) FROM %s WHERE rowid <> 0', v_entry.delta) INTO v_copies;
         EXCEPTION WHEN lock_not_available THEN
             CONTINUE;
         END;

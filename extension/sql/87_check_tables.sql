@@ -79,6 +79,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
            format('CREATE OR REPLACE VIEW %I.%I AS %s;', e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
       FROM coldfront.tiered_views AS e
      WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
+       AND coldfront._heap_part(e.foreign_table) IS NULL
        AND NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
                         WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass AND d.refobjid = format('coldfront_cold.%I', e.foreign_table)::regclass)
      ORDER BY e.schema_name, e.table_name;

@@ -4,7 +4,7 @@ use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, p
 
 use crate::{
     catalog::registry,
-    delta::{base_snapshots, bulk, drain, epochs, has_rows, of, read, shmem},
+    delta::{base_snapshots, bulk, drain, epochs, has_rows, heap_part, of, read, shmem},
     error::OrRaise,
     pg::locks,
 };
@@ -24,6 +24,11 @@ fn _conflicts(foreign_table: pg_sys::Oid) -> Vec<i64> {
 #[pg_extern]
 fn _has_rows(delta: pg_sys::Oid) -> bool {
     has_rows(delta)
+}
+
+#[pg_extern]
+fn _heap_part_has_pages(delta: pg_sys::Oid) -> bool {
+    heap_part::of_delta(delta).is_some_and(heap_part::has_pages)
 }
 
 /// Returns the size and age of a delta's contents, and the number and total duration of drains since server start.

@@ -9,7 +9,7 @@ use pgrx::{
 use super::{custom_scan, lake::Lake, lookups};
 use crate::{
     catalog::real_tables,
-    error::{Error, OrRaise},
+    error::Error,
     fdw::estimate,
     pg::{catalog, node},
 };
@@ -45,7 +45,8 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
             return;
         }
         with_real_table(relation, |table| {
-            let lake = Lake::of(table).or_raise();
+            // An index build asks too, and needs no cold rows. A scan reports the error itself.
+            let lake = Lake::of(table).ok().flatten();
             let rows = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)).unwrap_or(0.0);
             (*rel).tuples += rows;
             (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);
