@@ -21,7 +21,7 @@ pytestmark = pytest.mark.coldfront
 
 _, *PARTS = re.split(r"^-- case: (.*)\n", (Path(__file__).parent / "data/real_tables.sql").read_text(), flags=re.M)
 CASES = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
-SETTINGS = {"fsync": "off", "coldfront.drain_ms": "1h", "coldfront.real_tables": "on", "max_prepared_transactions": "2"}
+SETTINGS = {"fsync": "off", "coldfront.drain_ms": "1h", "coldfront.real_tables": "on", "wal_level": "replica", "max_prepared_transactions": "2"}
 DRAIN = "SELECT coldfront.drain(format('%%I.%%I', schema_name, table_name)) FROM coldfront.tiered_views WHERE schema_name = %s"
 numbers = itertools.count()
 
@@ -132,6 +132,7 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
     "sql",
     [
         "CREATE UNIQUE INDEX ON t ((v + 1))",
+        "CREATE UNIQUE INDEX ON t (v) WHERE t IS NOT NULL",
         "ALTER TABLE t ADD EXCLUDE (v WITH =)",
         "ALTER TABLE t SET UNLOGGED",
         "ALTER TABLE t ADD g integer GENERATED ALWAYS AS (v) VIRTUAL",
@@ -141,7 +142,6 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
         "SELECT coldfront.set_write_path(current_schema, 't', 'lake')",
         "SELECT coldfront.release_iceberg_table(current_schema, 't')",
         "SELECT coldfront.rollback_table('t', p_as_of => now())",
-        "SELECT coldfront.ensure_replicated()",
         "DO $$ BEGIN EXECUTE format('DELETE FROM coldfront_cold.%I', current_schema || '.t'); END $$",
         "DO $$ BEGIN EXECUTE format('DROP SCHEMA %I CASCADE', current_schema); END $$",
         "CREATE TEMPORARY TABLE u (id integer) USING iceberg",
@@ -184,6 +184,18 @@ def test_keys_come_back_when_a_drain_is_rolled_back(connect):
         db.execute("INSERT INTO u SELECT g FROM generate_series(1, 40) AS g; SELECT FROM u WHERE id = 'b' FOR UPDATE")
     fails(db, "INSERT INTO u VALUES ('a')", "23505")
     assert db.execute("DELETE FROM u").rowcount == 2
+
+
+def test_a_session_completes_the_filter_that_another_has_built(bare, connect):
+    first, second = connect(), connect()
+    first.execute("CREATE TABLE u (id text PRIMARY KEY) USING iceberg; INSERT INTO u VALUES ('a')")
+    drain(first, "u")
+    first.execute("INSERT INTO u SELECT g FROM generate_series(1, 40) AS g")
+    drain(first, "u")
+    (index,) = first.execute("SELECT 'u_pkey'::regclass::oid").fetchone()
+    assert list(bare.pg.data.glob(f"base/pgsql_tmp/*.{index}"))
+    assert second.execute("INSERT INTO u SELECT g FROM generate_series(80, 1, -1) AS g ON CONFLICT DO NOTHING").rowcount == 40
+    fails(second, "INSERT INTO u VALUES ('a')", "23505")
 
 
 def test_a_drain_does_not_hide_rows_from_a_deferred_check(connect):
@@ -260,6 +272,45 @@ def test_the_foreign_table_does_not_bypass_row_security(connect):
     assert rows(db) == []
     fails(db, f"TABLE {cold}", "42501")
     fails(db, "SELECT * FROM coldfront.as_of(NULL::t, now())", "0A000")
+
+
+def test_a_foreign_key_is_not_validated_against_an_old_state(connect):
+    db, old = connect(), connect()
+    db.execute("CREATE TABLE child AS SELECT 1 AS id")
+    old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
+    db.execute("DELETE FROM t WHERE id = 1")
+    drain(db)
+    fails(old, "ALTER TABLE child ADD FOREIGN KEY (id) REFERENCES t", "40001")
+
+
+def test_a_new_key_waits_for_the_holders_of_row_locks(connect):
+    db, holder = connect(), connect()
+    with holder.transaction():
+        holder.execute("SELECT FROM t WHERE id = 1 FOR KEY SHARE")
+        db.execute("UPDATE t SET v = 99 WHERE id = 1")
+        build = Running(db, "CREATE UNIQUE INDEX ON t (v)")
+        waits_for(connect(), build.pid, "Lock")
+    build.works()
+
+
+def test_the_owner_cannot_make_alter_table_run_code_as_a_superuser(connect):
+    db = connect()
+    (schema,) = db.execute("SELECT current_schema").fetchone()
+    db.execute(f"CREATE ROLE curious IN ROLE pg_read_all_data; GRANT ALL ON SCHEMA {schema} TO curious; ALTER TABLE t OWNER TO curious; SET ROLE curious")
+    db.execute("CREATE FUNCTION who() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE '%', current_user; END $$")
+    fails(db, f'CREATE TRIGGER who BEFORE TRUNCATE ON coldfront_delta."{schema}.t" EXECUTE FUNCTION who()', "42501")
+    db.execute(f'CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION who()')
+    assert fails(db, "ALTER TABLE t ADD w integer DEFAULT 1", "P0001").diag.message_primary == "curious"
+
+
+def test_the_settings_of_a_dump_alone_do_not_skip_validation(connect):
+    db = connect()
+    table = db.execute("SELECT current_schema || '.t'").fetchone()[0]
+    db.execute("UPDATE t SET v = 9")
+    drain(db)
+    db.execute("SET search_path = ''; SET check_function_bodies = off")
+    fails(db, f"ALTER TABLE {table} ADD UNIQUE (v)", "23505")
+    fails(db, f"ALTER TABLE {table} ADD FOREIGN KEY (v) REFERENCES {table}", "23503")
 
 
 def test_a_session_that_looks_like_pg_dump_cannot_insert_a_duplicate(connect):
@@ -363,9 +414,17 @@ def test_undrop_restores_the_definition_and_the_rows(bare):
         assert drain(db) == 1
 
 
-def test_logical_replication_works_in_both_directions(bare):
+@pytest.fixture
+def logical() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"real-logical-{os.getpid()}", **SETTINGS | {"wal_level": "logical"}) as made:
+        yield made
+
+
+def test_logical_replication_works_in_both_directions(logical):
+    bare = logical
     table = "CREATE EXTENSION coldfront; CREATE TABLE t (id integer PRIMARY KEY, v integer) USING iceberg"
     source = database(bare, "source", table, "INSERT INTO t SELECT g, g FROM generate_series(1, 5) AS g", "SELECT coldfront.drain('t')")
+    fails(source, "SELECT coldfront.ensure_replicated()", "0A000")
     source.execute("CREATE PUBLICATION p FOR TABLE t")
     source.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
     address = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname=source"

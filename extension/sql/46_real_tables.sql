@@ -95,10 +95,10 @@ CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column na
       FROM pg_attribute WHERE attrelid = p_table AND attname = p_column;
 $$;
 
--- Applies a statement's changes of columns to the lake. p_renames maps former names to new ones, and p_added has the new columns.
+-- Applies a statement's changes of columns to the lake. p_renames maps former names to new ones.
 -- If p_is_obsolete is true, the heap part has all rows. Returns true if the delta was dropped, so that the caller can fill
 -- the new columns through the foreign table.
-CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames jsonb, p_added text[], p_is_obsolete boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames jsonb, p_added text[], p_dropped text[], p_is_obsolete boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_table);
@@ -114,7 +114,7 @@ BEGIN
       INTO v_replaced, v_differs
       FROM coldfront._columns(p_table) AS t FULL JOIN coldfront._columns(v_cold) AS c USING (name),
            LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
-    v_differs := v_differs OR cardinality(p_added) > 0;
+    v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;
@@ -130,6 +130,10 @@ BEGIN
         PERFORM coldfront._write_lake_table(v_ref, '["truncate"]');
     END IF;
     IF v_differs THEN
+        -- The CASCADE of a type has dropped these columns from the foreign table too.
+        PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
+                coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
+           FROM unnest(p_dropped) AS d WHERE d NOT IN (SELECT name::text FROM coldfront._columns(v_cold));
         -- These columns are dropped under another name, and added again.
         PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name) FROM unnest(v_replaced) AS c WHERE c IS NOT NULL;
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
@@ -165,6 +169,7 @@ BEGIN
     v_what := CASE WHEN v_index.indisexclusion THEN 'an exclusion constraint'
                    WHEN NOT v_index.indisunique THEN NULL
                    WHEN v_index.indexprs IS NOT NULL THEN 'a unique index on an expression'
+                   WHEN v_index.indpred::text ~ ':varattno (0|-\d+) ' THEN 'a unique index whose predicate refers to the whole row'
                    WHEN EXISTS (SELECT FROM pg_opclass AS o JOIN pg_am AS m ON m.oid = o.opcmethod
                                  WHERE o.oid = ANY (v_index.indclass) AND NOT (o.opcdefault AND m.amname = 'btree'))
                    THEN 'a unique index with an operator class other than the default one of a B-tree' END;

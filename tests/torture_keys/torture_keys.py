@@ -29,7 +29,9 @@ from leave import leave  # noqa: E402
 from stack import LOCAL, PG_HOME, wait_until  # noqa: E402
 
 WRITERS, KEYS = 16, 1000
-SETTINGS = {"coldfront.drain_ms": "200ms", "coldfront.real_tables": "on", "coldfront.auto_maintenance": "off", "shared_buffers": "32MB", "max_wal_size": "64MB"}
+SETTINGS = {"coldfront.drain_ms": "200ms", "coldfront.real_tables": "on", "coldfront.auto_maintenance": "off", "wal_level": "replica"}
+# Small buffers and WAL keep restarts short.
+SETTINGS |= {"shared_buffers": "32MB", "max_wal_size": "64MB"}
 # The part of its command line that identifies each kind of process.
 VICTIMS = {"server": "", "backend": "127.0.0.1", "engine": "coldfront-engine", "drain": "coldfront drain ", "compactor": "coldfront-compactor"}
 UPSERT = """WITH done AS (INSERT INTO t SELECT id, 1 FROM unnest(%s::integer[]) AS id ON CONFLICT (id) DO UPDATE SET n = t.n + 1 RETURNING id)

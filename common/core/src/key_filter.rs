@@ -1,5 +1,7 @@
 //! A Bloom filter over 64-bit hashes, in which each key touches one word.
 
+use std::io::{self, Read, Write};
+
 const BITS_PER_KEY: u64 = 16;
 const PROBES: u32 = 6;
 const WORDS_MIN: u64 = 1 << 12;
@@ -40,6 +42,30 @@ impl KeyFilter {
         self.words[word] & mask == mask
     }
 
+    /// Returns the approximate number of distinct keys.
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        [self.keys, self.words.len() as u64]
+            .iter()
+            .chain(&self.words)
+            .try_for_each(|word| out.write_all(&word.to_le_bytes()))
+    }
+
+    pub fn read(input: &mut impl Read) -> io::Result<Self> {
+        let mut word = || {
+            let mut bytes = [0; 8];
+            input.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
+        };
+        let (keys, length) = (word()?, word()?);
+        if !(WORDS_MIN..=WORDS_MAX).contains(&length) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Ok(Self { words: (0..length).map(|_| word()).collect::<io::Result<_>>()?, keys })
+    }
+
     /// Whether a new filter for the same keys would be more selective.
     pub fn is_full(&self) -> bool {
         let words = self.words.len() as u64;
@@ -72,6 +98,16 @@ mod tests {
         assert!(!filter.is_full());
         (0..30_000).for_each(|key| filter.insert(hash(key)));
         assert!(filter.is_full());
+    }
+
+    #[test]
+    fn only_a_complete_copy_is_read() {
+        let (mut filter, mut bytes) = (KeyFilter::for_keys(100).unwrap(), Vec::new());
+        (0..100).for_each(|key| filter.insert(hash(key)));
+        filter.write(&mut bytes).unwrap();
+        let copy = KeyFilter::read(&mut &bytes[..]).unwrap();
+        assert_eq!((copy.keys, copy.words), (filter.keys, filter.words));
+        assert!(KeyFilter::read(&mut &bytes[..bytes.len() - 1]).is_err());
     }
 
     #[test]

@@ -196,6 +196,15 @@ unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &registry::Ent
 pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
     // SAFETY: `range` is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
+    // The extension writes and truncates a delta as a superuser.
+    if catalog::relation_kind(relation) == b'r'
+        && catalog::schema_and_name(relation).0 == "coldfront_delta"
+        && !privilege::is_superuser()
+    {
+        let message =
+            format!("coldfront: must be superuser to create a {what} on {}", catalog::qualified_name(relation));
+        Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
+    }
     let entry = registry::find(relation).filter(|e| e.hot_table.is_some() && catalog::relation_kind(relation) != b'f');
     if let Some(entry) = entry {
         Error::refused(

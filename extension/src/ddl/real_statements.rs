@@ -11,8 +11,7 @@ use crate::{
         real_tables,
         table_changes::{self, Change, Options},
     },
-    delta::stale_snapshot,
-    error::{Error, OrRaise},
+    error::Error,
     pg::{catalog, config, locks, node, privilege},
     table,
 };
@@ -106,12 +105,11 @@ unsafe fn before_alter(plan: &mut Plan) {
         let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
         let table = owned(original.relation);
         if dump::is_restoring() {
-            skip_validation(plan, table.is_some());
+            skip_validation(plan, table);
         }
-        let Some(table) = table else {
-            OPTIONS.take();
-            return;
-        };
+        OPTIONS.take();
+        force_rewrites(plan);
+        let Some(table) = table else { return };
         let alter = edit::<pg_sys::AlterTableStmt>(plan);
         let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
         pg_sys::LockRelationOid(table, pg_sys::AlterTableGetLockLevel(alter.cmds));
@@ -125,11 +123,6 @@ unsafe fn before_alter(plan: &mut Plan) {
                     table_changes::note(table, Change::Created(Options::default()));
                 }
                 At::AT_SetRelOptions | At::AT_ResetRelOptions => has_options = true,
-                At::AT_AlterColumnType => force_rewrite(table, &*command),
-                // PostgreSQL validates a foreign key with the latest snapshot.
-                At::AT_AddConstraint | At::AT_ValidateConstraint if !dump::is_restoring() => {
-                    foreign_table.map(stale_snapshot::refuse_stale_lake).transpose().or_raise();
-                }
                 _ => {}
             }
         }
@@ -146,6 +139,28 @@ unsafe fn before_alter(plan: &mut Plan) {
 
 /// PostgreSQL keeps the rows for some changes of type that Iceberg cannot follow, such as to a domain or to another collation.
 /// A conversion that is not a bare column makes it rewrite them.
+unsafe fn force_rewrites(plan: &mut Plan) {
+    // SAFETY: the statement is an AlterTableStmt, which is changed only in a copy.
+    unsafe {
+        let changes_of_type = |alter: &pg_sys::AlterTableStmt| {
+            let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
+            commands.into_iter().filter(|command| (**command).subtype == At::AT_AlterColumnType)
+        };
+        let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
+        if changes_of_type(original).next().is_none() {
+            return;
+        }
+        let table = catalog::resolve(original.relation);
+        if matches!(catalog::relation_kind(table), b'r' | b'p')
+            && privilege::owns_relation(table, privilege::current_user())
+            && catalog::with_descendants(table, pg_sys::NoLock).into_iter().any(real_tables::is_real_table)
+        {
+            locks::relation_xact(table);
+            changes_of_type(edit(plan)).for_each(|command| force_rewrite(table, &*command));
+        }
+    }
+}
+
 unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) {
     // SAFETY: the command belongs to a copy of the statement, and its definition is a ColumnDef with a type name.
     unsafe {
@@ -180,8 +195,15 @@ unsafe fn is_generated(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> b
     number.is_some_and(|number| catalog::is_generated(table, number))
 }
 
-/// A restore may have no access to the lake yet, and the original has enforced its foreign keys.
-unsafe fn skip_validation(plan: &mut Plan, is_real: bool) {
+/// Whether a restore that has loaded the registry, or has yet to, is running this statement. It may have no access to the
+/// lake, and the original has enforced the table's keys.
+pub fn is_being_restored(table: pg_sys::Oid) -> bool {
+    dump::is_restoring()
+        && (real_tables::foreign_table(table).is_none()
+            || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
+}
+
+unsafe fn skip_validation(plan: &mut Plan, table: Option<pg_sys::Oid>) {
     // SAFETY: the statement is an AlterTableStmt, and the definition of ADD CONSTRAINT is a Constraint.
     unsafe {
         let foreign_keys = |statement: *mut pg_sys::Node| {
@@ -189,7 +211,10 @@ unsafe fn skip_validation(plan: &mut Plan, is_real: bool) {
             let added = commands.into_iter().filter(|command| (**command).subtype == At::AT_AddConstraint);
             added.map(|command| (*command).def.cast::<pg_sys::Constraint>()).filter(|constraint| {
                 (**constraint).contype == pg_sys::ConstrType::CONSTR_FOREIGN
-                    && (is_real || real_tables::is_real_table(catalog::resolve((**constraint).pktable)))
+                    && table
+                        .into_iter()
+                        .chain([catalog::resolve((**constraint).pktable)])
+                        .any(|side| real_tables::is_real_table(side) && is_being_restored(side))
             })
         };
         if foreign_keys((*plan.statement).utilityStmt).next().is_some() {

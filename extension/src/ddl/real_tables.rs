@@ -188,7 +188,7 @@ fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
 
 fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     let foreign_table = real_tables::foreign_table(table)?;
-    let (mut renames, mut added, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new());
+    let (mut renames, mut added, mut dropped, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
     // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
     let is_obsolete = unsafe {
         with_table(table, |opened| {
@@ -196,7 +196,7 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
                 let attribute = &*compat::attribute((*opened).rd_att, at);
                 let name = catalog::text(attribute.attname.data.as_ptr());
                 match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
-                    _ if attribute.attisdropped => {}
+                    former if attribute.attisdropped => dropped.extend(former.filter(|former| *former != name)),
                     Some(former) if former != name => drop(renames.insert(former, name.into())),
                     Some(_) => {}
                     None => {
@@ -223,15 +223,16 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
         };
         stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
     }
-    let arguments = [JsonB(renames.into()).into(), added.into(), is_obsolete.into()];
-    let has_no_delta = call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4)", &arguments)?;
+    let arguments = [JsonB(renames.into()).into(), added.into(), dropped.into(), is_obsolete.into()];
+    let has_no_delta =
+        call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5)", &arguments)?;
     if has_no_delta {
         if !is_obsolete && !fills.is_empty() {
             // Each value has its column's type already, so no constraint of a domain runs.
             let (names, values): (Vec<_>, Vec<_>) = fills.into_iter().unzip();
-            let items: Vec<_> = names.iter().zip(2..).map(|(name, number)| format!("{name} = ${number}")).collect();
+            let items: Vec<_> = names.iter().zip(1..).map(|(name, number)| format!("{name} = ${number}")).collect();
             let target = quote::ident(&catalog::schema_and_name(foreign_table).1);
-            call::<()>(table, &format!("UPDATE coldfront_cold.{target} SET {}", items.join(", ")), &values);
+            fill(table, &format!("UPDATE coldfront_cold.{target} SET {}", items.join(", ")), &values);
         }
         call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
         count_heap_part(table);
@@ -245,18 +246,33 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     Some(())
 }
 
+/// The owner may not look up the foreign table, but could have attached code to it, so the statement runs as the owner.
+fn fill(table: pg_sys::Oid, update: &str, values: &[DatumWithOid]) {
+    let types: Vec<_> = values.iter().map(|value| value.oid().into()).collect();
+    Spi::connect_mut(|client| {
+        let prepared = privilege::as_bootstrap_superuser(|| client.prepare_mut(update, &types))?;
+        privilege::as_restricted_owner(catalog::owner(table), || client.update(&prepared, None, values).map(drop))
+    })
+    .map_err(|error| failed(table, &error))
+    .or_raise();
+}
+
 const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
 
 /// The build of an index has seen the heap part only.
 fn check_index(table: pg_sys::Oid, index: pg_sys::Oid) {
     let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
-    // A restore may have no access to the lake yet, and the original has enforced the key.
-    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !dump::is_restoring()) else { return };
+    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
+    else {
+        return;
+    };
     if delta::of(foreign_table).is_none()
         || session::with(|s| s.txn.has_created(&catalog::cold_table(foreign_table).table) && s.txn.drains().is_empty())
     {
         return;
     }
+    // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
+    locks::rows_xact(&catalog::cold_table(foreign_table).table.to_string(), true);
     // The predicate of the index is the owner's code.
     let find = || {
         privilege::without_forced_row_security(|| {

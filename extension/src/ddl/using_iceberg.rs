@@ -41,6 +41,7 @@ pub unsafe fn handle(plan: &mut Plan) {
     // SAFETY: casts follow tag checks; the tree is only changed in a copy, because the original may be cached.
     unsafe {
         let Some(original) = creation(plan.statement) else { return };
+        real_statements::take_options();
         let named = *method(original);
         let requested = if named.is_null() { pg_sys::default_table_access_method } else { named };
         if catalog::text(requested) != ICEBERG {
@@ -68,9 +69,15 @@ pub unsafe fn handle(plan: &mut Plan) {
         let schema = pg_sys::RangeVarGetCreationNamespace(relation);
         let is_permanent = (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
         let is_table = is_plain || is_a(utility, pg_sys::NodeTag::T_CreateStmt);
+        let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
+            .is_some_and(|create| !(*create).partspec.is_null());
         let is_real = gucs::tables::creates_real_tables() || real_statements::has_mark(*options);
         if is_real && (!named.is_null() || (is_permanent && is_table && !is_internal(relation))) {
-            (*method(utility), *options) = (named, real_statements::before_create(*options));
+            *method(utility) = named;
+            // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
+            if !is_parent {
+                *options = real_statements::before_create(*options);
+            }
             plan.statement = statement;
             return;
         }
@@ -80,8 +87,6 @@ pub unsafe fn handle(plan: &mut Plan) {
         if named.is_null() && (!is_convertible || is_internal(relation)) {
             // The default applies only to tables that can be converted. A partitioned table has no access method, and
             // each of its partitions is considered when it is created.
-            let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
-                .is_some_and(|create| !(*create).partspec.is_null());
             if !is_parent {
                 plan.statement = statement;
             }

@@ -4,6 +4,7 @@
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::real_tables,
     delta,
     engine::version::Version,
     error::Result,
@@ -30,6 +31,25 @@ pub fn refuse_stale_lake(foreign_table: pg_sys::Oid) -> Result<()> {
     let table = catalog::cold_table(foreign_table).table;
     // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
     require(unsafe { joint::version(&table, pg_sys::GetTransactionSnapshot()) }? == Version::Head)
+}
+
+/// PostgreSQL validates a foreign key with a snapshot that is newer than the transaction's. Fails with 40001 if such a scan of
+/// a real table would miss a change of its cold rows.
+///
+/// # Safety
+/// `snapshot` is a valid MVCC snapshot.
+pub unsafe fn refuse_later_snapshot(foreign_table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<()> {
+    // SAFETY: the transaction's snapshot is valid. Two snapshots differ in one of these fields once a transaction has ended.
+    let is_later = xact::has_transaction_snapshot()
+        && xact::can_use_engine()
+        && unsafe {
+            let first = &*pg_sys::GetTransactionSnapshot();
+            (first.xmax, first.xcnt) != ((*snapshot).xmax, (*snapshot).xcnt)
+        };
+    match is_later && real_tables::of_foreign_table(foreign_table).is_some() {
+        true => refuse_stale_lake(foreign_table),
+        false => Ok(()),
+    }
 }
 
 fn require(is_current: bool) -> Result<()> {

@@ -29,7 +29,8 @@ unsafe extern "C-unwind" fn object_access(
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
             types::column_changed(object);
         }
-        if class == pg_sys::RelationRelationId && may_be_open() {
+        // CASCADE can drop a column of a table that nothing has opened yet.
+        if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {
             real_tables::object_accessed(access, object, sub_object);
         }
         if let Some(previous) = PREVIOUS {

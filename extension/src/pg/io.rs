@@ -333,3 +333,27 @@ pub unsafe fn copy(value: Datum, attribute: &pg_sys::FormData_pg_attribute) -> D
     // SAFETY: the attribute describes the value, and the boundary turns an ERROR into an unwinding panic.
     unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| datumCopy(value, attribute.attbyval, attribute.attlen.into())) }
 }
+
+/// Returns bytes that are equal only for lists of values with the same binary representation.
+///
+/// # Safety
+/// Each value has the type that accompanies it, which is not `cstring`.
+pub unsafe fn image(values: impl Iterator<Item = (pg_sys::Oid, Option<Datum>)>) -> Vec<u8> {
+    let mut image = Vec::new();
+    for (ty, value) in values {
+        image.push(u8::from(value.is_some()));
+        let mut add = |bytes: &[u8]| image.extend((bytes.len() as u32).to_le_bytes().iter().chain(bytes));
+        let (mut length, mut is_by_value) = (0, false);
+        // SAFETY: the type says how its values are represented.
+        unsafe {
+            pg_sys::get_typlenbyval(ty, &raw mut length, &raw mut is_by_value);
+            match (value, usize::try_from(length)) {
+                (None, _) => {}
+                (Some(value), Ok(length)) if is_by_value => add(&value.value().to_le_bytes()[..length]),
+                (Some(value), Ok(length)) => add(std::slice::from_raw_parts(value.cast_mut_ptr(), length)),
+                (Some(value), Err(_)) => with_varlena(value, add),
+            }
+        }
+    }
+    image
+}

@@ -72,6 +72,11 @@ pub fn try_commits_xact(table_ref: &str) -> bool {
     try_advisory_xact(key("coldfront_commit:", table_ref))
 }
 
+/// Tries to become the transaction that builds a key filter.
+pub fn try_filter_xact(name: &str) -> bool {
+    try_advisory_xact(key("coldfront_filter:", name))
+}
+
 /// Tries to take the lock on a table's rows exclusively, without waiting.
 pub fn try_rows_xact(table_ref: &str) -> bool {
     try_advisory_xact(key("coldfront_rows:", table_ref))

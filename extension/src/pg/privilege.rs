@@ -119,6 +119,11 @@ pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, pri
     }
 }
 
+pub fn is_superuser() -> bool {
+    // SAFETY: a catalog lookup inside a transaction.
+    unsafe { pg_sys::superuser() }
+}
+
 /// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
 pub fn is_administrator() -> bool {
     // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.

@@ -5,7 +5,7 @@ use pgrx::pg_sys::{self, Datum};
 
 use super::{shared, stream::Stream};
 use crate::{
-    delta::{Content, Overlay, bulk::View},
+    delta::{Content, Overlay, bulk::View, stale_snapshot},
     engine::version::Version,
     error::{OrRaise, Result},
     pg::{expressions, node},
@@ -56,6 +56,9 @@ impl ScanNode {
         unsafe {
             let (estate, econtext) = ((*state).state, (*state).ps_ExprContext);
             let values = node::members(pg_sys::ExecInitExprList(values, state));
+            for table in &tables {
+                stale_snapshot::refuse_later_snapshot(table.foreign_table, (*estate).es_snapshot).or_raise();
+            }
             let command = (*(*estate).es_snapshot).curcid;
             let views = tables.iter().map(|table| View::new(table.delta, command, false).or_raise()).collect();
             let stream = Stream::new((*estate).es_query_cxt);

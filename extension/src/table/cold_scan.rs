@@ -85,6 +85,7 @@ impl ColdScan {
         // SAFETY: the descriptor is valid, and the conditions are copied before they are changed.
         unsafe {
             let column = |number: i16| {
+                assert!(number > 0, "conditions on system columns and whole rows stay in PostgreSQL");
                 let attribute = &*compat::attribute(request.descriptor, i32::from(number) - 1);
                 let name =
                     table_changes::name_in_lake(&changes, number, catalog::text(attribute.attname.data.as_ptr()));

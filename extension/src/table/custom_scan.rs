@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::{
     cold_scan::{ColdScan, Request},
     lake::Lake,
-    old_rows,
+    old_rows, writes,
 };
 use crate::{
     delta::heap_part,
     error::OrRaise,
     fdw::flags,
-    pg::{catalog, compat, expressions, node, xact},
+    pg::{catalog, compat, expressions, io, node, xact},
     scan::{explain::Explain, plan},
 };
 
@@ -61,6 +61,8 @@ struct State {
     parameters: Vec<(pg_sys::Oid, *mut pg_sys::ExprState)>,
     phase: Phase,
     has_found_key: bool,
+    /// Identifies the current lookup, if its cold row may be remembered for later ones.
+    key: Option<Vec<u8>>,
 }
 
 #[repr(C)]
@@ -149,8 +151,16 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             lake.lock_rows().or_raise();
         }
         let key_context = pg_sys::CreateExprContext(estate);
-        let state =
-            State { plan, key_values, key_context, conditions, parameters, phase: Phase::Start, has_found_key: false };
+        let state = State {
+            plan,
+            key_values,
+            key_context,
+            conditions,
+            parameters,
+            phase: Phase::Start,
+            has_found_key: false,
+            key: None,
+        };
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
     }
 }
@@ -176,7 +186,7 @@ impl State {
         // SAFETY: the table is open, and the plan has an operator and a value for each key column of its index.
         unsafe {
             let (table, snapshot) = (node.ss_currentRelation, (*node.ps.state).es_snapshot);
-            self.has_found_key = false;
+            (self.has_found_key, self.key) = (false, None);
             let Some(index) = self.plan.index else {
                 return Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
             };
@@ -190,6 +200,7 @@ impl State {
             }
             let index = pg_sys::index_open(index.into(), pg_sys::AccessShareLock as i32);
             let mut keys = vec![pg_sys::ScanKeyData::default(); values.len()];
+            let mut operands = vec![(pg_sys::OIDOID, Some((*index).rd_id.into()))];
             for (at, key) in keys.iter_mut().enumerate() {
                 let (operator, mut left, mut right) =
                     (self.plan.operators[at].into(), pg_sys::InvalidOid, pg_sys::InvalidOid);
@@ -197,6 +208,11 @@ impl State {
                 let (column, equals) = (at as i16 + 1, pg_sys::BTEqualStrategyNumber as u16);
                 let (collation, function) = (*(*index).rd_indcollation.add(at), pg_sys::get_opcode(operator));
                 pg_sys::ScanKeyEntryInitialize(key, 0, column, equals, right, collation, function, values[at].0);
+                operands.extend([(pg_sys::OIDOID, Some(right.into())), (right, Some(values[at].0))]);
+            }
+            // The lock of a write keeps the lake as it is, but a check with a newer snapshot may see more of it.
+            if self.plan.is_for_write && (*node.ps.state).es_crosscheck_snapshot.is_null() && !xact::is_serializable() {
+                self.key = Some(io::image(operands.into_iter()));
             }
             let scan = compat::index_beginscan(table, index, snapshot, keys.len() as i32);
             pg_sys::index_rescan(scan, keys.as_mut_ptr(), keys.len() as i32, null_mut(), 0);
@@ -259,7 +275,8 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                 Phase::Cold(scan) => {
                     match scan.next(slot).or_raise() {
                         Some(id) if state.plan.is_fetched_again => {
-                            old_rows::remember(id, slot, state.plan.is_for_write).or_raise()
+                            old_rows::remember(id, slot, state.plan.is_for_write).or_raise();
+                            state.key.take().into_iter().for_each(|key| old_rows::remember_key(key, id));
                         }
                         Some(_) => {}
                         None => state.switch_to(Phase::Done),
@@ -276,6 +293,12 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
             if (!state.has_found_key || xact::uses_transaction_snapshot())
                 && let Some(lake) = Lake::of((*node).ss_currentRelation).or_raise()
             {
+                state.key.iter_mut().for_each(|key| key.extend(lake.own_changes().to_le_bytes()));
+                let known = state.key.as_deref().and_then(old_rows::by_key);
+                if let Some(id) = known.filter(|id| writes::is_visible(&lake, *id, (*(*node).ps.state).es_snapshot)) {
+                    old_rows::fetch(lake.table, id, slot).or_raise();
+                    return slot;
+                }
                 state.phase = state.begin_cold_rows(&*node, lake);
             }
         }

@@ -13,18 +13,20 @@ use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
 use coldfront_core::{frame::Scope, key_filter::KeyFilter, quote, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
 
-use super::{keys::Key, lake::Lake, writes::in_temporary_context};
+use super::{keys::Key, lake::Lake, shared_filter, writes::in_temporary_context};
 use crate::{
     catalog::{embedded, lake_state},
-    engine::{query, session},
+    engine::query,
     error::Result,
     fdw,
-    pg::{catalog, compat, interrupts, xact},
+    pg::{catalog, compat, interrupts, locks, xact},
     scan::{batch, plan::Output},
 };
 
-/// One query for a key costs about as much as adding this many keys to a filter.
-const KEYS_PER_PROBE: u64 = 20_000;
+/// About this many keys are added to a filter in a microsecond.
+const KEYS_PER_US: u64 = 10;
+/// A few keys that arrive out of order do not justify a filter, so one is considered only after this many misses.
+const MISSES_PER_DECISION: u64 = 16;
 /// A commit of another program to a REST catalog is noticed after this time.
 const REST_REFRESH_US: i64 = 1_000_000;
 
@@ -64,13 +66,9 @@ impl LakeState {
             _ => hash_of(lake_state::newest(table)?.map(|row| (row.rows_changed_by, row.state.pointer.stamp()))),
         };
         COMMITTED.set((lake.foreign_table, completed, committed));
-        let own = Some(own_changes(lake)).filter(|changes| *changes > 0).map(|changes| (changes, ROLLBACKS.get()));
+        let own = Some(lake.own_changes()).filter(|changes| *changes > 0).map(|changes| (changes, ROLLBACKS.get()));
         Ok(Self(hash_of((committed, own, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
     }
-}
-
-fn own_changes(lake: &Lake) -> u32 {
-    session::with(|s| s.txn.changes_of(&lake.cold.table))
 }
 
 #[derive(Default)]
@@ -82,8 +80,11 @@ struct Summary {
     filter: Option<KeyFilter>,
     /// The files whose keys the filter has.
     files: HashSet<String>,
-    /// The queries that have found nothing since the filter was last considered.
+    /// The keys of the copy that other processes can load.
+    shared_keys: Option<u64>,
+    /// The number and the total time of the queries that have found nothing.
     misses: u64,
+    missed_us: u64,
     /// The key that the last such query looked for. ON CONFLICT asks for each key twice.
     last_absent: Option<Vec<u8>>,
 }
@@ -118,8 +119,10 @@ pub unsafe fn unless_absent(
         match summary.lacks(key) || summary.last_absent.as_ref().is_some_and(|absent| *absent == image()) {
             true => Vec::new(),
             false => {
+                let began = xact::now();
                 let found = in_temporary_context(probe)?;
                 if found.is_empty() {
+                    summary.missed_us += xact::now().abs_diff(began);
                     summary.last_absent = Some(image());
                     summary.count_miss(lake, key)?;
                 }
@@ -133,7 +136,7 @@ pub unsafe fn unless_absent(
 
 /// Runs engine SQL on the newest state of the table.
 fn scan(lake: &Lake, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
-    let scope = if own_changes(lake) > 0 { Scope::Write } else { Scope::Read(0) };
+    let scope = if lake.own_changes() > 0 { Scope::Write } else { Scope::Read(0) };
     let mut take = |batch: &RecordBatch| {
         interrupts::serve();
         in_temporary_context(|| take(batch)).map(|()| true)
@@ -248,13 +251,26 @@ impl Summary {
 
     unsafe fn count_miss(&mut self, lake: &Lake, key: &Key) -> Result<()> {
         self.misses += 1;
-        let rows = || fdw::estimate::table_rows(&lake.cold.table).map_or(0, |rows| rows as u64);
-        // A few keys that arrive out of order do not justify a filter.
-        if self.filter.is_none() && self.misses.is_multiple_of(16) && self.misses * KEYS_PER_PROBE >= rows() {
-            // SAFETY: the key is valid.
-            return unsafe { self.fill_filter(lake, key) };
+        if self.filter.is_some() || !self.misses.is_multiple_of(MISSES_PER_DECISION) {
+            return Ok(());
         }
-        Ok(())
+        // SAFETY: the index is open.
+        let index = unsafe { (*key.index).rd_id };
+        let is_worth_building = || {
+            let rows = fdw::estimate::table_rows(&lake.cold.table).map_or(0, |rows| rows as u64);
+            // The others keep probing while one process builds the filter.
+            self.missed_us * KEYS_PER_US >= rows
+                && locks::try_filter_xact(&format!("{} {}", lake.cold.table, index.to_u32()))
+        };
+        match shared_filter::load(index) {
+            Some((filter, files)) => {
+                (self.shared_keys, self.filter, self.files) = (Some(filter.keys()), Some(filter), files)
+            }
+            None if is_worth_building() => {}
+            None => return Ok(()),
+        }
+        // SAFETY: the key is valid.
+        unsafe { self.fill_filter(lake, key) }
     }
 
     /// Adds the keys of the files that the filter lacks, and replaces a filter that is missing or full.
@@ -289,7 +305,12 @@ impl Summary {
             // A commit between the two queries may have moved keys to other files.
             if rows == files.values().sum::<u64>() {
                 // A rollback would bring back the rows that this transaction has deleted from these files.
-                self.files.extend(files.into_keys().filter(|_| own_changes(lake) == 0));
+                self.files.extend(files.into_keys().filter(|_| lake.own_changes() == 0));
+                if self.shared_keys.is_none_or(|shared| filter.keys() > shared + shared / 8) {
+                    self.shared_keys = Some(filter.keys());
+                    // SAFETY: the index is open.
+                    shared_filter::store(unsafe { (*key.index).rd_id }, filter, &self.files);
+                }
                 return Ok(());
             }
         }

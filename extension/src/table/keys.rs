@@ -76,21 +76,8 @@ pub unsafe fn image(table: Relation, row: *mut TupleTableSlot) -> Vec<u8> {
 /// # Safety
 /// Each value has the type of the table's attribute with that zero-based index.
 unsafe fn image_of(table: Relation, values: impl Iterator<Item = (i32, Option<Datum>)>) -> Vec<u8> {
-    let mut image = Vec::new();
-    let mut add = |bytes: &[u8]| image.extend((bytes.len() as u32 + 1).to_le_bytes().iter().chain(bytes));
-    for (at, value) in values {
-        // SAFETY: the attribute says how its values are represented.
-        unsafe {
-            let attribute = &*compat::attribute((*table).rd_att, at);
-            match (value, usize::try_from(attribute.attlen)) {
-                (None, _) => add(b"\xff a null value"),
-                (Some(value), Ok(length)) if attribute.attbyval => add(&value.value().to_le_bytes()[..length]),
-                (Some(value), Ok(length)) => add(std::slice::from_raw_parts(value.cast_mut_ptr(), length)),
-                (Some(value), Err(_)) => io::with_varlena(value, |bytes| add(&[b"\0", bytes].concat())),
-            }
-        }
-    }
-    image
+    // SAFETY: the table is open, and has each attribute.
+    unsafe { io::image(values.map(|(at, value)| ((*compat::attribute((*table).rd_att, at)).atttypid, value))) }
 }
 
 /// Records that a new version of a row has the keys of the old one, so that no cold row can have them.
@@ -234,7 +221,8 @@ impl Key {
 }
 
 /// Whether no cold row has a key. Unless `is_tentative` is set, it waits for a transaction that is removing such a row. With
-/// `is_repeat`, it looks only if the lake has changed since the last call.
+/// `is_repeat`, it looks only if the lake has changed since the last call, and does not wait either: the row that it finds
+/// had no writer when it was drained during this statement, and a later writer may be waiting for our index entry.
 #[pg_guard]
 unsafe extern "C-unwind" fn is_free(
     table: Relation,
@@ -261,7 +249,7 @@ unsafe extern "C-unwind" fn is_free(
                 pg_sys::SnapshotData { snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY, ..Default::default() };
             let rows = key.probe(&lake, state, false).or_raise();
             let is_taken = rows.into_iter().any(|id| writes::is_visible(&lake, id, &raw mut dirty));
-            if is_taken && dirty.xmax != pg_sys::InvalidTransactionId && !is_tentative {
+            if is_taken && dirty.xmax != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {
                 pg_sys::XactLockTableWait(dirty.xmax, null_mut(), null_mut(), pg_sys::XLTW_Oper::XLTW_None);
             } else if !is_taken || LakeState::of(&lake).or_raise() == state {
                 return !is_taken;

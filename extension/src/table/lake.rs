@@ -86,6 +86,11 @@ impl Lake {
         Error::refused("55006", message, "Write to the table after ALTER TABLE has ended.")
     }
 
+    /// Returns the number of this transaction's statements that have changed the Iceberg table.
+    pub fn own_changes(&self) -> u32 {
+        session::with(|s| s.txn.changes_of(&self.cold.table))
+    }
+
     /// Counts a write towards the next drain.
     pub fn count(&self, rows: u64, bytes: u64) {
         session::with(|s| s.txn.add_delta_write(self.delta, Amount { rows, bytes }));

@@ -18,6 +18,7 @@ mod old_rows;
 pub mod paths;
 pub mod reads;
 mod sequential;
+mod shared_filter;
 mod storable;
 mod tid;
 mod writes;
@@ -32,8 +33,9 @@ use crate::{
 /// Forgets the state of a transaction. Cannot fail.
 pub fn end_transaction() {
     heap_part::set_dumping(false);
+    table_changes::forget_from(0);
     if real_tables::may_be_open() {
-        abort_subtransaction(0);
+        key_summary::transaction_changed();
         old_rows::reset();
         tid::reset();
     }
@@ -41,5 +43,6 @@ pub fn end_transaction() {
 
 pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
+    old_rows::forget_keys();
     key_summary::transaction_changed();
 }

@@ -12,15 +12,27 @@ use super::tid;
 use crate::{
     delta::bulk::spool::{Place, Spool},
     error::{Error, Result},
-    pg::catalog,
+    pg::{catalog, inval},
 };
 
 #[derive(Default)]
 struct Rows {
     spool: Spool,
-    /// The place of each row, and whether it was read under the lock that keeps it at its position.
-    places: HashMap<u64, (Place, bool)>,
+    places: HashMap<u64, Stored>,
+    /// The rows that lookups have found under that lock. A foreign key looks up the same parent for each of its children.
+    by_key: HashMap<Vec<u8>, u64>,
 }
+
+struct Stored {
+    place: Place,
+    /// The row was read under the lock that keeps it at its position.
+    is_for_write: bool,
+    /// The low bits of [`inval::changes`]. The rollback of DROP COLUMN brings back a column that this copy lacks.
+    changes: u32,
+}
+
+/// The number of lookups whose results are kept.
+const KEYS_MAX: usize = 1 << 18;
 
 thread_local! {
     static ROWS: RefCell<Rows> = RefCell::default();
@@ -34,8 +46,10 @@ pub fn reset() {
 /// The slot has all columns of a cold row.
 pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: bool) -> Result<()> {
     ROWS.with_borrow_mut(|rows| {
-        if let Some((_, was_for_write)) = rows.places.get_mut(&id) {
-            *was_for_write |= is_for_write;
+        let (known, changes) = (rows.places.get_mut(&id), inval::changes() as u32);
+        let is_for_write = is_for_write || known.as_ref().is_some_and(|known| known.is_for_write);
+        if let Some(known) = known.filter(|known| known.changes == changes) {
+            known.is_for_write = is_for_write;
             return Ok(());
         }
         let place = rows.spool.next_place();
@@ -44,14 +58,33 @@ pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: 
             pg_sys::slot_getallattrs(row);
             rows.spool.push(id, row)?;
         }
-        rows.places.insert(id, (place, is_for_write));
+        rows.places.insert(id, Stored { place, is_for_write, changes });
         Ok(())
     })
 }
 
+/// Records the row that a lookup has found. `key` identifies the lookup and the state of the lake.
+pub fn remember_key(key: Vec<u8>, id: u64) {
+    ROWS.with_borrow_mut(|rows| {
+        if rows.by_key.len() == KEYS_MAX {
+            rows.by_key.clear();
+        }
+        rows.by_key.insert(key, id);
+    });
+}
+
+pub fn by_key(key: &[u8]) -> Option<u64> {
+    ROWS.with_borrow(|rows| rows.by_key.get(key).copied())
+}
+
+/// A rollback may have undone a drain of this transaction.
+pub fn forget_keys() {
+    ROWS.with_borrow_mut(|rows| rows.by_key.clear());
+}
+
 /// Returns the ID of a row that may be changed or locked.
 pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64> {
-    let is_for_write = |id: &u64| ROWS.with_borrow(|rows| rows.places.get(id).is_some_and(|(_, is)| *is));
+    let is_for_write = |id: &u64| ROWS.with_borrow(|rows| rows.places.get(id).is_some_and(|row| row.is_for_write));
     tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
 }
 
@@ -69,7 +102,7 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
 /// # Safety
 /// The slot has the row type of `table`.
 pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-    let words = ROWS.with_borrow(|rows| rows.places.get(&id).map(|(place, _)| rows.spool.read(*place)));
+    let words = ROWS.with_borrow(|rows| rows.places.get(&id).map(|row| rows.spool.read(row.place)));
     let mut words = words.ok_or_else(|| not_locked(table))??;
     // SAFETY: the words hold a composite datum of the table's row type, whose header has its length.
     unsafe {
