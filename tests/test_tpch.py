@@ -41,6 +41,20 @@ def test_query(session, number):
     assert is_one_engine_query(plan), plan
 
 
+def test_real_tables_with_keys_run_the_same_queries_in_the_engine(session):
+    keys = {table: columns.split()[0] for table, columns in tpch.TABLES.items() if table not in ("partsupp", "lineitem")}
+    with session.transaction(force_rollback=True):
+        session.execute("CREATE SCHEMA tpch_real; SET LOCAL coldfront.real_tables = on")
+        for table, columns in tpch.TABLES.items():
+            session.execute(f"CREATE TABLE tpch_real.{table} ({columns}{f', PRIMARY KEY ({keys[table]})' if table in keys else ''}) USING iceberg")
+        for number, query in tpch.QUERIES.items():
+            sent = []
+            for schema in "tpch_lake", "tpch_real":
+                session.execute(f"SET LOCAL search_path = {schema}")
+                sent.append([line.replace(schema, "") for (line,) in session.execute(f"EXPLAIN (COSTS OFF) {query}") if "Engine SQL" in line])
+            assert sent[0] and sent[0] == sent[1], number
+
+
 @pytest.fixture(scope="module")
 def tiered(session, stack, tmp_path_factory):
     """The fact tables, older half cold; the others are the heap's."""
