@@ -89,7 +89,7 @@ def play(bare: Bare, script: str, method: str) -> list:
 def test_statements_behave_as_on_a_heap(bare, case):
     expected, found = (play(bare, CASES[case], method) for method in ("heap", "iceberg"))
     assert not [sql for sql, result in expected if result[0] in ("42601", "42P01", "42703")], "the script has a mistake"
-    assert [(step, other) for step, other in zip(expected, found, strict=True) if step != other][:3] == []
+    assert [(step, other) for step, other in itertools.zip_longest(expected, found) if step != other][:8] == []
 
 
 def test_concurrent_statements_behave_as_on_a_heap(bare):
