@@ -223,6 +223,16 @@ def test_joining_is_refused_before_it_changes_anything(mesh, table):
     assert_locks_work(mesh, table)
 
 
+def test_a_member_follows_a_take_over_while_its_table_is_in_use(mesh, table):
+    (reference,) = run(mesh, 0, "SELECT iceberg_table FROM coldfront.tiered_views WHERE table_name = %s", table)[0]
+    with mesh.connect(1) as reader, reader.transaction():
+        reader.execute(f"TABLE {table}")
+        run(mesh, 0, "SELECT coldfront.take_over('public', %s)", table)
+        token = run(mesh, 0, "SELECT coldfront._last_token(%s)", reference)
+        wait_until("the new token", lambda: run(mesh, 1, "SELECT coldfront._last_token(%s)", reference) == token)
+        assert run(mesh, 1, "SELECT coldfront._refuse_foreign(%s)", reference) == token
+
+
 @pytest.mark.privileged
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 def test_network_partition(mesh, table, monkeypatch):
@@ -256,13 +266,3 @@ def test_network_partition(mesh, table, monkeypatch):
         arrives(mesh, "apart")
         assert_locks_work(mesh, table)
         assert run(mesh, 2, f"SELECT count(*), min(server) FROM {table}") == [(5, 0)]
-
-
-def test_a_member_follows_a_take_over_while_its_table_is_in_use(mesh, table):
-    (reference,) = run(mesh, 0, "SELECT iceberg_table FROM coldfront.tiered_views WHERE table_name = %s", table)[0]
-    with mesh.connect(1) as reader, reader.transaction():
-        reader.execute(f"TABLE {table}")
-        run(mesh, 0, "SELECT coldfront.take_over('public', %s)", table)
-        token = run(mesh, 0, "SELECT coldfront._last_token(%s)", reference)
-        wait_until("the new token", lambda: run(mesh, 1, "SELECT coldfront._last_token(%s)", reference) == token)
-        assert run(mesh, 1, "SELECT coldfront._refuse_foreign(%s)", reference) == token
