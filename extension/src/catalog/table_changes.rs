@@ -34,6 +34,12 @@ pub enum Change {
     Other,
 }
 
+impl Change {
+    pub fn affects_columns(&self) -> bool {
+        matches!(self, Self::ColumnAdded(_) | Self::ColumnAltered(..))
+    }
+}
+
 struct Noted {
     table: pg_sys::Oid,
     subxact: u32,

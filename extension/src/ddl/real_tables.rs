@@ -213,8 +213,7 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
             table_changes::is_lake_obsolete(opened)
         })
     };
-    if is_obsolete || changes.iter().any(|change| matches!(change, Change::ColumnAdded(_) | Change::ColumnAltered(..)))
-    {
+    if is_obsolete || changes.iter().any(Change::affects_columns) {
         // An open cursor reads the foreign table, so PostgreSQL's own check has missed it.
         locks::relation_to_read(foreign_table);
         // SAFETY: the foreign table is locked.

@@ -65,3 +65,18 @@ pub unsafe fn query(table: pg_sys::Relation, foreign_table: pg_sys::Oid) -> Opti
     }
     Some(query)
 }
+
+/// Names the columns that a table has gained since a stored query on it was parsed.
+///
+/// # Safety
+/// `rows` is the query that replaces the entry's relation.
+pub unsafe fn name_new_columns(entry: *mut pg_sys::RangeTblEntry, rows: *mut pg_sys::Query) {
+    // SAFETY: an entry has an alias with a list of String nodes, and each output has a name.
+    unsafe {
+        let names = &mut (*(*entry).eref).colnames;
+        let known = node::members::<pg_sys::Node>(*names).len();
+        for output in node::members::<pg_sys::TargetEntry>((*rows).targetList).into_iter().skip(known) {
+            *names = pg_sys::lappend(*names, pg_sys::makeString((*output).resname).cast());
+        }
+    }
+}

@@ -187,12 +187,7 @@ unsafe fn replace(
         (*entry).relid = view;
         (*entry).relkind = b'v' as std::ffi::c_char;
         (*entry).rellockmode = pg_sys::AccessShareLock as i32;
-        // The table may have gained columns since a stored query was parsed.
-        let names = &mut (*(*entry).eref).colnames;
-        let known = node::members::<pg_sys::Node>(*names).len();
-        for output in node::members::<pg_sys::TargetEntry>((*rows).targetList).into_iter().skip(known) {
-            *names = pg_sys::lappend(*names, pg_sys::makeString((*output).resname).cast());
-        }
+        table_rows::name_new_columns(entry, rows);
         let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
         (*access).selectedCols = selected_columns(query, index);

@@ -140,10 +140,7 @@ impl Key {
         // SAFETY: both relations are open, and the values have the types of the key columns.
         unsafe {
             // A condition that the scan ignored would turn every row into a duplicate.
-            if table_changes::of(lake.table)
-                .iter()
-                .any(|change| matches!(change, Change::ColumnAdded(_) | Change::ColumnAltered(..)))
-            {
+            if table_changes::of(lake.table).iter().any(Change::affects_columns) {
                 return Err(lake.changing());
             }
             let image = || {

@@ -35,24 +35,12 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                     // Like that of a view, the entry keeps its relation for privileges, locks and invalidation.
                     ((*entry).rtekind, (*entry).relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
                     ((*entry).subquery, (*entry).inh) = (rows, false);
-                    name_new_columns(entry, rows);
+                    table_rows::name_new_columns(entry, rows);
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);
             }
             Step::Into
         });
-    }
-}
-
-/// The table may have gained columns since a view on it was defined.
-unsafe fn name_new_columns(entry: *mut pg_sys::RangeTblEntry, rows: *mut pg_sys::Query) {
-    // SAFETY: an entry has an alias with a list of String nodes, and each output has a name.
-    unsafe {
-        let names = &mut (*(*entry).eref).colnames;
-        let known = node::members::<pg_sys::Node>(*names).len();
-        for output in node::members::<pg_sys::TargetEntry>((*rows).targetList).into_iter().skip(known) {
-            *names = pg_sys::lappend(*names, pg_sys::makeString((*output).resname).cast());
-        }
     }
 }
 
