@@ -53,6 +53,12 @@ def remedy_of(db: psycopg.Connection, problem: str) -> str:
     return wait_until(f"check() to report that {problem}", lambda: [remedy for found, remedy in findings(db) if problem in found])[0]
 
 
+def await_trouble_with(mesh: Mesh, server: int, peer: str) -> str:
+    """Returns a server's trouble with a peer, once it has none with any other. A short window can expire for a slow peer too."""
+    with mesh.connect(server) as db:
+        return wait_until(f"trouble with {peer} alone", lambda: (found := dict(mesh.troubles(db))).keys() == {peer} and found[peer])
+
+
 def arrives(mesh: Mesh, table: str, servers=SERVERS) -> None:
     for server in servers:
         wait_until(f"{table} to appear", lambda server=server: run(mesh, server, "SELECT to_regclass(%s)", table)[0][0], tail=mesh.servers[server].log)
@@ -92,7 +98,7 @@ def test_a_writer_waits_only_for_a_peer_that_responds(mesh, table):
         run(mesh, 2, "ALTER TABLE coldfront.claims DISABLE TRIGGER on_claim_apply")
         try:
             waiter.execute(f"{SHORT_WINDOW}; INSERT INTO {table} (server) VALUES (1)")
-            assert mesh.troubles(watcher) == [("server3", "it does not respond")]
+            assert await_trouble_with(mesh, 1, "server3") == "it does not respond"
         finally:
             run(mesh, 2, "ALTER TABLE coldfront.claims ENABLE REPLICA TRIGGER on_claim_apply")
         waiter.execute(f"INSERT INTO {table} (server) VALUES (1)")
@@ -142,9 +148,12 @@ def test_failover_to_another_address(mesh, table):
 
 def test_invalidated_slot(mesh, table):
     mesh.lose_slot(0, 1)
-    run(mesh, 0, f"{SHORT_WINDOW}; CREATE TABLE meanwhile (id int) USING iceberg")
-    assert [name for name, _ in run(mesh, 0, "SELECT name, trouble FROM coldfront.mesh_status() WHERE trouble IS NOT NULL")] == ["server2"]
-    mesh.servers[1].start()
+    try:
+        run(mesh, 0, f"{SHORT_WINDOW}; CREATE TABLE meanwhile (id int) USING iceberg")
+        # The checkpoint can invalidate the third server's slot too, which that server then replaces.
+        await_trouble_with(mesh, 0, "server2")
+    finally:
+        mesh.servers[1].start()
     run(mesh, 1, "CREATE TABLE afterwards (id int) USING iceberg")
     for name in (table, "meanwhile", "afterwards"):
         arrives(mesh, name)
