@@ -74,7 +74,7 @@ clients: install ## run dbt, Django, Alembic and pandas on real tables
 model: deps ## model-check the write lock and commit protocols (takes minutes)
 	@source ops/dev/env.sh && cargo test --locked --release -p coldfront-bakery --test model -p coldfront-core --test commit_model -- --ignored --nocapture
 .PHONY: smoke
-smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test
+smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test and the tests of real tables
 	@ops/dev/smoke.sh $(VERSION)
 lint: deps ## check formatting, lints, banned crates and licenses
 	@ops/dev/lint.sh

@@ -33,7 +33,6 @@ SELECT expect('MERGE', count(*)::text, '2') FROM t WHERE v = 'merged';
 ALTER TABLE t ADD COLUMN extra integer DEFAULT 3;
 ANALYZE t;
 SELECT expect('a column with a default', min(extra)::text, '3') FROM t;
-SET coldfront.real_tables = on;
 CREATE TABLE keyed (id integer PRIMARY KEY, n integer) USING iceberg;
 CREATE TABLE child (id integer REFERENCES keyed ON DELETE CASCADE) USING iceberg;
 INSERT INTO keyed SELECT g, 0 FROM generate_series(1, 100) AS g;

@@ -167,7 +167,7 @@ def test_collations_are_looked_at_first(db, schema, table):
 
 
 def test_a_foreign_key_is_refused_as_at_creation(db, table):
-    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY)")
+    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY); SET coldfront.real_tables = off")
     due = fails(db, "CREATE TABLE made (id bigint REFERENCES parent) USING iceberg", "0A000").diag
     for statement in (
         "ADD FOREIGN KEY (id) REFERENCES parent", "ADD CONSTRAINT x FOREIGN KEY (id) REFERENCES parent NOT VALID", "ADD p bigint REFERENCES parent",

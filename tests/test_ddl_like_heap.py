@@ -320,8 +320,17 @@ def test_analyze_follows_the_privileges_and_settings_of_the_table(side):
         assert distinct() == {"id": -1, "v": number}
 
 
-def test_changing_columns_loses_no_rule_trigger_or_option(side):
-    db = side.db
+@pytest.fixture
+def view(bare):
+    """Like `side`, but the table is a view, as those of earlier releases are."""
+    with Side(bare, "wal") as made:
+        made.db.execute("SET coldfront.real_tables = off")
+        list(made.run(TABLE))
+        yield made
+
+
+def test_changing_columns_loses_no_rule_trigger_or_option(view):
+    db = view.db
     db.execute("CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
     changes = ["ALTER v TYPE bigint", "DROP v"]
     definitions = {"RULE": "AS ON DELETE TO a DO INSTEAD NOTHING", "TRIGGER": "INSTEAD OF DELETE ON a FOR EACH ROW EXECUTE FUNCTION skip()"}
@@ -337,8 +346,8 @@ def test_changing_columns_loses_no_rule_trigger_or_option(side):
         assert db.execute("SELECT reloptions FROM pg_class WHERE oid = 'a'::regclass").fetchone() == (["security_invoker=true"],)
 
 
-def test_a_statement_trigger_that_would_not_fire_is_refused(side):
-    db, notices = side.db, []
+def test_a_statement_trigger_that_would_not_fire_is_refused(view):
+    db, notices = view.db, []
     db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
     db.execute("CREATE FUNCTION say() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE NOTICE '%', TG_NAME; RETURN NULL; END$$")
     create = "CREATE TRIGGER {} ON a FOR EACH STATEMENT EXECUTE FUNCTION say()".format
@@ -353,7 +362,9 @@ def test_a_statement_trigger_that_would_not_fire_is_refused(side):
 
 
 @pytest.mark.parametrize("drained", [False, True])
-def test_ddl_does_not_overlook_rows_that_are_newer_than_its_snapshot(side, drained):
+def test_ddl_does_not_overlook_rows_that_are_newer_than_its_snapshot(view, drained):
+    side = view
+
     def begin():
         side.admin.execute("DELETE FROM a WHERE v < 0")
         side.db.execute("ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")

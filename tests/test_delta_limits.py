@@ -66,6 +66,6 @@ def test_the_archiver_identifies_a_row_that_is_too_large(bare, db, tmp_path):
 
 def test_the_column_limit_is_named(db):
     columns = ", ".join(f"c{number} int" for number in range(1598))
-    error = fails(db, f"CREATE TABLE wide ({columns}) USING iceberg", "54011")
+    error = fails(db, f"SET LOCAL coldfront.real_tables = off; CREATE TABLE wide ({columns}) USING iceberg", "54011")
     assert "at most 1597 columns on the write path wal" in str(error)
     assert db.execute("SELECT to_regclass('wide')").fetchone() == (None,)

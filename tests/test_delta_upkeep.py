@@ -33,7 +33,7 @@ def db(bare):
 def test_domains_that_refuse_null(db, name):
     db.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
     db.execute("CREATE DOMAIN required AS int NOT NULL; CREATE DOMAIN code AS char(4) CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS code")
-    db.execute("CREATE TABLE d (x required, c nested) USING iceberg")
+    db.execute(f"SET LOCAL coldfront.real_tables = {name != 'as_released'}; CREATE TABLE d (x required, c nested) USING iceberg")
     delta = f'coldfront_delta."{name}.d"'
     if name == "as_released":
         db.execute(f"ALTER TABLE {delta} ALTER x TYPE required, ALTER c TYPE nested")
@@ -74,7 +74,7 @@ def test_an_extension_update_removes_domains_from_deltas(bare, db):
 
 @pytest.mark.parametrize(
     ("t", "blocker"),
-    [("unbuilt", "BEGIN; INSERT INTO unbuilt VALUES (0)"), ("unvalidated", "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")],
+    [("unbuilt", "BEGIN; DELETE FROM unbuilt WHERE id = 9"), ("unvalidated", "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")],
 )
 def test_an_interrupted_reindex(bare, db, t, blocker):
     db.execute(f"CREATE TABLE {t} USING iceberg AS SELECT g AS id, '' AS v FROM generate_series(1, 200) AS g")
@@ -149,4 +149,4 @@ def test_more_databases_than_worker_slots():
         with bare.connect(dbname="d3") as last:
             last.execute("CREATE EXTENSION coldfront; SET search_path = public")
             last.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
-            wait_until("a timed drain", lambda: last.execute('TABLE coldfront_delta."public.t"').rowcount == 0)
+            wait_until("a timed drain", lambda: last.execute("SELECT undrained_rows FROM coldfront.stat_relations").fetchall() == [(0,)])

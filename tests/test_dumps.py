@@ -161,7 +161,7 @@ def test_clean_returns_to_the_state_of_the_dump(source: Bare, expected: dict, wa
         db.execute("CREATE TABLE later USING iceberg AS SELECT 1 AS id")
         restore(source.pg, db, path, "--clean", option)
         assert sample.rows(db) == expected and db.execute("TABLE later").fetchall() == [(1,)]
-        fails(db, "DROP VIEW direct CASCADE", "0A000")
+        fails(db, "DROP VIEW events CASCADE", "0A000")
 
 
 @pytest.mark.parametrize("way", [None, OPTION, SETTING])
@@ -240,13 +240,15 @@ def test_a_dump_without_the_registry(source: Bare, expected: dict, way: str | No
         assert len(re.findall("without its registry entry", str(sample.errors(db)))) == (1 if way else 4)
 
 
-def test_check_finds_rows_that_were_restored_twice(source: Bare, expected: dict) -> None:
+def test_check_finds_rows_that_were_restored_twice(source: Bare) -> None:
     with source.connect() as db:
-        delta = 'coldfront_delta."public.buffered"'
-        db.execute(f"INSERT INTO {delta} SELECT * FROM {delta} WHERE filename IS NULL")
+        delta = 'coldfront_delta."public.twice"'
+        db.execute("BEGIN; SET LOCAL coldfront.real_tables = off; CREATE TABLE twice USING iceberg AS SELECT 1 AS id")
+        db.execute(f"INSERT INTO {delta} TABLE {delta}")
         [(problem, remedy)] = sample.errors(db)
         db.execute(remedy)
-        assert "restored twice" in problem and sample.rows(db) == expected
+        assert "restored twice" in problem and db.execute("TABLE twice").fetchall() == [(1,)]
+        db.rollback()
 
 
 def test_dumps_that_would_not_restore_are_refused(source: Bare) -> None:

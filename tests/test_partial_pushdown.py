@@ -58,7 +58,7 @@ def test_a_plan_follows_the_definition_of_an_inlined_function(db):
 def test_the_reasons_are_counted(db):
     db.execute("SELECT coldfront.stat_pushdown_reset()")
     for _ in range(2):
-        db.execute("SELECT sum(opaque(g)) FROM t; SELECT sum(id) FROM t; DELETE FROM t WHERE id <= 100 AND changing(id) = 2")
+        db.execute("SELECT sum(opaque(g)) FROM t; SELECT sum(id) FROM t; SELECT FROM t WHERE id <= 100 AND changing(id) = 2")
     with db.transaction(force_rollback=True):
         db.execute("SET LOCAL ROLE pg_monitor")
         found = db.execute("SELECT schema_name, table_name, reason, scans, rows FROM coldfront.stat_pushdown").fetchall()

@@ -23,7 +23,7 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
             db.execute("CREATE TABLE t (id bigint) USING iceberg; INSERT INTO t SELECT generate_series(1, 1000)")
             db.execute("SELECT coldfront.drain('t')")
             db.execute("INSERT INTO t VALUES (5000)")
-            db.execute("SET coldfront.real_tables = on; CREATE TABLE keyed (gone text, id integer PRIMARY KEY) USING iceberg")
+            db.execute("CREATE TABLE keyed (gone text, id integer PRIMARY KEY) USING iceberg")
             db.execute("CREATE TABLE child (id integer REFERENCES keyed); INSERT INTO keyed (id) VALUES (1), (2), (3); INSERT INTO child VALUES (1)")
             db.execute("ALTER TABLE keyed DROP gone; SELECT coldfront.drain('keyed'); UPDATE keyed SET id = 4 WHERE id = 2")
             db.execute("SELECT coldfront.set_storage_secret('key', %s, %s)", [f"{SECRET}='\\", f"http://127.0.0.1:{free_port()}"])
@@ -49,7 +49,7 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
                 assert db.execute(secrets).fetchall() == before
                 db.execute("ANALYZE pg_user_mapping")
                 assert db.execute("SELECT * FROM pg_stats WHERE attname = 'umoptions'").fetchall() == []
-                assert db.execute('SELECT id FROM coldfront_delta."public.t"').fetchall() == [(5000,)]
+                assert db.execute("SELECT undrained_rows FROM coldfront.stat_relations WHERE table_name = 't'").fetchall() == [(1,)]
                 assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 505500)
                 assert db.execute("INSERT INTO keyed VALUES (1), (2), (4) ON CONFLICT DO NOTHING RETURNING id").fetchall() == [(2,)]
                 assert db.execute("SELECT count(*), sum(id) FROM keyed").fetchone() == (4, 10)

@@ -284,6 +284,10 @@ def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
     reader.execute("""CREATE FUNCTION p_trap.who(v text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS
         $$ BEGIN IF current_user <> 'p_reader' THEN RAISE 'ran as %', current_user USING ERRCODE = 'P0007'; END IF; RETURN true; END $$""")
     reader.execute("CREATE DOMAIN p_trap.checked AS text CHECK (p_trap.who(VALUE)); CREATE TYPE p_trap.pair AS (a p_trap.checked)")
+    reader.execute("""CREATE TABLE p_trap.t (v p_trap.checked CHECK (p_trap.who(v)), g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED) USING iceberg;
+        INSERT INTO p_trap.t VALUES (''); ALTER TABLE p_trap.t ADD w p_trap.checked DEFAULT 'x'; DROP TABLE p_trap.t""")
+    # A view's definition is copied with more privileges.
+    reader.execute("SET coldfront.real_tables = off")
     refused = "0A000"
     fails(reader, "CREATE TABLE p_trap.t (v text CHECK (p_trap.who(v))) USING iceberg", refused)
     fails(reader, "CREATE TABLE p_trap.t (v text, g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED) USING iceberg", refused)
@@ -293,7 +297,7 @@ def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
     reader.execute("INSERT INTO p_trap.t DEFAULT VALUES")
     reader.execute("CREATE TABLE p_trap.u USING iceberg AS SELECT v, p_trap.who(v) FROM p_trap.t")
     assert reader.execute("TABLE p_trap.u").fetchall() == [("true", True)]
-    reader.execute("SET client_min_messages = warning; DROP TABLE p_trap.t, p_trap.u")
+    reader.execute("SET client_min_messages = warning; DROP TABLE p_trap.t, p_trap.u; RESET coldfront.real_tables")
     superuser.execute("DROP SCHEMA p_trap CASCADE")
 
 

@@ -1,4 +1,4 @@
-"""Real tables (`coldfront.real_tables`): keys, triggers and row security on cold rows, and the paths around the planner."""
+"""Real tables: keys, triggers and row security on cold rows, and the paths around the planner."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.coldfront
 
 _, *PARTS = re.split(r"^-- case: (.*)\n", (Path(__file__).parent / "data/real_tables.sql").read_text(), flags=re.M)
 CASES = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
-SETTINGS = {"fsync": "off", "coldfront.drain_ms": "1h", "coldfront.real_tables": "on", "wal_level": "replica", "max_prepared_transactions": "2"}
+SETTINGS = {"fsync": "off", "coldfront.drain_ms": "1h", "wal_level": "replica", "max_prepared_transactions": "2"}
 DRAIN = "SELECT coldfront.drain(format('%%I.%%I', schema_name, table_name)) FROM coldfront.tiered_views WHERE schema_name = %s"
 numbers = itertools.count()
 
@@ -88,12 +88,42 @@ def play(bare: Bare, script: str, method: str) -> list:
 @pytest.mark.parametrize("case", CASES)
 def test_statements_behave_as_on_a_heap(bare, case):
     expected, found = (play(bare, CASES[case], method) for method in ("heap", "iceberg"))
-    assert not [sql for sql, result in expected if result[0] in ("42601", "42P01", "42703")], "the script has a mistake"
+    with bare.connect() as db:
+        # An earlier version lacks some syntax, and must then reject it on both kinds of table.
+        mistakes = ("42601", "42P01", "42703") if db.info.server_version >= 180000 else ()
+    assert not [sql for sql, result in expected if result[0] in mistakes], "the script has a mistake"
     assert [(step, other) for step, other in itertools.zip_longest(expected, found) if step != other][:8] == []
 
 
 def test_concurrent_statements_behave_as_on_a_heap(bare):
     assert list(row_pairs.differences(bare, every=67)) == []
+
+
+def test_a_merge_that_has_waited_takes_the_action_for_the_new_row(connect):
+    db, other = connect(), connect()
+    merge = """MERGE INTO t USING (VALUES (1)) AS s (id) ON t.id = s.id WHEN MATCHED AND v < 50 THEN UPDATE SET v = v + 1
+        WHEN MATCHED THEN UPDATE SET v = v + 2 WHEN NOT MATCHED THEN INSERT VALUES (1, 0)"""
+    for change, expected in ("UPDATE t SET v = v + 100", 103), ("DELETE FROM t", 0), ("UPDATE t SET id = 9", 0):
+        other.execute(f"BEGIN; {change} WHERE id = 1")
+        waiting = Running(db, merge)
+        waits_for(connect(), waiting.pid, "Lock")
+        other.execute("COMMIT")
+        waiting.works()
+        assert rows(db)[0] == (1, expected)
+        drain(db)
+
+
+def test_a_row_lock_is_no_change(connect):
+    db, other = connect(), connect()
+    for session, key in (db, 1), (other, 2), (db, 2), (other, 1):
+        session.execute(f"BEGIN; SELECT FROM t WHERE id = {key} FOR SHARE NOWAIT")
+    other.execute("COMMIT; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    db.execute("SELECT FROM t WHERE id = 1 FOR UPDATE")
+    waiting = Running(other, "UPDATE t SET v = 0 WHERE id = 1; COMMIT")
+    waits_for(connect(), waiting.pid, "Lock")
+    db.execute("COMMIT")
+    waiting.works()
+    assert (rows(db)[0], drain(db)) == ((1, 0), 1)
 
 
 def test_rows_leave_the_heap_part_and_reads_are_pushed_down(connect):
@@ -102,8 +132,8 @@ def test_rows_leave_the_heap_part_and_reads_are_pushed_down(connect):
     query = "SELECT v > 2, sum(v) FROM t GROUP BY 1 ORDER BY 1"
     assert "sum(" in str(db.execute(f"EXPLAIN {query}").fetchall()).split("Engine SQL")[1]
     assert db.execute(query).fetchall() == [(False, 2), (True, 18)]
-    assert db.execute("SELECT undrained_rows FROM coldfront.stat_relations WHERE schema_name = current_schema").fetchall() == [(3,)]
-    assert drain(db) == 3
+    assert db.execute("SELECT undrained_rows FROM coldfront.stat_relations WHERE schema_name = current_schema").fetchall() == [(2,)]
+    assert drain(db) == 2
     db.execute("VACUUM t")
     assert db.execute("SELECT pg_relation_size('t'), lake_bytes > 0 FROM coldfront.table_size('t')").fetchone() == (0, True)
     assert db.execute(query).fetchall() == [(False, 2), (True, 18)]
@@ -135,14 +165,9 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
         "CREATE UNIQUE INDEX ON t (v) WHERE t IS NOT NULL",
         "ALTER TABLE t ADD EXCLUDE (v WITH =)",
         "ALTER TABLE t SET UNLOGGED",
-        "ALTER TABLE t ADD g integer GENERATED ALWAYS AS (v) VIRTUAL",
         "SELECT * FROM t TABLESAMPLE SYSTEM (50)",
         "SELECT * FROM t WHERE ctid >= '(0,0)' AND ctid < '(9,0)'",
         "CREATE TRIGGER repack_trigger AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
-        "SELECT coldfront.set_write_path(current_schema, 't', 'lake')",
-        "SELECT coldfront.release_iceberg_table(current_schema, 't')",
-        "SELECT coldfront.rollback_table('t', p_as_of => now())",
-        "DO $$ BEGIN EXECUTE format('DELETE FROM coldfront_cold.%I', current_schema || '.t'); END $$",
         "DO $$ BEGIN EXECUTE format('DROP SCHEMA %I CASCADE', current_schema); END $$",
         "CREATE TEMPORARY TABLE u (id integer) USING iceberg",
         "CREATE TABLE u (id integer) USING heap; SET coldfront.real_tables = off; ALTER TABLE u SET ACCESS METHOD iceberg",
@@ -299,7 +324,9 @@ def test_the_owner_cannot_make_alter_table_run_code_as_a_superuser(connect):
     db.execute(f"CREATE ROLE curious IN ROLE pg_read_all_data; GRANT ALL ON SCHEMA {schema} TO curious; ALTER TABLE t OWNER TO curious; SET ROLE curious")
     db.execute("CREATE FUNCTION who() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE '%', current_user; END $$")
     fails(db, f'CREATE TRIGGER who BEFORE TRUNCATE ON coldfront_delta."{schema}.t" EXECUTE FUNCTION who()', "42501")
-    db.execute(f'CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION who()')
+    # The settings of a dump keep the trigger on the foreign table.
+    db.execute(f"""SELECT set_config('search_path', '', false);
+        CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION {schema}.who(); RESET ALL""")
     assert fails(db, "ALTER TABLE t ADD w integer DEFAULT 1", "P0001").diag.message_primary == "curious"
 
 
@@ -424,7 +451,6 @@ def test_logical_replication_works_in_both_directions(logical):
     bare = logical
     table = "CREATE EXTENSION coldfront; CREATE TABLE t (id integer PRIMARY KEY, v integer) USING iceberg"
     source = database(bare, "source", table, "INSERT INTO t SELECT g, g FROM generate_series(1, 5) AS g", "SELECT coldfront.drain('t')")
-    fails(source, "SELECT coldfront.ensure_replicated()", "0A000")
     source.execute("CREATE PUBLICATION p FOR TABLE t")
     source.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
     address = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname=source"

@@ -110,7 +110,7 @@ def recovered(server, db: psycopg.Connection, name: str, accidents: list[str]) -
 
 def test_undrop_restores_the_definition_and_undrained_changes(server, db) -> None:
     def state() -> tuple:
-        dump = server.pg.tool("pg_dump", "-d", db.info.dsn, "-n", "shop", "-n", "coldfront_cold").stdout
+        dump = server.pg.tool("pg_dump", "-d", db.info.dsn, "-n", "shop", "-n", "coldfront_cold", '--exclude-table-data=shop."Odd \'t"').stdout
         queries = ["""TABLE "Odd 't" ORDER BY id""", "TABLE coldfront.maintenance_config",
                    "SELECT tablename, tableowner FROM pg_tables WHERE schemaname = 'coldfront_delta' ORDER BY 1"]  # fmt: skip
         return [line for line in dump.splitlines() if "restrict" not in line], [db.execute(query).fetchall() for query in queries]

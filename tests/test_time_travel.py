@@ -21,7 +21,7 @@ ROWS = [(1, "a"), (2, "b"), (3, "c")]
 def commit(t, sql: str) -> int:
     """Runs a transaction, drains it if necessary, and returns the ID of the resulting snapshot."""
     t.db.execute(sql)
-    t.db.execute(f"""SELECT coldfront.drain('t') WHERE to_regclass('coldfront_delta."{t.schema}.t"') IS NOT NULL""")
+    t.db.execute("SELECT coldfront.drain('t') WHERE coldfront._write_path(%s) = 'wal'", [f"{t.schema}.t"])
     return t.rows("SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current")[0][0]
 
 

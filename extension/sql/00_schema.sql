@@ -23,3 +23,6 @@ BEGIN
     END IF;
 END
 $$;
+
+-- It must not fire while an update replaces the functions that it calls.
+DROP EVENT TRIGGER IF EXISTS coldfront_relations;

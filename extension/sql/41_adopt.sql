@@ -177,7 +177,8 @@ COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS 'Registers an existing Iceb
 CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry coldfront.tiered_views;
+    v_entry   coldfront.tiered_views;
+    v_is_real boolean;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -189,19 +190,20 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
-    PERFORM coldfront._refuse_real(v_entry, 'release', 'Drain it, and call coldfront.drop_iceberg_table() with p_purge = false.');
+    v_is_real := coldfront._heap_part(v_entry.foreign_table) IS NOT NULL;
     IF coldfront._is_lost(v_entry.iceberg_table) THEN
-        -- This is refused if undrained rows would be lost.
-        PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
-    ELSIF coldfront._delta(v_entry.foreign_table) IS NOT NULL THEN
+        PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
+        PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
+    ELSIF coldfront._write_path(v_entry.foreign_table) = 'wal' THEN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     PERFORM coldfront._disown(v_entry.iceberg_table);
-    -- The DDL guard allows the view to be dropped once its registry row is gone.
+    -- The DDL guard allows the relation to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
-    EXECUTE format('DROP VIEW %I.%I', p_schema, p_table);
+    EXECUTE format('DROP %s %I.%I', CASE WHEN v_is_real THEN 'TABLE' ELSE 'VIEW' END, p_schema, p_table);
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
+    PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
 END
 $$;
 COMMENT ON FUNCTION coldfront.release_iceberg_table IS 'Removes a relation from PostgreSQL and keeps its Iceberg table with all rows';

@@ -51,10 +51,27 @@ CREATE OR REPLACE FUNCTION coldfront._forget_drains(p_ref text) RETURNS void
 CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';
 
--- Returns the delta of a foreign table, or NULL if its relation uses the "lake" write path.
+-- Returns the delta of a foreign table, or NULL for a view on the "lake" write path.
 CREATE OR REPLACE FUNCTION coldfront._delta(p_foreign_table name) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_regclass(format('coldfront_delta.%I', p_foreign_table));
+$$;
+
+-- A real table has a delta on both write paths, so an option of its foreign table marks the path "lake".
+CREATE OR REPLACE FUNCTION coldfront._write_path(p_foreign_table name) RETURNS text
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coldfront._delta(p_foreign_table) IS NULL OR EXISTS (
+                    SELECT FROM pg_foreign_table JOIN pg_class AS c ON c.oid = ftrelid
+                     WHERE (c.relnamespace, c.relname) = ('coldfront_cold'::regnamespace, p_foreign_table) AND 'write_path=lake' = ANY (ftoptions))
+                THEN 'lake' ELSE 'wal' END;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (%s)', p_foreign_table,
+                                        CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$ ELSE 'DROP write_path' END));
+END
 $$;
 
 -- Returns the COLLATE clause for a column definition, or an empty string for the type's default collation.
@@ -169,14 +186,25 @@ BEGIN
 END
 $$;
 
--- Switches a relation back to the "lake" write path. The caller holds an exclusive lock on it.
-CREATE OR REPLACE FUNCTION coldfront._leave_wal(p_foreign_table name, p_ref text) RETURNS void
+-- Switches a relation to the other write path. The caller holds an exclusive lock on it.
+CREATE OR REPLACE FUNCTION coldfront._switch_write_path(p_foreign_table name, p_ref text, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_foreign regclass := format('coldfront_cold.%I', p_foreign_table);
 BEGIN
-    PERFORM coldfront._drain(format('coldfront_cold.%I', p_foreign_table)::regclass);
-    -- An older snapshot would find the rows neither in the delta nor in the lake.
-    PERFORM coldfront._note_cutover(p_ref, pg_current_xact_id()::xid::text::bigint);
-    PERFORM coldfront._drop_delta(p_foreign_table, false);
+    IF p_path = 'lake' THEN
+        PERFORM coldfront._drain(v_foreign);
+    END IF;
+    IF coldfront._heap_part(p_foreign_table) IS NOT NULL THEN
+        PERFORM coldfront._mark_write_path(p_foreign_table, p_path);
+    ELSIF p_path = 'lake' THEN
+        -- An older snapshot would find the rows neither in the delta nor in the lake.
+        PERFORM coldfront._note_cutover(p_ref, pg_current_xact_id()::xid::text::bigint);
+        PERFORM coldfront._drop_delta(p_foreign_table, false);
+    ELSE
+        PERFORM coldfront._create_delta(p_foreign_table);
+    END IF;
+    PERFORM coldfront._forget_plans(v_foreign);
 END
 $$;
 
@@ -198,18 +226,13 @@ BEGIN
     PERFORM coldfront._refuse_adopted(v_entry);
     PERFORM coldfront._use_view(v_entry);
     v_foreign := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
-    PERFORM coldfront._lock_relation(v_foreign);
-    IF (p_path = 'wal') = (coldfront._delta(v_entry.foreign_table) IS NOT NULL) THEN
+    -- The writers of a real table need not lock its foreign table.
+    PERFORM coldfront._lock_relation(coldfront._heap_part(v_entry.foreign_table)), coldfront._lock_relation(v_foreign);
+    IF p_path = coldfront._write_path(v_entry.foreign_table) THEN
         RETURN;
     END IF;
-    PERFORM coldfront._refuse_real(v_entry, 'change the write path of', 'Set coldfront.commit_wait to make COMMIT wait for the lake.');
     PERFORM coldfront._note_write_path(v_foreign);
-    IF p_path = 'wal' THEN
-        PERFORM coldfront._create_delta(v_entry.foreign_table);
-    ELSE
-        PERFORM coldfront._leave_wal(v_entry.foreign_table, v_entry.iceberg_table);
-    END IF;
-    PERFORM coldfront._forget_plans(v_foreign);
+    PERFORM coldfront._switch_write_path(v_entry.foreign_table, v_entry.iceberg_table, p_path);
     -- This update fires publish_relation, which replicates the change to the other servers.
     UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;
 END
@@ -227,7 +250,7 @@ BEGIN
       JOIN pg_class AS c ON c.relname = v.table_name JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
      WHERE c.oid = p_relation;
     PERFORM coldfront._use_view(v_entry);
-    IF coldfront._delta(v_entry.foreign_table) IS NULL THEN
+    IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation
             USING ERRCODE = '55000', HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
     END IF;
@@ -301,7 +324,8 @@ BEGIN
     -- The worker calls this function regularly, so it also applies pending replicated definitions.
     PERFORM coldfront._merge_relations();
     RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
-                  WHERE pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta);
+                  WHERE (pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta))
+                    AND coldfront._write_path(foreign_table) = 'wal';
 END
 $$;
 
@@ -311,5 +335,6 @@ CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows b
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.schema_name || '.' || v.table_name, d.rows, d.bytes, extract(epoch FROM d.since)::double precision,
            CASE WHEN d.rows > 0 THEN cardinality(coldfront._drain_held_up_by(v.iceberg_table))::bigint END, d.drains, d.seconds
-      FROM coldfront.tiered_views AS v, coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d;
+      FROM coldfront.tiered_views AS v, coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d
+     WHERE coldfront._write_path(v.foreign_table) = 'wal';
 $$;

@@ -53,10 +53,10 @@ BEGIN
      WHERE c.oid = p_relation;
     v_foreign := coldfront._wal_table(v_entry.iceberg_table);
     v_delta := coldfront._delta(v_entry.foreign_table);
-    IF v_delta IS NULL THEN
+    IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so it has no undrained changes', p_relation USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._lock_relation(v_foreign);
+    PERFORM coldfront._lock_relation(coldfront._heap_part(v_entry.foreign_table)), coldfront._lock_relation(v_foreign);
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
     v_conflicts := coldfront._conflicts(v_foreign);
 
@@ -68,14 +68,10 @@ BEGIN
         v_conflicts := coldfront._conflicts(v_foreign);
     END IF;
 
-    IF coldfront._is_real(p_relation) THEN
-        -- Without its tombstone, the old version of an updated row would return beside the new one in the heap part.
-        EXECUTE format('SELECT count(successor) FROM %s WHERE abs(rowid) = ANY ($1)', v_delta) INTO v_unknown USING v_conflicts;
-        PERFORM coldfront._refuse_real(v_entry, 'set aside updates of', 'Roll the Iceberg table back to the snapshot before the other program''s commit.')
-          WHERE v_unknown > 0;
-    END IF;
-
     IF cardinality(v_conflicts) > 0 THEN
+        IF coldfront._is_real(p_relation) THEN
+            v_delta := coldfront._take_undrained(p_relation, v_conflicts, NULL);
+        END IF;
         v_aside := format('%I.%I', v_entry.schema_name,
                           left(v_entry.table_name, CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
                           || to_char(clock_timestamp(), '"_conflicts_"YYYYMMDDHH24MISSMS'));
@@ -85,10 +81,13 @@ BEGIN
                              FROM (SELECT filename, array_agg(file_row_number) AS positions FROM moved GROUP BY filename) AS f,
                                   coldfront._base_rows($2, f.filename, f.positions) AS b)
             SELECT CASE WHEN m.rowid < 0 THEN 'DELETE' ELSE 'UPDATE' END AS coldfront_operation,
-                   jsonb_build_object('file', m.filename, 'position', m.file_row_number) AS coldfront_location, found.content AS coldfront_old_row, %s
+                   jsonb_build_object('file', m.filename, 'position', m.file_row_number) AS coldfront_location, found.content AS coldfront_old_row%s
               FROM moved AS m LEFT JOIN found USING (filename, file_row_number)$q$,
-            v_aside, v_delta, (SELECT string_agg(format('m.%I', name), ', ' ORDER BY "position") FROM coldfront._delta_columns(v_delta, 3)))
+            v_aside, v_delta, (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position") FROM coldfront._delta_columns(v_delta, 3)))
             USING v_conflicts, v_entry.iceberg_table;
+        IF coldfront._is_real(p_relation) THEN
+            EXECUTE format('DROP TABLE %s', v_delta);
+        END IF;
         EXECUTE format('SELECT count(*) FROM %s WHERE coldfront_old_row IS NULL', v_aside) INTO v_unknown;
         RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect', cardinality(v_conflicts), p_relation, v_aside
             USING DETAIL = format('The affected rows are as the other program left them. The old row could not be recovered for %s of the changes.', v_unknown),

@@ -1,5 +1,5 @@
 -- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, like a view on the
--- write path "wal". extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate
+-- write path "wal", whichever path it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate
 -- expressions that the table's owner has written.
 
 CREATE OR REPLACE FUNCTION coldfront._is_real(p_relation regclass) RETURNS boolean
@@ -21,27 +21,30 @@ CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS cold
      WHERE c.oid = p_relation AND n.oid = c.relnamespace AND (v.schema_name, v.table_name) = (n.nspname, c.relname);
 $$;
 
--- Raises an error for an operation that supports only views.
-CREATE OR REPLACE FUNCTION coldfront._refuse_real(p_entry coldfront.tiered_views, p_action text, p_hint text) RETURNS void
+-- Returns the columns that the lake has for a real table.
+CREATE OR REPLACE FUNCTION coldfront._stored_columns(p_table regclass) RETURNS TABLE (name name, type text, declared text, "collation" text, "position" smallint)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF coldfront._heap_part(p_entry.foreign_table) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot % %, because it is a real table', p_action, coldfront._view_of(p_entry) USING ERRCODE = '0A000', HINT = p_hint;
+    RETURN QUERY SELECT c.name, c.type, coldfront._declared_type(p_table, c.name), c."collation", c."position"::smallint FROM coldfront._columns(p_table) AS c;
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT coldfront._filler_column(), 'text', 'text', NULL::text, 1::smallint;
     END IF;
 END
 $$;
 
--- Rejects the columns that a real table cannot have, apart from those that no Iceberg table can have.
+-- Other engines need the values of generated columns, so those of a new table are stored. That is not possible if the table
+-- has rows, or inherits the column.
 CREATE OR REPLACE FUNCTION coldfront._check_real_columns(p_table regclass) RETURNS void
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_virtual name := (SELECT min(name) FROM coldfront._columns(p_table) WHERE is_virtual);
+    v_virtual name;
 BEGIN
+    UPDATE pg_attribute SET attgenerated = 's'
+     WHERE attrelid = p_table AND attgenerated = 'v' AND attinhcount = 0 AND pg_relation_size(p_table) = 0 AND coldfront._entry_of(p_table) IS NULL;
+    SELECT min(name) INTO v_virtual FROM coldfront._columns(p_table) WHERE is_virtual;
     IF v_virtual IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: table % cannot have the virtual generated column "%"', p_table, v_virtual
             USING ERRCODE = '0A000', HINT = 'Declare the column as STORED.';
-    ELSIF NOT EXISTS (SELECT FROM coldfront._columns(p_table)) THEN
-        RAISE EXCEPTION 'coldfront: table % must have at least one column', p_table USING ERRCODE = '0A000';
     END IF;
 END
 $$;
@@ -70,20 +73,16 @@ DECLARE
     v_check   text;
 BEGIN
     SELECT n.nspname, c.relname INTO v_schema, v_name FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
-    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN
-        RAISE EXCEPTION 'coldfront: cannot create the real table % on a member of a mesh', p_table
-            USING ERRCODE = '0A000', HINT = 'Turn coldfront.real_tables off to create a table that the servers share.';
-    END IF;
     PERFORM coldfront._check_new_relation(v_schema, ''), coldfront._check_real_columns(p_table);
     v_foreign := coldfront._create_storage(v_schema, v_name, jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
-                     'name', name, 'type', coldfront._declared_type(p_table, name), 'collation', "collation")) ORDER BY "position"), p_partition_by, p_sort_by)
-                   FROM coldfront._columns(p_table);
+                     'name', name, 'type', declared, 'collation', "collation")) ORDER BY "position"), p_partition_by, p_sort_by)
+                   FROM coldfront._stored_columns(p_table);
     -- A value that the partitioning cannot represent would make every drain fail.
     FOR v_check IN SELECT pg_get_constraintdef(oid) FROM pg_constraint
                     WHERE conrelid = format('coldfront_cold.%I', v_foreign)::regclass AND contype = 'c' LOOP
         PERFORM coldfront._unguarded(format('ALTER TABLE %s ADD %s', p_table, v_check));
     END LOOP;
-    PERFORM coldfront._create_stubs(p_table);
+    PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
 END
 $$;
 
@@ -110,11 +109,14 @@ DECLARE
 BEGIN
     PERFORM coldfront._check_real_columns(p_table), coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
-    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR (p_is_obsolete AND t.name IS NOT NULL AND is_other)), bool_or(is_other)
+    PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
+    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR (p_is_obsolete AND t.name IS NOT NULL AND is_other
+                                        AND NOT (coldfront._is_promotion(c.type, t.type) AND t."collation" IS NOT DISTINCT FROM c."collation"))), bool_or(is_other)
       INTO v_replaced, v_differs
-      FROM coldfront._columns(p_table) AS t FULL JOIN coldfront._columns(v_cold) AS c USING (name),
+      FROM coldfront._stored_columns(p_table) AS t FULL JOIN coldfront._columns(v_cold) AS c USING (name),
            LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
     v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
+    PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;
@@ -137,10 +139,11 @@ BEGIN
         -- These columns are dropped under another name, and added again.
         PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name) FROM unnest(v_replaced) AS c WHERE c IS NOT NULL;
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
-            (SELECT string_agg(format('%I %s', name, coldfront._declared_type(p_table, name)) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position")
-               FROM coldfront._columns(p_table)));
+            (SELECT string_agg(format('%I %s', name, declared) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position")
+               FROM coldfront._stored_columns(p_table)));
         PERFORM coldfront._mirror_lake(v_ref, p_table::text, v_shape::regclass, v_cold);
         EXECUTE format('DROP TABLE %s', v_shape);
+        PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     END IF;
     RETURN true;
 END
@@ -157,6 +160,31 @@ CREATE OR REPLACE FUNCTION coldfront._awaits_registry(p_table regclass) RETURNS 
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_foreign_table, pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
                     WHERE c.oid = p_table AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions));
+$$;
+
+-- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom filter.
+-- With p_index, it does so only if that index is one of them.
+CREATE OR REPLACE FUNCTION coldfront._note_indexed_columns(p_table regclass, p_index oid) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._write_lake_table((coldfront._entry_of(p_table)).iceberg_table, jsonb_build_array(jsonb_build_object(
+                'set_properties', jsonb_build_object('coldfront.indexed-columns', jsonb_agg(DISTINCT attname)::text))))
+       FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) JOIN pg_type AS t ON t.oid = atttypid
+       JOIN pg_opclass AS o ON o.oid = indclass[0] JOIN pg_am AS m ON m.oid = o.opcmethod
+      WHERE indrelid = p_table AND t.typcategory = 'S' AND m.amname IN ('btree', 'hash')
+     HAVING bool_or(p_index IS NULL OR indexrelid = p_index);
+END
+$$;
+
+-- Turns the key that an index enforces into an unchecked key. Returns false if the index belongs to no key.
+CREATE OR REPLACE FUNCTION coldfront._uncheck_key(p_index regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_key pg_constraint := (SELECT k FROM pg_constraint AS k WHERE conindid = p_index AND contype IN ('p', 'u') AND conparentid = 0);
+BEGIN
+    PERFORM coldfront._on_heap_part(v_key.conrelid, coldfront._key_to_check(v_key.oid), false);
+    RETURN v_key.oid IS NOT NULL;
+END
 $$;
 
 -- Rejects an index that cannot be enforced on cold rows. For a unique index, returns the query that finds a duplicate key.

@@ -1,4 +1,4 @@
--- CREATE TABLE … USING iceberg. PostgreSQL first creates an ordinary table, so that LIKE, serial, defaults and AS
+-- CREATE TABLE … USING iceberg, where it creates a view. PostgreSQL first creates an ordinary table, so that LIKE, serial, defaults and AS
 -- SELECT behave as usual. That table is then converted to a decoupled table on the "wal" write path.
 
 -- Only real tables keep the access method. See 46_real_tables.sql.
@@ -53,17 +53,22 @@ $$;
 
 -- A foreign table cannot have keys. An unchecked key is kept as a CHECK constraint of the same name that is always true, so that
 -- PostgreSQL renames, drops and dumps it with its columns.
+CREATE OR REPLACE FUNCTION coldfront._key_to_check(p_key oid) RETURNS text
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('ALTER TABLE %s DROP CONSTRAINT %2$I, ADD CONSTRAINT %2$I CHECK (true OR ROW(%L::text, %s) IS NULL)',
+                  k.conrelid::regclass, k.conname, 'unchecked ' || split_part(pg_get_constraintdef(k.oid), ' (', 1),
+                  (SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY array_position(k.conkey, a.attnum))
+                     FROM pg_attribute AS a WHERE a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)))
+      FROM pg_constraint AS k WHERE k.oid = p_key;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._keys_to_checks(p_relation regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_key record;
+    v_statement text;
 BEGIN
-    FOR v_key IN SELECT k.conname, split_part(pg_get_constraintdef(k.oid), ' (', 1) AS kind,
-                        (SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY array_position(k.conkey, a.attnum))
-                           FROM pg_attribute AS a WHERE a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)) AS columns
-                   FROM pg_constraint AS k WHERE k.conrelid = p_relation AND k.contype IN ('p', 'u') LOOP
-        EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %2$I, ADD CONSTRAINT %2$I CHECK (true OR ROW(%L::text, %s) IS NULL)',
-            p_relation, v_key.conname, 'unchecked ' || v_key.kind, v_key.columns);
+    FOR v_statement IN SELECT coldfront._key_to_check(oid) FROM pg_constraint WHERE conrelid = p_relation AND contype IN ('p', 'u') LOOP
+        EXECUTE v_statement;
     END LOOP;
 END
 $$;

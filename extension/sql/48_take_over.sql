@@ -28,21 +28,27 @@ CREATE OR REPLACE FUNCTION coldfront._set_rows_aside(p_entry coldfront.tiered_vi
 DECLARE
     v_delta regclass := coldfront._delta(p_entry.foreign_table);
     v_aside text := format('%I.%I', p_entry.schema_name, left(p_entry.table_name, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
+    v_table regclass := coldfront._heap_part(p_entry.foreign_table);
     v_rows  text := format('FROM %s WHERE abs(rowid) < %s', v_delta, p_below);
     v_found boolean;
 BEGIN
     IF v_delta IS NULL OR p_below IS NULL THEN
         RETURN;
     END IF;
-    PERFORM coldfront._lock_relation(coldfront._wal_table(p_entry.iceberg_table));
-    -- The rows of a heap part have no numbers that would show which of them the original has drained.
-    PERFORM coldfront._refuse_real(p_entry, 'set aside the undrained rows of', 'Keep the rows of the database instead.') WHERE coldfront._has_rows(v_delta);
+    PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(coldfront._wal_table(p_entry.iceberg_table));
+    IF v_table IS NOT NULL THEN
+        v_delta := coldfront._take_earlier_rows(v_table, v_delta, p_below);
+        v_rows := format('FROM %s', v_delta);
+    END IF;
     EXECUTE format('SELECT EXISTS (SELECT %s)', v_rows) INTO v_found;
     IF v_found THEN
         EXECUTE format('CREATE TABLE %s USING heap AS SELECT * %s', v_aside, v_rows);
         EXECUTE 'DELETE ' || v_rows;
         RAISE NOTICE 'coldfront: moved undrained rows of %.% to %', quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
             USING HINT = 'The lake already contains the rows written before this copy was taken. Check the table for later rows, then drop it.';
+    END IF;
+    IF v_table IS NOT NULL THEN
+        EXECUTE format('DROP TABLE %s', v_delta);
     END IF;
 END
 $$;

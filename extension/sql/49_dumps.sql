@@ -112,6 +112,15 @@ BEGIN
 END
 $$;
 
+-- Runs when --clean drops a real table after it has asked to drop its foreign table.
+CREATE OR REPLACE FUNCTION coldfront._drop_for_restore(p_foreign regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._unregister_for_restore(p_foreign);
+    EXECUTE format('DROP FOREIGN TABLE %s', p_foreign);
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._is_inherited_key(p_partition oid, p_name text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_constraint AS k, pg_class AS c, pg_namespace AS n, coldfront.tiered_views AS v
@@ -216,7 +225,7 @@ BEGIN
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, table_uuid)
     SELECT n.nspname, c.relname, v_new, v_foreign, true, v_uuid
       FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace, pg_foreign_table AS f
-     WHERE c.relkind = 'v' AND f.ftrelid = p_foreign AND format('relation=%s.%s', n.nspname, c.relname) = ANY (f.ftoptions)
+     WHERE (c.relkind = 'v' OR coldfront._is_real(c.oid)) AND f.ftrelid = p_foreign AND format('relation=%s.%s', n.nspname, c.relname) = ANY (f.ftoptions)
        AND NOT EXISTS (SELECT FROM pg_class AS h WHERE h.relkind = 'p' AND h.relnamespace = n.oid AND (
                h.relname = coldfront._hot_name(c.relname) OR h.oid IN (
                    SELECT refobjid FROM pg_depend, pg_rewrite AS r WHERE (classid, objid) = (r.tableoid, r.oid) AND r.ev_class = c.oid)))

@@ -103,7 +103,7 @@ BEGIN
     UPDATE coldfront.kept_table
        SET definition = jsonb_build_object('statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
-               'vectors', coldfront._describe_vectors(v_entry), 'is_real', coldfront._is_real(v_view),
+               'vectors', coldfront._describe_vectors(v_entry),
                'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold]))
      WHERE table_uuid = p_uuid;
 END
@@ -125,7 +125,8 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_relation(v_view), coldfront._lock_relation(v_cold);
     IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
-            AND (v_delta IS NOT NULL OR EXISTS (SELECT FROM coldfront._sequences_of(v_view))) THEN
+            AND (coldfront._write_path(p.foreign_table) = 'wal' OR EXISTS (SELECT FROM coldfront._sequences_of(v_view))
+                 OR EXISTS (SELECT FROM coldfront._columns(v_view) WHERE identity)) THEN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
     -- drop_iceberg_table(…, false) refuses undrained rows instead. DROP TABLE must work even if a table cannot be drained.
@@ -155,9 +156,6 @@ DECLARE
     v_statement   text;
     v_sequence    record;
 BEGIN
-    IF (p.definition -> 'is_real')::boolean AND EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN
-        RAISE EXCEPTION 'coldfront: cannot restore the real table %.% on a member of a mesh', quote_ident(p.schema_name), quote_ident(p_name) USING ERRCODE = '0A000';
-    END IF;
     PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', format('%I.%I', p.schema_name, p.table_name),
                                            current_user);
     FOR v_statement IN SELECT jsonb_array_elements_text(p.definition -> 'statements') LOOP
@@ -188,6 +186,7 @@ BEGIN
         PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
     ELSE
         PERFORM coldfront._create_stubs(coldfront._heap_part(v_foreign));
+        PERFORM coldfront._mark_write_path(v_foreign, 'lake') WHERE p.definition ->> 'write_path' = 'lake';
     END IF;
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %', quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM

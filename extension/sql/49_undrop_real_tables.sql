@@ -43,14 +43,10 @@ BEGIN
                        || format('SELECT setval(%L, %L, %L)', v_column.sequence, v_state.last_value, v_state.is_called);
     END LOOP;
     RETURN v_all
-        || ARRAY(SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = p_table AND indisvalid
-                    AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid AND contype IN ('p', 'u')))
+        || ARRAY(SELECT creation FROM coldfront._table_parts(p_table) WHERE kind IN ('index', 'policy'))
         || ARRAY(SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s %s', p_table, k.conname, pg_get_constraintdef(k.oid), CASE WHEN k.convalidated THEN 'NOT VALID' END)
                    FROM pg_constraint AS k LEFT JOIN pg_constraint AS parent ON parent.oid = k.conparentid
                   WHERE k.conrelid = p_table AND k.contype = 'f' AND parent.conrelid IS DISTINCT FROM p_table)
-        || ARRAY(SELECT format('CREATE POLICY %I ON %s AS %s FOR %s TO %s %s %s', policyname, p_table, permissive, cmd,
-                               (SELECT string_agg(quote_ident(r), ', ') FROM unnest(roles) AS r), 'USING (' || qual || ')', 'WITH CHECK (' || with_check || ')')
-                   FROM pg_policies WHERE format('%I.%I', schemaname, tablename) = p_table::text)
         || (SELECT format('ALTER TABLE %s %s ROW LEVEL SECURITY, %s FORCE ROW LEVEL SECURITY, REPLICA IDENTITY %s, SET ACCESS METHOD iceberg', p_table,
                           CASE WHEN relrowsecurity THEN 'ENABLE' ELSE 'DISABLE' END, CASE WHEN NOT relforcerowsecurity THEN 'NO' END,
                           coalesce((SELECT format('USING INDEX %I', i.relname) FROM pg_index JOIN pg_class AS i ON i.oid = indexrelid

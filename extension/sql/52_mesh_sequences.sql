@@ -72,7 +72,10 @@ DECLARE
 BEGIN
     FOR v IN SELECT e.foreign_table, r AS relation, s.sequence, s."column", q.seqstart, least(q.seqmax, q.seqstart::numeric - q.seqstart % c_range + c_range - 1) AS range_end
                FROM coldfront.tiered_views AS e, to_regclass(format('%I.%I', e.schema_name, e.table_name)) AS r,
-                    coldfront._sequences_of(r) AS s, pg_sequence AS q, pg_attribute AS a
+                    pg_attribute AS a, pg_sequence AS q,
+                    LATERAL (SELECT * FROM coldfront._sequences_of(r)
+                             UNION ALL SELECT pg_get_serial_sequence(r::text, attname)::regclass, attname FROM pg_attribute
+                                        WHERE attrelid = r AND attidentity <> '' AND NOT attisdropped) AS s
               WHERE e.iceberg_table = p_ref AND e.is_iceberg_only AND q.seqrelid = s.sequence AND q.seqincrement > 0
                 -- A relation of another kind could run a user's code.
                 AND EXISTS (SELECT FROM pg_class WHERE (relnamespace, relname, relkind) = ('coldfront_cold'::regnamespace, e.foreign_table, 'f'))

@@ -58,10 +58,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('schema', t.schema_name, 'table', t.table_name, 'foreign_table', t.foreign_table, 'is_writable', t.is_writable,
-               'table_uuid', t.table_uuid, 'write_path', CASE WHEN coldfront._delta(t.foreign_table) IS NULL THEN 'lake' ELSE 'wal' END,
+               'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
                'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid), 'query', pg_get_viewdef(v.oid),
-               'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o),
+               'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o
+                            WHERE o.option_name <> 'write_path'),
                'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
                                       || coalesce((SELECT format(' OPTIONS (%s)', string_agg(format('%I %L', o.option_name, o.option_value), ', '))
                                                      FROM pg_options_to_table(a.attfdwoptions) AS o HAVING count(*) > 0), '')
@@ -78,7 +79,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                'sequences', coldfront._describe_sequences(v.oid),
                'maintenance', (SELECT to_jsonb(m) - '{schema_name,table_name}'::text[] FROM coldfront.maintenance_config AS m
                                 WHERE (m.schema_name, m.table_name) = (t.schema_name, t.table_name)))
-           || jsonb_strip_nulls(jsonb_build_object('vectors', coldfront._describe_vectors(t)))
+           || jsonb_strip_nulls(jsonb_build_object('vectors', coldfront._describe_vectors(t), 'real', coldfront._describe_real_table(v.oid)))
       FROM coldfront.tiered_views AS t
       JOIN pg_foreign_table AS f ON f.ftrelid = to_regclass(format('coldfront_cold.%I', t.foreign_table))
       JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name))
@@ -163,7 +164,11 @@ BEGIN
     PERFORM coldfront._number_columns(t.foreign_table) FROM coldfront.tiered_views AS t
       WHERE t.iceberg_table = p_ref AND t.is_iceberg_only AND coldfront._delta(t.foreign_table) IS NOT NULL;
     v_description := coldfront._news_of_relation(p_ref, v_known, v_trouble);
-    IF v_description IS DISTINCT FROM v_known THEN
+    IF v_description -> 'real' ? 'local_tie' THEN
+        RAISE EXCEPTION 'coldfront: cannot share table %.% with other servers because of the %', quote_ident(v_description ->> 'schema'),
+            quote_ident(v_description ->> 'table'), v_description -> 'real' ->> 'local_tie'
+            USING ERRCODE = '0A000', HINT = 'The servers of a mesh share all Iceberg tables, but neither heap tables nor the relationships between tables.';
+    ELSIF v_description IS DISTINCT FROM v_known THEN
         DELETE FROM coldfront.mesh_relations WHERE iceberg_table = p_ref;
         -- The known version may come from a server whose clock is ahead.
         v_version := coldfront._loopback(format('SELECT coldfront._new_ticket() FROM coldfront._raise_ticket(%s)', coalesce(v_version, 0)));
@@ -195,19 +200,10 @@ CREATE CONSTRAINT TRIGGER publish_relation AFTER INSERT OR UPDATE OR DELETE ON c
 CREATE OR REPLACE FUNCTION coldfront._on_relation_ddl() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- An update of the extension has replaced only some of the functions that describe a relation.
     IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
-            AND NOT EXISTS (SELECT FROM pg_event_trigger_ddl_commands() WHERE in_extension) THEN
+            AND (SELECT bool_and(in_extension OR schema_name IS NOT DISTINCT FROM 'pg_temp') FROM pg_event_trigger_ddl_commands()) IS NOT TRUE THEN
         UPDATE coldfront.tiered_views AS t SET iceberg_table = t.iceberg_table FROM coldfront.mesh_relations AS m
          WHERE m.iceberg_table = t.iceberg_table AND m.description IS NOT NULL AND m.description IS DISTINCT FROM coldfront._news_of_relation(t.iceberg_table, m.description, m.trouble);
-    END IF;
-END
-$$;
-DO $$
-BEGIN
-    IF NOT EXISTS (SELECT FROM pg_catalog.pg_event_trigger WHERE evtname = 'coldfront_relations') THEN
-        CREATE EVENT TRIGGER coldfront_relations ON ddl_command_end
-            WHEN TAG IN ('GRANT', 'REVOKE', 'ALTER VIEW', 'ALTER TABLE', 'ALTER FOREIGN TABLE') EXECUTE FUNCTION coldfront._on_relation_ddl();
     END IF;
 END
 $$;
@@ -220,8 +216,8 @@ BEGIN
 END
 $$;
 
--- Removes a relation from this server, not from the lake.
-CREATE OR REPLACE FUNCTION coldfront._forget_relation(p_ref text) RETURNS void
+-- Removes a relation from this server, not from the lake. With p_keeps_table, a real table itself stays.
+CREATE OR REPLACE FUNCTION coldfront._forget_relation(p_ref text, p_keeps_table boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -230,7 +226,11 @@ BEGIN
     DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND is_iceberg_only RETURNING * INTO v_entry;
     IF FOUND THEN
         PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
-        EXECUTE format('DROP VIEW %I.%I', v_entry.schema_name, v_entry.table_name);
+        IF NOT coldfront._is_real(coldfront._view_of(v_entry)) THEN
+            EXECUTE format('DROP VIEW %s', coldfront._view_of(v_entry));
+        ELSIF NOT p_keeps_table THEN
+            PERFORM coldfront._unguarded(format('DROP TABLE %s', coldfront._view_of(v_entry)));
+        END IF;
         EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
         DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
         DELETE FROM coldfront.vector_config WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
@@ -262,8 +262,10 @@ BEGIN
     PERFORM coldfront._follow_tokens(p_ref, p_is);
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s%s) SERVER coldfront OPTIONS (%s)',
         p_is ->> 'foreign_table', p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
-    EXECUTE format('CREATE VIEW %s AS %s', v_view, p_is ->> 'query');
-    PERFORM coldfront._allow_empty_rows(v_view::regclass, p_is ->> 'foreign_table');
+    IF NOT p_is ? 'real' THEN
+        EXECUTE format('CREATE VIEW %s AS %s', v_view, p_is ->> 'query');
+        PERFORM coldfront._allow_empty_rows(v_view::regclass, p_is ->> 'foreign_table');
+    END IF;
     IF p_is ? 'home' THEN
         EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT
             EXECUTE FUNCTION coldfront._refuse_away_from_home(%L, %L)', p_is ->> 'foreign_table', v_view, p_is ->> 'home');
@@ -271,7 +273,7 @@ BEGIN
     ELSIF NOT (p_is ->> 'is_writable')::boolean THEN
         PERFORM coldfront._make_read_only((p_is ->> 'foreign_table')::name);
     END IF;
-    FOR v_name, v_default IN SELECT * FROM jsonb_each_text(nullif(p_is -> 'defaults', 'null')) LOOP
+    FOR v_name, v_default IN SELECT * FROM jsonb_each_text(nullif(p_is -> 'defaults', 'null')) WHERE NOT p_is ? 'real' LOOP
         PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, v_name, v_default));
     END LOOP;
     IF jsonb_typeof(p_is -> 'maintenance') = 'object' THEN
@@ -318,9 +320,8 @@ DECLARE
 BEGIN
     IF EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
         IF (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view::regclass) <> p_is ->> 'owner' THEN
-            EXECUTE format('ALTER VIEW %s OWNER TO %I', v_view, p_is ->> 'owner');
-            EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OWNER TO %I', p_is ->> 'foreign_table', p_is ->> 'owner');
-            EXECUTE format('ALTER TABLE IF EXISTS coldfront_delta.%I OWNER TO %I', p_is ->> 'foreign_table', p_is ->> 'owner');
+            PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_view, p_is ->> 'owner'));
+            PERFORM coldfront._mirror_owner(p_is ->> 'schema', p_is ->> 'table', v_view::regclass);
         END IF;
     ELSE
         v_missing := ARRAY[p_is ->> 'owner'];
@@ -383,19 +384,16 @@ CREATE OR REPLACE FUNCTION coldfront._follow_write_path(p_ref text, p_is jsonb, 
 DECLARE
     v_table name := p_is ->> 'foreign_table';
 BEGIN
-    IF p_is ? 'home' OR (p_is ->> 'write_path' = 'wal') = (coldfront._delta(v_table) IS NOT NULL) THEN
+    IF p_is ? 'home' OR p_is ->> 'write_path' = coldfront._write_path(v_table) THEN
         RETURN NULL;
-    ELSIF p_is ->> 'write_path' = 'wal' THEN
-        PERFORM coldfront._create_delta(v_table);
-    ELSE
+    ELSIF p_is ->> 'write_path' = 'lake' THEN
         -- A drain waits for other servers, which the apply worker must not do.
         IF NOT p_may_drain THEN
             RETURN 'rows written on this server must be drained first';
         END IF;
-        PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_table)::regclass);
-        PERFORM coldfront._leave_wal(v_table, p_ref);
+        PERFORM coldfront._lock_relation(coldfront._heap_part(v_table)), coldfront._lock_relation(format('coldfront_cold.%I', v_table)::regclass);
     END IF;
-    PERFORM coldfront._forget_plans(format('coldfront_cold.%I', v_table)::regclass);
+    PERFORM coldfront._switch_write_path(v_table, p_ref, p_is ->> 'write_path');
     RETURN NULL;
 END
 $$;
@@ -434,17 +432,26 @@ BEGIN
             -- Only the cutoff has changed.
             PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s', v_is ->> 'schema', v_is ->> 'table', v_is ->> 'query'));
         ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
+            IF v_was ? 'real' AND NOT v_is ? 'real' THEN
+                RAISE EXCEPTION 'it is a real table on this server, but a view on another';
+            ELSIF v_is ? 'real' AND NOT v_was ? 'real' THEN
+                PERFORM coldfront._convert_view(format('%I.%I', v_was ->> 'schema', v_was ->> 'table')::regclass);
+            END IF;
             -- Statements lock the view first.
             PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name))) FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
             -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
             DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
              WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name) AND (v_is IS NULL OR NOT v.is_writable);
-            PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref);
+            PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref, v_is IS NOT NULL);
             IF v_is IS NOT NULL THEN
                 PERFORM coldfront._make_relation(p_ref, v_is);
                 UPDATE coldfront.tiered_views SET created_at = v_created WHERE iceberg_table = p_ref AND v_created IS NOT NULL;
             END IF;
-            IF coldfront._delta(v_was ->> 'foreign_table') IS NULL THEN
+            IF v_is ? 'real' THEN
+                v_trouble := coldfront._follow_real_table(v_is, v_was, v_columns);
+                -- Neither a new table nor one that was on the path "lake" has rows to drain first.
+                PERFORM coldfront._mark_write_path(v_is ->> 'foreign_table', 'lake') WHERE coalesce(v_was, v_is) ->> 'write_path' = 'lake';
+            ELSIF coldfront._delta(v_was ->> 'foreign_table') IS NULL THEN
                 NULL;
             ELSIF v_is IS NULL THEN
                 PERFORM coldfront._drop_delta(v_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref);
@@ -458,7 +465,7 @@ BEGIN
              WHERE iceberg_table = p_ref AND v_is ->> 'table_uuid' IS NOT NULL AND table_uuid IS DISTINCT FROM v_is ->> 'table_uuid';
             PERFORM coldfront._apply_vectors(t.schema_name, t.table_name, v_is -> 'vectors') FROM coldfront.tiered_views AS t
               WHERE t.iceberg_table = p_ref AND coldfront._describe_vectors(t) IS DISTINCT FROM v_is -> 'vectors';
-            v_trouble := coldfront._grant_relation(v_is);
+            v_trouble := coalesce(coldfront._grant_relation(v_is), v_trouble);
             -- A table that the apply worker creates is new to the mesh. Any other may have rows of a predecessor.
             IF v_was IS NULL AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
                 PERFORM coldfront._skip_used_values(p_ref);

@@ -51,6 +51,9 @@ BEGIN
                format('NOT (%s)', pg_get_expr(conbin, conrelid))
           FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c' AND convalidated
         UNION ALL
+        SELECT '23514', 'its partition constraint would be violated', format('NOT (%s)', bound)
+          FROM pg_get_partition_constraintdef(p_cold) AS bound WHERE bound IS NOT NULL
+        UNION ALL
         SELECT '23514', format('generated column "%s" would not match its expression', name),
                format('%I::text IS DISTINCT FROM (%s)::%s::text', name, coldfront._column_expression(p_cold, name), type)
           FROM coldfront._columns(p_cold) WHERE generated
@@ -75,7 +78,7 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_rollback(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._refuse_adopted(v) FROM coldfront.tiered_views AS v WHERE iceberg_table = p_ref;
     SELECT coldfront.drain(format('%I.%I', schema_name, table_name)::regclass) FROM coldfront.tiered_views
-     WHERE iceberg_table = p_ref AND coldfront._delta(foreign_table) IS NOT NULL;
+     WHERE iceberg_table = p_ref AND coldfront._write_path(foreign_table) = 'wal';
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._lock_for_rollback(p_relation oid) RETURNS void

@@ -18,7 +18,7 @@ CREATE OR REPLACE VIEW coldfront._stat_relations AS
            nullif(pg_catalog.concat_ws('; ', a.trouble, m.trouble, coldfront._drain_trouble(coldfront._delta(v.foreign_table))), '') AS trouble, v.iceberg_table
       FROM coldfront.tiered_views AS v
       FULL JOIN coldfront.archive_status() AS a ON a.schema_name = v.schema_name AND a.table_name = v.table_name
-      LEFT JOIN LATERAL coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d ON true
+      LEFT JOIN LATERAL coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d ON coldfront._write_path(v.foreign_table) = 'wal'
       LEFT JOIN coldfront.maintenance_state AS s ON s.schema_name = v.schema_name AND s.table_name = v.table_name
       LEFT JOIN coldfront.maintenance_status() AS m ON m.schema_name = v.schema_name AND m.table_name = v.table_name
      ORDER BY 1, 2;

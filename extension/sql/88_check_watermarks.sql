@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_durability() RETURNS TABLE (severity
                   min(format('%I.%I', schema_name, table_name)), CASE WHEN count(*) > 1 THEN format(' and %s more on the write path wal', count(*) - 1) END),
            format('ALTER DATABASE %I SET coldfront.commit_wait = ''lake'';', current_database())
       FROM coldfront.tiered_views
-     WHERE coldfront._delta(foreign_table) IS NOT NULL AND NOT pg_is_in_recovery() AND EXISTS (SELECT FROM coldfront._mesh_links())
+     WHERE coldfront._write_path(foreign_table) = 'wal' AND NOT pg_is_in_recovery() AND EXISTS (SELECT FROM coldfront._mesh_links())
        AND current_setting('coldfront.commit_wait') <> 'lake'
        -- The writers may have other roles than the caller. They are the owner, and the ordinary users who may change the table.
        AND EXISTS (SELECT FROM pg_roles AS r, pg_class AS c

@@ -4,6 +4,7 @@ DROP FUNCTION IF EXISTS coldfront._new_lake_name(text, text), coldfront._refuse_
     coldfront._copied_to_identity(regclass), coldfront._mirror_lake(text, text, regclass, regclass);
 DROP FUNCTION IF EXISTS coldfront._become_iceberg(regclass, text[]), coldfront._add_lake_column(text, text, text);
 DROP FUNCTION IF EXISTS coldfront._is_behind(text), coldfront._catch_up(text), coldfront._put_aside(text, text, text);
+DROP FUNCTION IF EXISTS coldfront._leave_wal(name, text), coldfront._forget_relation(text);
 
 -- Earlier releases accepted statement triggers on decoupled tables. Bit 1 of tgtype is FOR EACH ROW, and 28 are the events.
 DO $$
@@ -18,3 +19,6 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- The installation script converts views to real tables when it has defined its functions.
+SELECT pg_catalog.set_config('coldfront_update.converts_views', 'on', true);

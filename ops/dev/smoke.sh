@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the extension for another version of PostgreSQL and runs tests/smoke.sql on it: smoke.sh 17, or 16.
+# The tests of real tables follow, because those depend on PostgreSQL's internals.
 # It uses the installation of PG_CONFIG, or fetches one from conda-forge into .local/. The programs and DuckDB come from
 # `make install`.
 set -euo pipefail
@@ -44,3 +45,7 @@ leave() {
 trap leave EXIT
 try_server "$directory" "${as_server[@]}"
 echo "smoke: PostgreSQL $("$PG_CONFIG" --version | grep -o '[0-9.]*$') creates, changes and reads cold tables"
+
+tests=(tests/test_real_tables.py tests/test_real_table_operations.py)
+[ "$version" -lt 17 ] || tests+=(tests/test_mesh_real_tables.py)
+COLDFRONT_PG_HOME=$(dirname "$bin") COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" -m pytest -q -n 3 --dist loadgroup "${tests[@]}"

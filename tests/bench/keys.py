@@ -64,7 +64,7 @@ def measure(bare: Bare, workload: str) -> list[dict]:
 def main() -> None:
     chosen = sys.argv[1] if len(sys.argv) > 1 else "all"
     os.umask(0o022)
-    with Bare(LOCAL / "bench" / f"keys-{os.getpid()}", wal_level="replica", **{"coldfront.real_tables": "on"}) as bare:
+    with Bare(LOCAL / "bench" / f"keys-{os.getpid()}", wal_level="replica") as bare:
         results = [result for workload in (WORKLOADS if chosen == "all" else [chosen]) for result in measure(bare, workload)]
     report(results, "keys")
     print("keys: " + ", ".join(f"{result['ratio']:.2f}" for result in results))

@@ -71,7 +71,7 @@ assert pandas.read_sql_table("frame", engine)["n"].sum() == 6
 
 @pytest.fixture
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"clients-{os.getpid()}", fsync="off", **{"coldfront.real_tables": "on"}) as made:
+    with Bare(SCRATCH / f"clients-{os.getpid()}", fsync="off") as made:
         with made.connect() as db:
             db.execute(f"ALTER DATABASE {made.pg.dbname} SET default_table_access_method = iceberg")
         yield made

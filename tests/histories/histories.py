@@ -227,7 +227,7 @@ def create_tables(mesh: Mesh) -> None:
         if table.database == SOLO:
             with mesh.connect(1, dbname=SOLO) as db:
                 db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, 'public')", [table.name])
-    arrived = "SELECT count(coldfront._delta(foreign_table)) FROM coldfront.tiered_views"
+    arrived = "SELECT count(*) FROM coldfront.tiered_views WHERE coldfront._write_path(foreign_table) = 'wal'"
     for number in (1, 2):
         with mesh.connect(number) as db:
             wait_until("the tables to arrive", lambda db=db: db.execute(arrived).fetchone() == (2,))

@@ -52,7 +52,7 @@ def set_write_path(db: psycopg.Connection, name: str, path: str) -> None:
 
 def drain(db: psycopg.Connection, name: str) -> None:
     """Drains a table if it uses the `wal` write path."""
-    db.execute("SELECT coldfront.drain(%s) WHERE to_regclass(%s) IS NOT NULL", [name, f'coldfront_delta."public.{name}"'])
+    db.execute("SELECT coldfront.drain(%s) WHERE coldfront._write_path(%s) = 'wal'", [name, f"public.{name}"])
 
 
 def create_partitioned(server: Postgres, name: str, columns: str, months: list[int], hot_months: int = 2) -> None:

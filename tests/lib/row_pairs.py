@@ -82,7 +82,6 @@ def play(sessions: list[psycopg.Connection], method: str, case: tuple) -> tuple:
 
 def differences(bare: Bare, every: int) -> Iterator[str]:
     with bare.connect() as admin, bare.connect() as first, bare.connect() as second:
-        admin.execute("SET coldfront.real_tables = on")
         for method, has_before in itertools.product(("heap", "iceberg"), (False, True)):
             admin.execute(SET_UP.format(schema=f"pairs_{method}_{has_before}", method=method) + BEFORE * has_before)
         for number, case in enumerate(CASES[::every]):

@@ -29,7 +29,7 @@ from leave import leave  # noqa: E402
 from stack import LOCAL, PG_HOME, wait_until  # noqa: E402
 
 WRITERS, KEYS = 16, 1000
-SETTINGS = {"coldfront.drain_ms": "200ms", "coldfront.real_tables": "on", "coldfront.auto_maintenance": "off", "wal_level": "replica"}
+SETTINGS = {"coldfront.drain_ms": "200ms", "coldfront.auto_maintenance": "off", "wal_level": "replica"}
 # Small buffers and WAL keep restarts short.
 SETTINGS |= {"shared_buffers": "32MB", "max_wal_size": "64MB"}
 # The part of its command line that identifies each kind of process.

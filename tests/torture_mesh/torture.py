@@ -84,8 +84,7 @@ def play(mesh: Mesh, fault: Fault, seed: str, path: str) -> str:
         db.execute("SELECT coldfront.set_write_path('torture', 't', 'lake')")
         db.execute("INSERT INTO torture.t (server, writer, n) VALUES (-1, 0, 0)")
         db.execute("SELECT coldfront.set_write_path('torture', 't', %s)", [path])
-    has_delta = "to_regclass('coldfront_delta.\"torture.t\"') IS NOT NULL"
-    everywhere(mesh, "the table to appear", f"to_regclass('torture.t') IS NOT NULL AND ({has_delta}) = {path == 'wal'}")
+    everywhere(mesh, "the table to appear", f"to_regclass('torture.t') IS NOT NULL AND coldfront._write_path('torture.t') = '{path}'")
     is_over = threading.Event()
     writers = [Writer(mesh, server, number, f"{seed}/{server}/{number}", is_over) for server in range(SERVERS) for number in range(WRITERS)]
     steps = fault(Round(mesh, path, rng, rng.randrange(SERVERS), writers))

@@ -177,7 +177,6 @@ class Real(Wal):
     def create_table(self, admin: Session, table: Table) -> None:
         columns = ", ".join(self.column(column) for column in table.columns)
         options = f"WITH (partition_by = {literal(', '.join(table.partition))})" if table.partition else ""
-        self.must(admin, "SET coldfront.real_tables = on")
         made = admin.run(f"CREATE TABLE {self.schema}.{table.name} ({columns}) USING iceberg {options}")
         if made.error in REFUSALS:
             raise Refused(made.message)

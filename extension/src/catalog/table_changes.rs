@@ -26,6 +26,10 @@ pub enum Change {
     /// All rows are being copied to new storage, which will replace the file with this number.
     Rewritten(pg_sys::Oid),
     Truncated,
+    /// The statement works on the heap part alone.
+    Detached,
+    /// The statement rewrites only the heap part, because the lake can widen its columns in place.
+    Widened,
     ColumnAdded(i16),
     /// The column, which had this name, was changed or dropped.
     ColumnAltered(i16, String),
@@ -83,9 +87,10 @@ pub fn is_changing(table: pg_sys::Oid) -> bool {
 pub unsafe fn is_lake_obsolete(table: pg_sys::Relation) -> bool {
     // SAFETY: the table is open.
     let (table, file) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relfilenode) };
-    of(table).iter().any(|change| match change {
-        Change::Created(_) | Change::Truncated => true,
-        Change::Rewritten(former) => *former != file,
+    let changes = of(table);
+    changes.iter().any(|change| match change {
+        Change::Created(_) | Change::Truncated | Change::Detached => true,
+        Change::Rewritten(former) => *former != file && !changes.contains(&Change::Widened),
         _ => false,
     })
 }

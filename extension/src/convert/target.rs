@@ -36,6 +36,10 @@ pub unsafe fn targets(relation: pg_sys::Relation, wanted: impl Fn(i32) -> bool) 
             let ty = column_type((*attribute).atttypid, (*attribute).atttypmod, (*relation).rd_id, &name)?;
             out.push(Target { attribute: (i + 1) as i16, ty, name });
         }
+        // The lake needs a column, so that of a real table without columns has one that is always NULL.
+        if (0..(*descriptor).natts).all(|at| (*crate::pg::compat::attribute(descriptor, at)).attisdropped) {
+            out.push(Target { attribute: 0, ty: ColumnType::Text, name: "coldfront_no_columns".into() });
+        }
         Ok(out)
     }
 }

@@ -5,7 +5,7 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, dump, guard, late_locks,
+    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, dump, former_names, guard, late_locks,
     layout::Layout, like, real_statements, rename, table_only, triggers, types, using_iceberg,
 };
 use crate::{
@@ -149,8 +149,12 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         if dump::handle(&mut plan) {
             return plan;
         }
+        former_names::redirect(&mut plan);
+        let node = (*plan.statement).utilityStmt;
         real_statements::handle(&mut plan);
-        let node = (*statement).utilityStmt;
+        if plan.is_done {
+            return plan;
+        }
         if is_a(node, pg_sys::NodeTag::T_DoStmt) || is_a(node, pg_sys::NodeTag::T_CallStmt) {
             plan.is_block = true;
         } else if let Some(set) = node::cast::<pg_sys::VariableSetStmt, _>(node, pg_sys::NodeTag::T_VariableSetStmt) {

@@ -1,13 +1,16 @@
 //! Handlers for the statements that pg_dump sends, and for those in its output. `sql/49_dumps.sql` describes the design.
 
-use std::{cell::Cell, ffi::CStr};
+use std::{
+    cell::{Cell, RefCell},
+    ffi::CStr,
+};
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_guard, pg_sys, pg_sys::NodeTag};
 
-use super::{copy, dispatch::Plan};
+use super::{copy, dispatch::Plan, guard};
 use crate::{
-    catalog::registry,
+    catalog::{real_tables, registry},
     delta::heap_part,
     error::{Error, OrRaise},
     gucs,
@@ -19,6 +22,8 @@ thread_local! {
     static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
     /// The relation that the last DROP of a restore named.
     static CLEANED: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
+    /// The foreign tables whose DROP waits for that of their real tables.
+    static SPARED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Recognizes the query with which pg_dump resolves `--include-foreign-data=coldfront`. The dumped layouts
@@ -72,6 +77,10 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
                     (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
                 }
                 true
+            }
+            NodeTag::T_CreateStmt => {
+                refuse_renamed(statement.cast());
+                false
             }
             NodeTag::T_ViewStmt => {
                 refuse_alias(statement.cast());
@@ -202,7 +211,15 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
                     return true;
                 }
                 if catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation) {
+                    // Its real table does not depend on it, and stays if it was renamed after the dump.
+                    if real_tables::of_foreign_table(relation).is_some() {
+                        SPARED.with_borrow_mut(|spared| spared.push(relation));
+                        (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+                        return true;
+                    }
                     call("_unregister_for_restore", relation);
+                } else if let Some(entry) = real_tables::entry(relation).filter(|entry| is_spared(entry.cold())) {
+                    guard::while_suspended(|| call("_drop_for_restore", entry.cold()));
                 }
                 CLEANED.set(relation);
                 true
@@ -210,6 +227,32 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
             _ => false,
         }
     }
+}
+
+fn is_spared(foreign_table: pg_sys::Oid) -> bool {
+    SPARED.with_borrow(|spared| spared.contains(&foreign_table))
+}
+
+/// Rejects a real table whose foreign table was spared, because it has not followed the table's rename.
+unsafe fn refuse_renamed(statement: *mut pg_sys::CreateStmt) {
+    // SAFETY: `relation` is a RangeVar, whose names are null or C strings.
+    let name = unsafe {
+        let table = &*(*statement).relation;
+        format!("{}.{}", catalog::text(table.schemaname), catalog::text(table.relname))
+    };
+    let foreign_table = catalog::relation_oid("coldfront_cold", &name).into();
+    if let Some(entry) = is_spared(foreign_table).then(|| registry::find(foreign_table)).flatten() {
+        refuse_taken_storage(&name, &entry);
+    }
+}
+
+fn refuse_taken_storage(name: &str, entry: &registry::Entry) -> ! {
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        format!("coldfront: cannot restore {name}, because its storage now belongs to {}", entry.relation()),
+        "Give that table its former name, or restore the dump into another database.",
+    )
+    .raise()
 }
 
 fn is_registered_delta(relation: pg_sys::Oid) -> bool {
@@ -231,15 +274,7 @@ unsafe fn refuse_alias(statement: *mut pg_sys::ViewStmt) {
                 && let Some(entry) = registry::find(catalog::resolve(range))
                 && entry.relation() != name
             {
-                Error::refused(
-                    sqlstate::NOT_IN_PREREQUISITE_STATE,
-                    format!(
-                        "coldfront: cannot restore {name}, because its storage now belongs to {}",
-                        entry.relation()
-                    ),
-                    "Give that table its former name, or restore the dump into another database.",
-                )
-                .raise();
+                refuse_taken_storage(&name, &entry);
             }
         }
     }

@@ -65,7 +65,7 @@ fn refuse_drop(relation: pg_sys::Oid) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {} implicitly, because its rows are stored in Iceberg", entry.relation()),
-            "Drop it with DROP TABLE first.",
+            "Drop it first, with DROP TABLE or coldfront.drop_iceberg_table().",
         )
         .raise();
     }

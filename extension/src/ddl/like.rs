@@ -1,5 +1,6 @@
 //! CREATE TABLE … (LIKE t) of a cold table. Its view has no constraints, generated columns or indexes, so the clause is pointed
-//! at the hot table or at a temporary copy of the full definition.
+//! at the hot table or at a temporary copy of the full definition. So is a clause that names a real table with unchecked
+//! keys, which are stored as CHECK constraints.
 
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
@@ -10,7 +11,7 @@ use super::{
     guard,
 };
 use crate::{
-    catalog::{extension_version, registry::Entry},
+    catalog::{extension_version, real_tables, registry::Entry},
     error::{Error, OrRaise},
     pg::{catalog, locks, node, privilege},
 };
@@ -24,7 +25,7 @@ pub unsafe fn handle(plan: &mut Plan) {
             node::members::<pg_sys::Node>((*(*statement).utilityStmt.cast::<pg_sys::CreateStmt>()).tableElts)
                 .into_iter()
                 .filter_map(|item| node::cast::<pg_sys::TableLikeClause, _>(item, pg_sys::NodeTag::T_TableLikeClause))
-                .filter_map(|like| Some((like, registered((*like).relation).filter(|(_, by_view)| *by_view)?.0)))
+                .filter_map(|like| Some((like, source((*like).relation)?)))
         };
         if cold_clauses(plan.statement).next().is_none() {
             return;
@@ -46,9 +47,19 @@ pub unsafe fn handle(plan: &mut Plan) {
     }
 }
 
+/// Returns the entry of a relation whose own definition is not the one to copy.
+unsafe fn source(range: *mut pg_sys::RangeVar) -> Option<Entry> {
+    // SAFETY: `range` is a RangeVar.
+    let (view, relation) = unsafe { (registered(range).filter(|(_, by_view)| *by_view), catalog::resolve(range)) };
+    let has_unchecked_keys =
+        || Spi::get_one_with_args(include_str!("../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
+    view.map(|(entry, _)| entry)
+        .or_else(|| real_tables::entry(relation).filter(|_| has_unchecked_keys() == Ok(Some(true))))
+}
+
 fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
     use pg_sys::TableLikeOption::{CREATE_TABLE_LIKE_INDEXES, CREATE_TABLE_LIKE_STATISTICS};
-    if let Some(hot) = &entry.hot_table {
+    if let Some(hot) = entry.hot_table.as_ref().or(real_tables::is_real_table(entry.view()).then_some(&entry.table)) {
         let hot = format!("{}.{}", quote::ident(&entry.schema), quote::ident(hot));
         let create = |except: &str| {
             Spi::run(&format!("CREATE TEMPORARY TABLE {name} (LIKE {hot} INCLUDING ALL {except}) USING heap"))
@@ -57,7 +68,9 @@ fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
             as_superuser(|| create("EXCLUDING INDEXES EXCLUDING STATISTICS"))?;
         } else {
             // Copying an index can run the owner's functions, which must not get more privileges than the owner has.
-            privilege::as_user(catalog::owner(entry.view()), || privilege::with_safe_search_path(|| create("")))?;
+            privilege::as_user(catalog::owner(entry.view()), || {
+                privilege::with_safe_search_path(|| guard::while_suspended(|| create("")))
+            })?;
         }
     } else {
         let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];

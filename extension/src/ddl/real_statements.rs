@@ -5,14 +5,22 @@ use std::cell::RefCell;
 use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
-use super::{dispatch::Plan, dump, layout::Layout, real_tables::call};
+use super::{
+    dispatch::Plan,
+    dump,
+    layout::Layout,
+    real_tables::{call, count_heap_part, require_shared_rows},
+    using_iceberg,
+};
 use crate::{
     catalog::{
-        real_tables,
+        extension_version, real_tables, registry,
         table_changes::{self, Change, Options},
     },
-    error::Error,
-    pg::{catalog, config, locks, node, privilege},
+    delta::{self, bulk},
+    error::{Error, OrRaise},
+    gucs,
+    pg::{catalog, compat, config, locks, node, privilege, xact},
     table,
 };
 
@@ -21,11 +29,16 @@ const HAS_COLD_ROWS: &str = "has_cold_rows";
 
 thread_local! {
     /// The options of the real table that the running statement creates next.
-    static OPTIONS: RefCell<Options> = RefCell::default();
+    static OPTIONS: RefCell<Option<Options>> = RefCell::default();
 }
 
 pub fn take_options() -> Options {
-    OPTIONS.take()
+    OPTIONS.take().unwrap_or_default()
+}
+
+/// Whether the running statement is about to create a real table.
+pub fn is_creating() -> bool {
+    OPTIONS.with_borrow(Option::is_some)
 }
 
 /// # Safety
@@ -51,7 +64,7 @@ pub unsafe fn before_create(options: *mut pg_sys::List) -> *mut pg_sys::List {
         // Outside a restore, the option comes from a definition that was copied for a new table.
         let has_cold_rows = has_mark(options) && (table::is_loading_dump() || config::is_binary_upgrade());
         let others = node::members(layout.take(options, false)).into_iter().filter(|option| !is_mark(*option));
-        OPTIONS.set(Options { has_cold_rows, partition_by: layout.partition_by, sort_by: layout.sort_by });
+        OPTIONS.set(Some(Options { has_cold_rows, partition_by: layout.partition_by, sort_by: layout.sort_by }));
         node::list(others)
     }
 }
@@ -79,10 +92,17 @@ pub unsafe fn handle(plan: &mut Plan) {
     unsafe {
         let statement = (*plan.statement).utilityStmt;
         match (*statement).type_ {
-            Tag::T_AlterTableStmt => before_alter(plan),
+            Tag::T_AlterTableStmt if convert_view(&*statement.cast()) => {
+                (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+            }
+            Tag::T_AlterTableStmt => {
+                settle_bulk_writes((*statement.cast::<pg_sys::AlterTableStmt>()).relation);
+                before_alter(plan);
+            }
             Tag::T_IndexStmt => {
                 // A drain could move a duplicate out of the sight of a concurrent build.
                 let index = &*statement.cast::<pg_sys::IndexStmt>();
+                settle_bulk_writes(index.relation);
                 if index.unique && index.concurrent && owned(index.relation).is_some() {
                     pgrx::notice!(
                         "coldfront: writes to {} wait until the unique index is complete",
@@ -95,6 +115,51 @@ pub unsafe fn handle(plan: &mut Plan) {
             Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(&*statement.cast()),
             Tag::T_TruncateStmt if dump::is_restoring() => skip_truncate_of_restore(plan),
             _ => {}
+        }
+    }
+}
+
+/// Runs SET ACCESS METHOD iceberg on the view of a decoupled table. Returns false for any other statement.
+unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
+    // SAFETY: `cmds` is a list of AlterTableCmds, whose names are null or C strings.
+    let view = unsafe {
+        let [command] = node::members::<pg_sys::AlterTableCmd>(alter.cmds)[..] else { return false };
+        let is_wanted = (*command).subtype == At::AT_SetAccessMethod && catalog::text((*command).name) == "iceberg";
+        if is_wanted { catalog::resolve(alter.relation) } else { return false }
+    };
+    let Some(entry) = registry::find(view).filter(|_| catalog::relation_kind(view) == b'v') else { return false };
+    extension_version::check().or_raise();
+    privilege::require_owner(view);
+    if using_iceberg::has_older_members() {
+        let message = format!(
+            "coldfront: cannot convert {}, because a member of the mesh has an older release",
+            entry.relation()
+        );
+        Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, "Update the extension on all servers first.")
+            .raise();
+    }
+    locks::relation_xact(view);
+    // SAFETY: the foreign table is open.
+    let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
+    catalog::with_relation(entry.cold(), pg_sys::AccessExclusiveLock, check);
+    if let Some(delta) = delta::of(entry.cold()) {
+        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
+    }
+    call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
+    count_heap_part(view);
+    true
+}
+
+/// A pending bulk write has neither index entries nor new columns.
+unsafe fn settle_bulk_writes(range: *mut pg_sys::RangeVar) {
+    // SAFETY: `range` is a RangeVar.
+    let table = if bulk::has_pending() { unsafe { catalog::resolve(range) } } else { return };
+    if matches!(catalog::relation_kind(table), b'r' | b'p') {
+        let parts = catalog::with_descendants(table, pg_sys::NoLock).into_iter();
+        let foreign_tables =
+            parts.filter(|part| real_tables::is_real_table(*part)).filter_map(real_tables::foreign_table);
+        for delta in foreign_tables.filter_map(delta::of) {
+            xact::with_snapshot(|| bulk::settle(delta)).or_raise();
         }
     }
 }
@@ -114,10 +179,16 @@ unsafe fn before_alter(plan: &mut Plan) {
         let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
         pg_sys::LockRelationOid(table, pg_sys::AlterTableGetLockLevel(alter.cmds));
         let foreign_table = real_tables::foreign_table(table);
+        // An index build would reject duplicates in the heap part before its key could become unchecked.
+        if gucs::tables::unchecked_keys() && commands.iter().any(|command| (**command).subtype == At::AT_AddConstraint)
+        {
+            call::<()>(table, "SELECT coldfront._drain($2) WHERE $1 IS NOT NULL", &[foreign_table.into()]);
+        }
         let (mut layout, mut has_options) = (Layout::default(), false);
         layout.take_from_alter(alter);
         for command in commands {
             match (*command).subtype {
+                At::AT_AddColumn => compat::store_generated((*command).def.cast()),
                 At::AT_ResetRelOptions if foreign_table.is_none() && has_mark((*command).def.cast()) => {
                     locks::relation_xact(table);
                     table_changes::note(table, Change::Created(Options::default()));
@@ -156,12 +227,31 @@ unsafe fn force_rewrites(plan: &mut Plan) {
             && catalog::with_descendants(table, pg_sys::NoLock).into_iter().any(real_tables::is_real_table)
         {
             locks::relation_xact(table);
-            changes_of_type(edit(plan)).for_each(|command| force_rewrite(table, &*command));
+            let alter = edit::<pg_sys::AlterTableStmt>(plan);
+            // The other commands may fill or validate rows during the same scan.
+            let is_widening = |command: *mut pg_sys::AlterTableCmd| match (*command).subtype {
+                At::AT_AlterColumnType => {
+                    force_rewrite(table, &*command) || {
+                        require_shared_rows(table, pg_sys::InvalidOid);
+                        false
+                    }
+                }
+                kind => {
+                    [At::AT_DropColumn, At::AT_ColumnDefault, At::AT_DropNotNull, At::AT_DropConstraint].contains(&kind)
+                }
+            };
+            if node::members(alter.cmds).into_iter().map(is_widening).fold(true, |all, one| all & one) {
+                let parts = catalog::with_descendants(table, pg_sys::AccessExclusiveLock).into_iter();
+                parts
+                    .filter(|part| real_tables::is_real_table(*part))
+                    .for_each(|part| table_changes::note(part, Change::Widened));
+            }
         }
     }
 }
 
-unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) {
+/// Returns true if the lake can follow the change without new rows.
+unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
     // SAFETY: the command belongs to a copy of the statement, and its definition is a ColumnDef with a type name.
     unsafe {
         let (column, name) = (command.def.cast::<pg_sys::ColumnDef>(), catalog::text(command.name));
@@ -169,8 +259,8 @@ unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) {
         pg_sys::typenameTypeIdAndMod(std::ptr::null_mut(), (*column).typeName, &raw mut ty, &raw mut typmod);
         let collation = pg_sys::GetColumnDefCollation(std::ptr::null_mut(), column, ty);
         let query = "SELECT coldfront._keeps_values($1::pg_catalog.regclass, $2::pg_catalog.name, $3, $4, $5)";
-        if call(table, query, &[name.into(), ty.into(), typmod.into(), collation.into()]) != Some(false) {
-            return;
+        if call(table, query, &[name.as_str().into(), ty.into(), typmod.into(), collation.into()]) != Some(false) {
+            return is_plain_conversion((*column).raw_default, &name, (ty, typmod));
         }
         let value = (*column).raw_default.as_mut().map_or_else(
             || {
@@ -186,6 +276,24 @@ unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) {
             ((*wrapped).args, (*wrapped).location) = (node::list([value]), -1);
             (*column).raw_default = wrapped.cast();
         }
+        false
+    }
+}
+
+/// Whether a USING clause is absent, or only names the column and perhaps casts it to its new type.
+unsafe fn is_plain_conversion(using: *mut pg_sys::Node, column: &str, new_type: (pg_sys::Oid, i32)) -> bool {
+    // SAFETY: `using` is null or a raw expression, and each cast follows a check of the tag.
+    unsafe {
+        if let Some(cast) = node::cast::<pg_sys::TypeCast, _>(using, Tag::T_TypeCast) {
+            let mut named = (pg_sys::InvalidOid, -1);
+            pg_sys::typenameTypeIdAndMod(std::ptr::null_mut(), (*cast).typeName, &raw mut named.0, &raw mut named.1);
+            return named == new_type && is_plain_conversion((*cast).arg, column, new_type);
+        }
+        using.is_null()
+            || node::cast::<pg_sys::ColumnRef, _>(using, Tag::T_ColumnRef).is_some_and(|reference| {
+                matches!(node::members::<pg_sys::String>((*reference).fields)[..],
+                    [name] if (*name).type_ == Tag::T_String && catalog::text((*name).sval) == column)
+            })
     }
 }
 
@@ -263,11 +371,9 @@ unsafe fn skip_truncate_of_restore(plan: &mut Plan) {
         let truncate = &*(*plan.statement).utilityStmt.cast::<pg_sys::TruncateStmt>();
         if let [range] = node::members::<pg_sys::RangeVar>(truncate.relations)[..]
             && let Some(table) = owned(range).filter(|_| !(*range).inh)
-            && call(
-                table,
-                "SELECT pg_catalog.pg_relation_size($1) OPERATOR(pg_catalog.=) 0 AND coldfront._is_being_restored(NULL)",
-                &[],
-            ) == Some(true)
+            && call(table, "SELECT pg_catalog.pg_relation_size($1) OPERATOR(pg_catalog.=) 0", &[]) == Some(true)
+            // Another worker may load the registry while the statement runs.
+            && is_being_restored(table)
         {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
         }

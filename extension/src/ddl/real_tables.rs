@@ -14,8 +14,9 @@ use crate::{
     delta::{self, stale_snapshot},
     engine::{session, transaction::Amount},
     error::{Error, OrRaise},
-    gucs,
+    gucs, mesh,
     pg::{catalog, compat, config, io, locks, node, privilege, xact},
+    table,
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
@@ -60,7 +61,7 @@ fn relation_created(relation: pg_sys::Oid) {
     }
     if rewritten.is_some_and(real_tables::is_real_table) {
         // SAFETY: the rewrite has locked the table.
-        let file = unsafe { with_table(table, |opened| (*(*opened).rd_rel).relfilenode) };
+        let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
         table_changes::note(table, Change::Rewritten(file));
     } else if is_real {
         let options = real_statements::take_options();
@@ -79,26 +80,17 @@ fn relation_created(relation: pg_sys::Oid) {
     }
 }
 
-/// # Safety
-/// The table exists and is locked.
-unsafe fn with_table<T>(table: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation) -> T) -> T {
-    // SAFETY: the table is open while `f` runs.
-    unsafe {
-        let opened = pg_sys::relation_open(table, pg_sys::NoLock as i32);
-        let result = f(opened);
-        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
-        result
-    }
-}
-
 /// Applies the changes that were noted after a position. Those of indexes come last, because they read their tables.
 #[pg_guard]
 pub extern "C-unwind" fn settle(position: usize) {
-    let mut indexes = Vec::new();
+    let (mut indexes, mut widened) = (Vec::new(), Vec::new());
     while let Some(relation) = table_changes::changed_since(position) {
         xact::see_last_command();
         match catalog::relation_kind(relation) {
-            b'r' => xact::with_snapshot(|| settle_table(relation)),
+            b'r' => {
+                widened.extend(table_changes::of(relation).contains(&Change::Widened).then_some(relation));
+                xact::with_snapshot(|| settle_table(relation));
+            }
             b'i' => indexes.push(relation),
             _ => {}
         }
@@ -107,10 +99,37 @@ pub extern "C-unwind" fn settle(position: usize) {
     for index in indexes.into_iter().filter(|_| !config::is_binary_upgrade()) {
         // SAFETY: the lookup accepts any OID.
         let table = unsafe { pg_sys::IndexGetRelation(index, true) };
-        if real_tables::is_real_table(table) {
-            xact::with_snapshot(|| check_index(table, index));
+        // Widening a column only rebuilds its indexes.
+        if real_tables::is_real_table(table) && !widened.contains(&table) {
+            let uncheck = || call(index, "SELECT coldfront._uncheck_key($1::pg_catalog.regclass)", &[]) == Some(true);
+            xact::with_snapshot(|| {
+                if !(gucs::tables::unchecked_keys() && !dump::is_restoring() && uncheck()) {
+                    require_shared_rows(table, index);
+                    check_index(table, index, "could not create unique index");
+                    // A restore may have no access to the lake.
+                    if !dump::is_restoring() && real_tables::foreign_table(table).is_some() {
+                        call::<()>(
+                            table,
+                            "SELECT coldfront._note_indexed_columns($1::pg_catalog.regclass, $2)",
+                            &[index.into()],
+                        );
+                    }
+                }
+            });
         }
     }
+}
+
+/// In a mesh, rejects a statement that needs all rows of a table, unless every server drains them at COMMIT.
+pub(super) fn require_shared_rows(table: pg_sys::Oid, new_index: pg_sys::Oid) {
+    if mesh::is_member() && !is_new(table) {
+        call::<()>(table, "SELECT coldfront._require_shared_rows($1::pg_catalog.regclass, $2)", &[new_index.into()]);
+    }
+}
+
+fn is_new(table: pg_sys::Oid) -> bool {
+    let cold = real_tables::foreign_table(table).map(catalog::cold_table);
+    cold.is_none_or(|cold| session::with(|s| s.txn.has_created(&cold.table)))
 }
 
 fn settle_table(table: pg_sys::Oid) {
@@ -172,14 +191,16 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
     Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(&schema, &name);
     // SET ACCESS METHOD keeps the indexes, which have checked all rows.
     // SAFETY: the statement has locked the table.
-    for index in unsafe { with_table(table, |opened| node::oids(pg_sys::RelationGetIndexList(opened))) } {
+    for index in unsafe {
+        catalog::with_relation(table, pg_sys::NoLock, |opened| node::oids(pg_sys::RelationGetIndexList(opened)))
+    } {
         call::<String>(index, CHECK_INDEX, &[]);
     }
     count_heap_part(table)
 }
 
 /// Schedules the drain of rows that were written while the table had no delta, or another one.
-fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
+pub(super) fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
     let delta = delta::of(real_tables::foreign_table(table)?).filter(|delta| delta::has_rows(*delta))?;
     let rows = delta::rows(delta).max(1.0) as u64;
     session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
@@ -191,7 +212,7 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     let (mut renames, mut added, mut dropped, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
     // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
     let is_obsolete = unsafe {
-        with_table(table, |opened| {
+        catalog::with_relation(table, pg_sys::NoLock, |opened| {
             for at in 0..(*(*opened).rd_att).natts {
                 let attribute = &*compat::attribute((*opened).rd_att, at);
                 let name = catalog::text(attribute.attname.data.as_ptr());
@@ -218,7 +239,9 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
         locks::relation_to_read(foreign_table);
         // SAFETY: the foreign table is locked.
         unsafe {
-            with_table(foreign_table, |opened| pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr()))
+            catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| {
+                pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr())
+            })
         };
         stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
     }
@@ -258,20 +281,32 @@ fn fill(table: pg_sys::Oid, update: &str, values: &[DatumWithOid]) {
 
 const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
 
+/// Validates all keys of a table whose cold rows were replaced.
+pub fn check_keys(table: pg_sys::Oid) {
+    // SAFETY: the relation is open.
+    let indexes = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+        node::oids(pg_sys::RelationGetIndexList(opened))
+    });
+    indexes
+        .into_iter()
+        .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate unique index"));
+    table::validation::check_foreign_keys(table).or_raise();
+}
+
 /// The build of an index has seen the heap part only.
-fn check_index(table: pg_sys::Oid, index: pg_sys::Oid) {
+fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
     let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
     let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
     else {
         return;
     };
-    if delta::of(foreign_table).is_none()
-        || session::with(|s| s.txn.has_created(&catalog::cold_table(foreign_table).table) && s.txn.drains().is_empty())
-    {
+    let cold = catalog::cold_table(foreign_table).table;
+    let is_undrained = is_new(table) && session::with(|s| s.txn.drains().is_empty());
+    if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
         return;
     }
     // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
-    locks::rows_xact(&catalog::cold_table(foreign_table).table.to_string(), true);
+    locks::rows_xact(&cold.to_string(), true);
     // The predicate of the index is the owner's code.
     let find = || {
         privilege::without_forced_row_security(|| {
@@ -281,7 +316,7 @@ fn check_index(table: pg_sys::Oid, index: pg_sys::Oid) {
     if let Some(key) = privilege::as_restricted_owner(catalog::owner(table), find) {
         Error::Refused {
             sqlstate: "23505",
-            message: format!("could not create unique index \"{}\"", catalog::schema_and_name(index).1),
+            message: format!("{problem} \"{}\"", catalog::schema_and_name(index).1),
             detail: Some(format!("Key {key} is duplicated.")),
             hint: None,
         }

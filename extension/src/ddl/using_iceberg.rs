@@ -1,7 +1,8 @@
-//! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. PostgreSQL
-//! creates a heap table, which `sql/46_using_iceberg.sql` converts to a decoupled table. Applications that cannot emit
-//! USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`. With
-//! `coldfront.real_tables`, the table keeps the access method instead ([`super::real_tables`]).
+//! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. Applications that
+//! cannot emit USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`.
+//!
+//! The result is normally a real table ([`super::real_tables`]). Without `coldfront.real_tables`, PostgreSQL creates a heap
+//! table instead, which `sql/46_using_iceberg.sql` converts to a view.
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
@@ -10,7 +11,7 @@ use super::{analyze, dispatch::Plan, guard, layout::Layout, real_statements};
 use crate::{
     catalog::{extension_version, registry},
     error::{Error, OrRaise},
-    gucs,
+    gucs, mesh,
     pg::{
         catalog,
         node::{self, c_string},
@@ -71,8 +72,11 @@ pub unsafe fn handle(plan: &mut Plan) {
         let is_table = is_plain || is_a(utility, pg_sys::NodeTag::T_CreateStmt);
         let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
             .is_some_and(|create| !(*create).partspec.is_null());
-        let is_real = gucs::tables::creates_real_tables() || real_statements::has_mark(*options);
-        if is_real && (!named.is_null() || (is_permanent && is_table && !is_internal(relation))) {
+        let is_real =
+            real_statements::has_mark(*options) || (gucs::tables::creates_real_tables() && !has_older_members());
+        // A mesh cannot share partitions and inheritance children.
+        let takes_default = is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation);
+        if is_real && (!named.is_null() || takes_default) {
             *method(utility) = named;
             // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
             if !is_parent {
@@ -131,6 +135,15 @@ unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::N
             utility = (*node::cast::<pg_sys::Query, _>((*explain).query, T_Query)?).utilityStmt;
         }
         (is_a(utility, T_CreateStmt) || is_a(utility, T_CreateTableAsStmt)).then_some(utility)
+    }
+}
+
+/// Whether a member of the mesh could not apply the definition of a real table.
+pub(super) fn has_older_members() -> bool {
+    let ask = || Spi::get_one("SELECT coldfront._has_older_members()");
+    mesh::is_member() && {
+        extension_version::check().or_raise();
+        privilege::as_bootstrap_superuser(ask) == Ok(Some(true))
     }
 }
 

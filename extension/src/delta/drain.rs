@@ -10,7 +10,8 @@ use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
 use super::{
-    OWN_COLUMNS, base_snapshots, conflicts, heap_part, legacy_drains, overlay, read, shmem, stale_snapshot, tokens,
+    OWN_COLUMNS, base_snapshots, bulk, conflicts, heap_part, legacy_drains, overlay, read, shmem, stale_snapshot,
+    tokens,
 };
 use crate::{
     catalog::lake,
@@ -38,8 +39,12 @@ struct Sent {
 /// Takes the locks of a drain.
 fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<()> {
     txn::refuse_read_only(&cold.relation);
-    // DDL drains with the table locked, so it can verify that the snapshot misses nothing.
-    if xact::uses_transaction_snapshot() && !stale_snapshot::is_locked_exclusively(foreign_table) {
+    // DDL drains with the table locked, so it can verify that the snapshot misses nothing. Where every writer drains at
+    // COMMIT, the transaction finds only its own rows.
+    if xact::uses_transaction_snapshot()
+        && !session::with(|s| s.txn.shared_tables().contains(&cold.table))
+        && !stale_snapshot::is_locked_exclusively(foreign_table)
+    {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
             format!("coldfront: cannot drain {} at isolation level REPEATABLE READ or SERIALIZABLE", cold.relation),
@@ -73,6 +78,11 @@ pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<
     }
 }
 
+/// Like [`run`], but first settles the transaction's bulk writes.
+pub fn run_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
+    Ok(bulk::before_drain(delta)? + run(foreign_table, delta)?)
+}
+
 /// Drains a delta in this transaction; returns how many rows left it.
 pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
@@ -82,10 +92,11 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     let Sent { moved, replaced, mut actions, running } =
         unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table)) }?;
     base_snapshots::clear(&cold.table);
-    begun.has_moved = moved > 0 || shmem::owes_mark(delta);
+    let has_rows = moved + replaced > 0;
+    begun.has_moved = has_rows || shmem::owes_mark(delta);
     if begun.has_moved {
         actions.extend(tokens::mark(running));
-        let kind = if moved > 0 { Write::Drained } else { Write::Unseen };
+        let kind = if has_rows { Write::Drained } else { Write::Unseen };
         let written = write::apply(&cold.table, actions, kind, xact::writing_command())?;
         if written.deleted != replaced {
             return Err(conflict(&cold, replaced.abs_diff(written.deleted)));
@@ -99,8 +110,8 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     Ok(moved)
 }
 
-/// Drains, before COMMIT, the tables in which the transaction has changed rows and that other servers also write.
-/// Those servers could otherwise change the same rows.
+/// Drains, before COMMIT, the real tables on the write path `lake`, and the tables in which the transaction has changed rows
+/// and that other servers also write. Those servers could otherwise change the same rows.
 pub fn drain_shared() -> Result<()> {
     let written =
         session::try_with(
@@ -113,6 +124,10 @@ pub fn drain_shared() -> Result<()> {
     xact::see_last_command();
     xact::with_snapshot(|| {
         for (delta, _) in written {
+            // ALTER TABLE and DROP TABLE have drained the deltas that they have dropped.
+            if catalog::relation_kind(delta) == 0 {
+                continue;
+            }
             let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
             let table = catalog::cold_table(foreign_table).table;
             if session::with(|s| s.txn.shared_tables().contains(&table)) {
@@ -127,6 +142,7 @@ pub fn drain_shared() -> Result<()> {
 unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::Oid>) -> Result<Sent> {
     // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
     unsafe {
+        let is_real = heap_part::of_delta(delta).is_some();
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
         let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
@@ -148,7 +164,7 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::O
             if read::is_row(slot) {
                 sender.add(slot)?;
             }
-            moved += u64::from(read::is_change(slot) || read::is_row(slot));
+            moved += u64::from(read::counts(slot, is_real));
             pg_sys::simple_heap_delete(delta, &raw mut (*slot).tts_tid);
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);
@@ -165,7 +181,9 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::O
 fn conflict(cold: &ColdTable, rows: u64) -> Error {
     if session::with(|s| s.txn.shared_tables().contains(&cold.table)) {
         // The changes roll back with this transaction, so no conflict remains to be resolved.
-        return joint::serialization_failure("Another server changed the table while this one was presumed dead.");
+        return joint::serialization_failure(
+            "Another program, or a server that presumed this one dead, has changed the table.",
+        );
     }
     conflicts::error(&cold.relation, rows)
 }

@@ -18,37 +18,34 @@ use crate::{
 };
 
 thread_local! {
-    /// The foreign tables whose path was switched, with the transaction and whether they had a delta before it.
+    /// The foreign tables whose path was switched, with the transaction and whether it was `wal` before.
     static SWITCHED: RefCell<Vec<(i64, pg_sys::Oid, bool)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Records the path of a table that is about to be switched, unless the transaction has created the table.
 pub fn note_path(foreign_table: pg_sys::Oid) {
-    // SAFETY: the relation is open while its entry in the cache is read.
-    let is_new = unsafe {
-        let relation = pg_sys::relation_open(foreign_table, pg_sys::AccessShareLock as i32);
-        let is_new = (*relation).rd_createSubid != 0;
-        pg_sys::relation_close(relation, pg_sys::NoLock as i32);
-        is_new
-    };
-    let (xid, has_delta) = (xact::current_id(), super::of(foreign_table).is_some());
+    // SAFETY: the relation is open.
+    let is_new = catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
+        (*opened).rd_createSubid != 0
+    });
+    let (xid, is_wal) = (xact::current_id(), super::is_on_path_wal(foreign_table));
     SWITCHED.with_borrow_mut(|switched| {
         switched.retain(|(other, ..)| *other == xid);
         if !is_new && switched.iter().all(|(_, other, _)| *other != foreign_table) {
-            switched.push((xid, foreign_table, has_delta));
+            switched.push((xid, foreign_table, is_wal));
         }
     });
 }
 
 /// Increases the epoch of each table that ends the transaction on another path.
 pub fn begin_epochs() -> Result<()> {
-    for (xid, foreign_table, had_delta) in SWITCHED.take() {
+    for (xid, foreign_table, was_wal) in SWITCHED.take() {
         // A note can be left over from a transaction that was rolled back.
         if !xact::has_id() || xid != xact::current_id() {
             continue;
         }
         xact::see_last_command();
-        if catalog::relation_kind(foreign_table) == 0 || super::of(foreign_table).is_some() == had_delta {
+        if catalog::relation_kind(foreign_table) == 0 || super::is_on_path_wal(foreign_table) == was_wal {
             continue;
         }
         let table = catalog::cold_table(foreign_table).table;

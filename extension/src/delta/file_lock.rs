@@ -36,22 +36,34 @@ impl<'a> FileLock<'a> {
         pg_sys::ItemPointerData { ip_blkid, ip_posid: self.hash as u16 | 0x8000 }
     }
 
-    /// Waits for the lock. Returns false, without holding it, if a delta row has replaced the row in the data file.
+    /// Waits for the lock, whatever has happened to the row.
+    pub fn acquire_place(&self) {
+        // SAFETY: the delta is open.
+        unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), self.mode) };
+    }
+
+    /// Returns the other transaction whose bulk write has locked the row.
+    pub fn bulk_holder(&self) -> Option<pg_sys::TransactionId> {
+        // SAFETY: the delta is open.
+        row_locks::holder(unsafe { (*self.delta).rd_id }, self.file, self.position)
+    }
+
+    /// Waits for the lock. Returns false, without holding it, if a delta row refers to the row in the data file.
     pub fn acquire(&self) -> bool {
         // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
         unsafe {
             loop {
-                pg_sys::LockTuple(self.delta, &mut self.tag(), self.mode);
+                self.acquire_place();
                 let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
                 dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
                 let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {
                     // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
-                    if let Some(holder) = row_locks::holder((*self.delta).rd_id, self.file, self.position) {
+                    if let Some(holder) = self.bulk_holder() {
                         dirty.xmin = holder;
                         return true;
                     }
                     let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
-                    tombstones::is_replaced(self.delta, index, &raw mut dirty, self.file, self.position)
+                    tombstones::find(self.delta, index, &raw mut dirty, self.file, self.position, drop).is_some()
                 });
                 if !is_replaced {
                     return true;

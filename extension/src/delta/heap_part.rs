@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{real_tables, table_changes},
     error::Result,
-    pg::{catalog, internals, interrupts},
+    pg::{catalog, internals, interrupts, xact},
     txn::{joint, row_sender::RowSender},
 };
 
@@ -110,12 +110,48 @@ pub(super) unsafe fn drain(
         for_each(table, snapshot, |row| {
             sender.add(row)?;
             moved += 1;
-            match internals::delete_moved(table, &raw mut (*row).tts_tid) {
-                true => Ok(()),
-                false => Err(joint::serialization_failure("A row changed while it was being drained.")),
-            }
+            remove(table, (*row).tts_tid)
         })?;
         pg_sys::table_close(table, pg_sys::NoLock as i32);
         Ok((moved, sender))
     }
+}
+
+unsafe fn remove(table: pg_sys::Relation, mut at: pg_sys::ItemPointerData) -> Result<()> {
+    // SAFETY: the table is open, and this transaction sees the row.
+    match unsafe { internals::delete_moved(table, &raw mut at) } {
+        true => Ok(()),
+        false => Err(joint::serialization_failure("A row changed while it was being drained.")),
+    }
+}
+
+/// Removes rows that [`describe_rows`] has returned. The caller has locked the table.
+pub fn remove_rows(table: pg_sys::Oid, rows: Vec<pg_sys::ItemPointerData>) -> Result<()> {
+    catalog::with_relation(table, pg_sys::NoLock, |table| {
+        // SAFETY: the table is open.
+        rows.into_iter().try_for_each(|at| unsafe { remove(table, at) })
+    })
+}
+
+/// Returns each row's TID, identity and transaction, and whether an UPDATE wrote it. The caller has locked the table.
+pub fn describe_rows(table: pg_sys::Oid) -> Result<Vec<(pg_sys::ItemPointerData, i64, i64, bool)>> {
+    let (mut rows, current) = (Vec::new(), xact::current_id());
+    // SAFETY: the table is open, the snapshot is registered, and each slot has a heap tuple.
+    catalog::with_relation(table, pg_sys::NoLock, |table| unsafe {
+        xact::with_newest_snapshot(|snapshot| {
+            for_each(table, snapshot, |row| {
+                let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, std::ptr::null_mut())).t_data;
+                let age = (current as u32).wrapping_sub(header.t_choice.t_heap.t_xmin.into_inner()) as i32;
+                let is_updated = u32::from(header.t_infomask) & pg_sys::HEAP_UPDATED != 0;
+                rows.push((
+                    (*row).tts_tid,
+                    super::row_identity::of(table, row).hash,
+                    current - i64::from(age),
+                    is_updated,
+                ));
+                Ok(())
+            })
+        })
+    })?;
+    Ok(rows)
 }

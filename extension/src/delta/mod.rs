@@ -1,7 +1,7 @@
 //! The write path `wal`, on which a cold table consists of its Iceberg data files and a delta: a small heap table that
 //! holds recent changes.
 //!
-//! * **Layout.** The delta of the foreign table `coldfront_cold.x` is `coldfront_delta.x`, and a table uses this path
+//! * **Layout.** The delta of the foreign table `coldfront_cold.x` is `coldfront_delta.x`, and a view uses this path
 //!   if and only if it has a delta. The delta starts with three internal columns (`rowid`, `filename` and
 //!   `file_row_number`, which are reserved names). The foreign table's columns follow and are matched by name.
 //! * **Writes** touch only the delta ([`writer`]), so PostgreSQL provides transactions, savepoints and concurrency. A
@@ -23,6 +23,7 @@
 //! * **Scheduling** depends on the age of the rows and on the state in [`shmem`]. A drain starts early if the delta is
 //!   large or a COMMIT is waiting for it ([`commit_wait`]).
 
+pub mod adoption;
 pub mod base_snapshots;
 pub mod bulk;
 pub mod commit_wait;
@@ -39,6 +40,7 @@ mod overlay;
 pub mod read;
 mod read_check;
 mod report;
+pub mod row_identity;
 pub mod shmem;
 pub mod stale_snapshot;
 pub mod stubs;
@@ -105,6 +107,11 @@ pub fn first_row_number(timeline: u32) -> i64 {
     i64::from(timeline.saturating_sub(1).min(u16::MAX.into())) << TIMELINE_SHIFT
 }
 
+/// Whether this primary is on a later timeline than the first.
+pub fn is_after_failover() -> bool {
+    writer::timeline_bits() != 0
+}
+
 /// Clears the drain requests of deltas that are empty or have been dropped, which releases their waiters.
 pub fn forget_empty() {
     for delta in shmem::urgent_here() {
@@ -120,13 +127,18 @@ pub fn forget_empty() {
     }
 }
 
-/// Returns the delta of a cold foreign table, or `None` on the write path `lake`.
+/// Returns the delta of a cold foreign table, or `None` for a view on the write path `lake`.
 pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let (_, name) = catalog::schema_and_name(foreign_table);
     match catalog::relation_oid(SCHEMA, &name) {
         0 => None,
         delta => Some(delta.into()),
     }
+}
+
+/// Whether a table is on the write path `wal`. A real table has a delta on both paths.
+pub fn is_on_path_wal(foreign_table: pg_sys::Oid) -> bool {
+    of(foreign_table).is_some() && !catalog::is_marked_for_lake(foreign_table)
 }
 
 /// Like [`of`], for a statement that changes or locks rows. Returns `None` if the transaction bypasses the delta, as it

@@ -92,7 +92,10 @@ impl Overlay {
             pg_sys::table_endscan(scan);
             if let Some(table) = table {
                 if !heap_part::is_dumping() {
-                    heap_part::for_each(table, snapshot, |row| rows.add(row))?;
+                    heap_part::for_each(table, snapshot, |row| match view.has_original_at((*row).tts_tid) {
+                        true => Ok(()),
+                        false => rows.add(row),
+                    })?;
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);
             }

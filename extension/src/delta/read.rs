@@ -2,7 +2,7 @@
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{FILE, OWN_COLUMNS, POSITION, bulk::View, column_map, heap_part};
+use super::{FILE, OWN_COLUMNS, POSITION, bulk::View, column_map, heap_part, stubs};
 use crate::{
     engine::{row_set::RowSet, rowid, transaction::Amount},
     error::Result,
@@ -55,7 +55,11 @@ impl Rows {
             while pg_sys::heap_getnextslot(open.scan, forward, open.slot) {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(open.slot);
-                if !self.is_heap_part && (!is_row(open.slot) || self.view.has_original(open.slot)) {
+                let is_skipped = match self.is_heap_part {
+                    true => self.view.has_original_at((*open.slot).tts_tid),
+                    false => !is_row(open.slot) || self.view.has_original(open.slot),
+                };
+                if is_skipped {
                     continue;
                 }
                 copy(open.slot, into, &open.column_map);
@@ -145,10 +149,19 @@ pub unsafe fn is_change(slot: *mut pg_sys::TupleTableSlot) -> bool {
     unsafe { !*(*slot).tts_isnull.add(FILE) && (*(*slot).tts_values).value() != 0 }
 }
 
+/// Whether a delta row counts as an undrained row. An update of a real table counts once, for its row in the heap part.
+///
+/// # Safety
+/// As for [`is_row`].
+pub unsafe fn counts(slot: *mut pg_sys::TupleTableSlot, is_stub: bool) -> bool {
+    // SAFETY: the row is deformed, and `is_stub` tells its layout.
+    unsafe { is_row(slot) || (is_change(slot) && !(is_stub && stubs::has_successor(slot))) }
+}
+
 /// Returns the ID of the row in a data file that a delta row replaces.
 ///
 /// # Safety
-/// The internal columns of the row are deformed, and it [`is_change`].
+/// The internal columns of the row are deformed, and it refers to a file.
 pub unsafe fn replaced_row(slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
     // SAFETY: the file is a text and the position a bigint, and neither is NULL.
     unsafe {
@@ -157,10 +170,10 @@ pub unsafe fn replaced_row(slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
     }
 }
 
-/// Returns the rows of data files that a delta replaces, including the changes of the running command.
-pub fn replaced_rows(delta: pg_sys::Oid) -> Result<RowSet> {
-    // SAFETY: the snapshot is static.
-    unsafe { replaced_rows_in(delta, &raw mut pg_sys::SnapshotSelfData) }
+/// Returns the rows of data files that a delta replaces or has a stub for, including the changes of the running command.
+pub fn claimed_rows(delta: pg_sys::Oid) -> Result<RowSet> {
+    // SAFETY: the snapshot is static, and every delta has the column.
+    unsafe { rows_in(delta, &raw mut pg_sys::SnapshotSelfData, |slot| !*(*slot).tts_isnull.add(FILE)) }
 }
 
 /// Returns the rows of data files that a snapshot sees as replaced.
@@ -168,11 +181,20 @@ pub fn replaced_rows(delta: pg_sys::Oid) -> Result<RowSet> {
 /// # Safety
 /// `snapshot` is registered or static.
 pub unsafe fn replaced_rows_in(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<RowSet> {
+    // SAFETY: the snapshot is valid, and the rows have their attributes deformed.
+    unsafe { rows_in(delta, snapshot, |slot| is_change(slot)) }
+}
+
+unsafe fn rows_in(
+    delta: pg_sys::Oid,
+    snapshot: pg_sys::Snapshot,
+    is_wanted: impl Fn(*mut pg_sys::TupleTableSlot) -> bool,
+) -> Result<RowSet> {
     let (mut rows, mut outcome) = (RowSet::default(), Ok(true));
     // SAFETY: the snapshot is valid, and the rows have their attributes deformed.
     unsafe {
         search_in(delta, snapshot, |slot| {
-            if is_change(slot) {
+            if is_wanted(slot) {
                 outcome = replaced_row(slot).map(|id| rows.insert(id));
             }
             outcome.is_err()
@@ -184,10 +206,11 @@ pub unsafe fn replaced_rows_in(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -
 /// Returns the current number and size of a delta's rows.
 pub fn amount(delta: pg_sys::Oid) -> Amount {
     let mut found = Amount::default();
-    for relation in heap_part::of_delta(delta).into_iter().chain([delta]) {
+    let heap_part = heap_part::of_delta(delta);
+    for relation in heap_part.into_iter().chain([delta]) {
         // SAFETY: the slot has a deformed row of a heap table, and only a delta's row is tested.
         search(relation, |slot| unsafe {
-            if relation != delta || is_row(slot) || is_change(slot) {
+            if relation != delta || counts(slot, heap_part.is_some()) {
                 let bytes = (*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut())).t_len.into();
                 found.add(Amount { rows: 1, bytes });
             }

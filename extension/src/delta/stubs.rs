@@ -3,18 +3,22 @@
 //! The delta of a real table has no rows of its own. The first transaction that locks a cold row inserts a stub for its
 //! file and position, with the number zero. Such a stub has no meaning by itself, so it is visible at once and may outlive
 //! its transaction. Locking the stub locks the row. Deleting or updating the row turns the stub into a tombstone.
+//! That of an update has the TID and the [identity](super::row_identity) of the new version.
 
 use pgrx::{IntoDatum, pg_sys};
 
-use super::{FILE, INDEX_COLUMNS, POSITION, tombstones, writer};
+use super::{FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, tombstones, writer};
 use crate::{
     engine::{rowid, session},
-    pg::{index, internals, interrupts, sequence, xact},
+    pg::{catalog, index, internals, interrupts, sequence, xact},
 };
 
 const KEY_HASH: usize = 3;
 const SUCCESSOR: usize = 4;
 const COLUMNS: usize = 5;
+
+/// The TID and the identity of a row's newest version.
+pub type Successor = (pg_sys::ItemPointerData, i64);
 
 /// The open delta of a real table. After an error, PostgreSQL closes it.
 pub struct Stubs(pg_sys::Relation);
@@ -22,6 +26,7 @@ pub struct Stubs(pg_sys::Relation);
 #[derive(Clone, Copy)]
 pub struct Stub {
     at: pg_sys::ItemPointerData,
+    hash: i64,
     /// Set if the row was deleted or updated.
     pub tombstone: Option<Tombstone>,
 }
@@ -45,13 +50,7 @@ pub enum Lock {
 impl Stubs {
     /// Opens a delta for `f`. `lock` is a relation lock mode.
     pub fn with<T>(delta: pg_sys::Oid, lock: u32, f: impl FnOnce(&Self) -> T) -> T {
-        // SAFETY: the relation is open while `f` runs, and its lock is held until the transaction ends.
-        unsafe {
-            let stubs = Self(pg_sys::table_open(delta, lock as i32));
-            let result = f(&stubs);
-            pg_sys::table_close(stubs.0, pg_sys::NoLock as i32);
-            result
-        }
+        catalog::with_relation(delta, lock, |delta| f(&Self(delta)))
     }
 
     /// Returns the stub of a row as a snapshot sees it. A dirty snapshot then tells for whom to wait.
@@ -80,7 +79,7 @@ impl Stubs {
                         .then(|| pg_sys::HeapTupleHeaderGetCmin((*tuple).t_data)),
                 }
             });
-            Stub { at: (*tuple).t_self, tombstone }
+            Stub { at: (*tuple).t_self, hash: values[KEY_HASH].value() as i64, tombstone }
         }
     }
 
@@ -97,21 +96,37 @@ impl Stubs {
         mode: pg_sys::LockTupleMode::Type,
         wait: pg_sys::LockWaitPolicy::Type,
     ) -> Lock {
+        if !bulk::begin_change(id) {
+            // SAFETY: the bulk write has assigned an ID to this transaction.
+            let xid = unsafe { pg_sys::GetTopTransactionId() };
+            return Lock::Changed(Tombstone { successor: None, xid, own_command: bulk::replaced_by(id) });
+        }
         loop {
             interrupts::serve();
             let Some(stub) = self.newest(id) else {
-                self.create(id, key_hash);
+                match self.create(id, key_hash) {
+                    Some(_) if wait != pg_sys::LockWaitPolicy::LockWaitBlock => return Lock::WouldBlock,
+                    Some(holder) => xact::wait_for(holder),
+                    None => {}
+                }
                 continue;
             };
-            if let Some(tombstone) = stub.tombstone {
+            // A transaction snapshot cannot follow an update, and need not if the key that it locks is still there.
+            let is_lockable = |stub: Stub| {
+                stub.tombstone.is_none_or(|tombstone| {
+                    mode == pg_sys::LockTupleMode::LockTupleKeyShare
+                        && xact::uses_transaction_snapshot()
+                        && (tombstone.successor.is_some() && tombstone.own_command.is_none() && stub.hash == key_hash)
+                })
+            };
+            if let Some(tombstone) = stub.tombstone.filter(|_| !is_lockable(stub)) {
                 return Lock::Changed(tombstone);
             }
             match self.lock_tuple(stub.at, mode, wait) {
                 pg_sys::TM_Result::TM_WouldBlock => return Lock::WouldBlock,
                 // FOR KEY SHARE also succeeds on a stub whose change has just been committed.
                 pg_sys::TM_Result::TM_Ok
-                    if mode != pg_sys::LockTupleMode::LockTupleKeyShare
-                        || self.newest(id).is_some_and(|now| now.tombstone.is_none()) =>
+                    if mode != pg_sys::LockTupleMode::LockTupleKeyShare || self.newest(id).is_some_and(is_lockable) =>
                 {
                     return Lock::Held(stub);
                 }
@@ -146,15 +161,17 @@ impl Stubs {
         }
     }
 
-    /// Inserts the stub of a row, unless another transaction has just done so.
-    fn create(&self, id: u64, key_hash: i64) {
-        // SAFETY: the delta is open. The page lock stands for the row's place, and no other code locks pages of a heap.
+    /// Inserts the stub of a row, unless another transaction has just done so. Returns the transaction whose bulk write has
+    /// locked the row, if any, which then gets no stub.
+    fn create(&self, id: u64, key_hash: i64) -> Option<pg_sys::TransactionId> {
+        let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
+        // SAFETY: the delta is open.
         unsafe {
-            let place =
-                rowid::resolve(id, |file, position| crate::pg::io::hash(file.as_bytes()) as u32 ^ position as u32);
-            pg_sys::LockPage(self.0, place, pg_sys::ExclusiveLock as i32);
-            if self.newest(id).is_none() {
-                let (tuple, values) = self.form(id, 0, key_hash, None);
+            let lock = FileLock::new(self.0, &file, position, false);
+            lock.acquire_place();
+            let holder = lock.bulk_holder();
+            if holder.is_none() && self.newest(id).is_none() {
+                let (tuple, values) = self.form(place(id), 0, key_hash, None);
                 // A rollback of this transaction's drain would bring back an earlier stub. Nobody else can lock rows now.
                 match session::with(|s| s.txn.drains().iter().any(|drain| drain.relation == (*self.0).rd_id.to_u32())) {
                     true => pg_sys::heap_insert(self.0, tuple, pg_sys::FirstCommandId, 0, std::ptr::null_mut()),
@@ -162,24 +179,71 @@ impl Stubs {
                 }
                 self.add_index_entries(tuple, values);
             }
-            pg_sys::UnlockPage(self.0, place, pg_sys::ExclusiveLock as i32);
+            lock.release();
+            holder
         }
     }
 
-    /// Turns a stub that [`Self::lock`] has returned into a tombstone.
-    pub fn remove_row(
+    /// Inserts the tombstone of a row that a bulk write has locked, and that therefore has no stub.
+    pub(super) fn add_tombstone(&self, id: u64, successor: Option<Successor>, command: u32) {
+        // SAFETY: the place has values of the right types.
+        unsafe { self.insert_tombstone(place(id), self.next_number(), successor, command) };
+    }
+
+    /// # Safety
+    /// The place is a text and a bigint, and has no stub.
+    pub(super) unsafe fn insert_tombstone(
         &self,
-        id: u64,
-        key_hash: i64,
-        stub: Stub,
-        successor: Option<pg_sys::ItemPointerData>,
+        place: Place,
+        number: i64,
+        successor: Option<Successor>,
         command: u32,
     ) {
+        // SAFETY: the delta is open.
+        unsafe {
+            let (tuple, values) = self.form_tombstone(place, number, successor);
+            pg_sys::heap_insert(self.0, tuple, command, 0, std::ptr::null_mut());
+            self.add_index_entries(tuple, values);
+        }
+    }
+
+    fn next_number(&self) -> i64 {
+        // SAFETY: the delta is open, and owns one sequence.
+        let numbers = unsafe { crate::pg::node::oids(pg_sys::getOwnedSequences((*self.0).rd_id)) }[0];
+        -(writer::timeline_bits() | sequence::next(numbers))
+    }
+
+    /// Turns a stub that [`Self::lock`] has returned into a tombstone.
+    pub fn remove_row(&self, id: u64, stub: Stub, successor: Option<Successor>, command: u32) {
+        // SAFETY: the delta is open, and the stub is locked.
+        unsafe { self.replace(stub, self.form_tombstone(place(id), self.next_number(), successor), command) };
+    }
+
+    /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one.
+    pub fn follow(&self, hash: i64, successor: Option<Successor>, command: u32) {
+        let (mode, wait) = (pg_sys::LockTupleMode::LockTupleNoKeyExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
+        // A tombstone that is locked belongs to an equal row, which another transaction is changing.
+        let is_free = |(stub, ..): &(Stub, _, _)| self.lock_tuple(stub.at, mode, wait) == pg_sys::TM_Result::TM_Ok;
+        if let Some((stub, place, number)) = self.updates_with(hash).into_iter().find(is_free) {
+            // SAFETY: the delta is open, and the stub is locked.
+            unsafe { self.replace(stub, self.form_tombstone(place, number, successor), command) };
+        }
+    }
+
+    /// Records that this session writes on the current timeline. See `_take_earlier_rows()`.
+    pub fn mark_timeline(&self) {
+        let mut values = [0, 0, writer::timeline_bits(), 0, xact::current_id()].map(pg_sys::Datum::from);
+        let mut nulls: [bool; COLUMNS] = std::array::from_fn(|at| at == FILE);
+        // SAFETY: the arrays have an entry of the right type for each column of the open delta.
+        unsafe {
+            let tuple = pg_sys::heap_form_tuple((*self.0).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
+            internals::insert_frozen(self.0, tuple);
+        }
+    }
+
+    unsafe fn replace(&self, stub: Stub, (tuple, values): (pg_sys::HeapTuple, [pg_sys::Datum; COLUMNS]), command: u32) {
         // SAFETY: the delta is open, and the lock on the stub excludes other writers of it.
         unsafe {
-            let numbers = crate::pg::node::oids(pg_sys::getOwnedSequences((*self.0).rd_id))[0];
-            let number = -(writer::timeline_bits() | sequence::next(numbers));
-            let (tuple, values) = self.form(id, number, key_hash, successor);
             let (mut old, mut failure, mut mode, mut entries) = (stub.at, pg_sys::TM_FailureData::default(), 0, 0);
             let (old, failure, no_check) = (&raw mut old, &raw mut failure, std::ptr::null_mut());
             let result = pg_sys::heap_update(
@@ -204,8 +268,16 @@ impl Stubs {
     /// wait for them, so whoever removes the key from the heap part later has to. Returns false instead of blocking if
     /// `wait` says so.
     pub fn await_key_sharers(&self, key_hash: i64, wait: pg_sys::LockWaitPolicy::Type) -> bool {
+        self.updates_with(key_hash).iter().all(|(stub, ..)| {
+            self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait)
+                != pg_sys::TM_Result::TM_WouldBlock
+        })
+    }
+
+    /// Returns the tombstones whose successors have an identity, with their places and numbers.
+    fn updates_with(&self, key_hash: i64) -> Vec<(Stub, Place, i64)> {
         // SAFETY: the delta is open and the snapshot registered during the scan, which the key outlives.
-        let tombstones = xact::with_newest_snapshot(|snapshot| unsafe {
+        xact::with_newest_snapshot(|snapshot| unsafe {
             let mut key = pg_sys::ScanKeyData::default();
             let (column, is_equal) = (KEY_HASH as i16 + 1, pg_sys::BTEqualStrategyNumber as u16);
             pg_sys::ScanKeyInit(&raw mut key, column, is_equal, pg_sys::F_INT8EQ.into(), key_hash.into());
@@ -219,27 +291,38 @@ impl Stubs {
                 &raw mut key,
             );
             let stubs = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|tuple| !tuple.is_null()));
-            let found: Vec<Stub> =
-                stubs.map(|tuple| self.read(tuple)).filter(|stub| stub.tombstone.is_some()).collect();
+            let update = |tuple| {
+                let value = |at: usize| pg_sys::heap_getattr(tuple, at as i32 + 1, (*self.0).rd_att, &mut false);
+                let stub =
+                    Some(self.read(tuple)).filter(|stub| stub.tombstone.is_some_and(|t| t.successor.is_some()))?;
+                let file = pg_sys::pg_detoast_datum_copy(value(FILE).cast_mut_ptr()).into();
+                Some((stub, (file, value(POSITION)), value(0).value() as i64))
+            };
+            let found = stubs.filter_map(update).collect();
             pg_sys::systable_endscan(scan);
             found
-        });
-        tombstones.iter().all(|stub| {
-            self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait)
-                != pg_sys::TM_Result::TM_WouldBlock
         })
+    }
+
+    unsafe fn form_tombstone(
+        &self,
+        place: Place,
+        number: i64,
+        successor: Option<Successor>,
+    ) -> (pg_sys::HeapTuple, [pg_sys::Datum; COLUMNS]) {
+        // SAFETY: the delta is open.
+        unsafe { self.form(place, number, successor.map_or(0, |(_, hash)| hash), successor.map(|(at, _)| at)) }
     }
 
     unsafe fn form(
         &self,
-        id: u64,
+        place: Place,
         number: i64,
         key_hash: i64,
         successor: Option<pg_sys::ItemPointerData>,
     ) -> (pg_sys::HeapTuple, [pg_sys::Datum; COLUMNS]) {
         let (mut values, mut nulls) = ([number.into(); COLUMNS], [false; COLUMNS]);
-        (values[FILE], values[POSITION]) =
-            rowid::resolve(id, |file, position| (file.into_datum().unwrap_or(pg_sys::Datum::null()), position.into()));
+        (values[FILE], values[POSITION]) = place;
         values[KEY_HASH] = key_hash.into();
         // SAFETY: the arrays have an entry of the right type for each column of the open delta.
         unsafe {
@@ -259,4 +342,21 @@ impl Stubs {
             index::insert(self.0, &INDEX_COLUMNS, &mut INDEX_COLUMNS.map(|column| values[column]), at);
         }
     }
+}
+
+/// The values of a stub's file and position.
+type Place = (pg_sys::Datum, pg_sys::Datum);
+
+fn place(id: u64) -> Place {
+    rowid::resolve(id, |file, position| (file.into_datum().unwrap_or(pg_sys::Datum::null()), position.into()))
+}
+
+/// Whether a stub's row has a later version in the same table.
+///
+/// # Safety
+/// The slot holds a deformed stub.
+pub unsafe fn has_successor(slot: *mut pg_sys::TupleTableSlot) -> bool {
+    // SAFETY: the column is a bigint.
+    let (is_null, at) = unsafe { (*(*slot).tts_isnull.add(SUCCESSOR), (*(*slot).tts_values.add(SUCCESSOR)).value()) };
+    !is_null && pgrx::itemptr::item_pointer_get_both(rowid::to_item_pointer(at as u64)).0 != pg_sys::InvalidBlockNumber
 }

@@ -95,7 +95,7 @@ impl RowBatches {
                 pg_sys::slot_getsomeattrs_int(slot, i32::from(natts));
             }
             self.convert_values(|attribute| {
-                let at = attribute as usize - 1;
+                let at = (attribute as usize).checked_sub(1)?;
                 (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at))
             })
         }

@@ -35,7 +35,7 @@ pub struct Transaction {
     locked: Vec<TableRef>,
     /// The tables on the write path `wal` in which rows may have been changed or locked.
     rows_locked: Vec<TableRef>,
-    /// The tables among `rows_locked` that other servers also write.
+    /// The tables among `rows_locked` that COMMIT drains: those that other servers write, and real tables on the path `lake`.
     shared_rows: Vec<TableRef>,
     /// The delta rows, by table and TID, that exist only because their originals in data files were locked.
     lock_copies: HashSet<(u32, u64)>,
@@ -81,6 +81,11 @@ impl Transaction {
             None if written != Amount::default() => self.delta_writes.push((delta, written)),
             None => {}
         }
+    }
+
+    /// Whether COMMIT may have to drain a table.
+    pub fn owes_drain(&self) -> bool {
+        !self.shared_rows.is_empty() && !self.delta_writes.is_empty()
     }
 
     /// Records that the engine must be told when the transaction ends.

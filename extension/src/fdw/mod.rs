@@ -10,6 +10,7 @@ pub mod estimate;
 mod explain;
 mod modify;
 mod modify_plan;
+mod nested;
 mod parallel_path;
 mod paths;
 mod scan;
@@ -20,8 +21,9 @@ use pgrx::{PgBox, pg_guard, pg_sys};
 
 use crate::error::Error;
 
+pub use nested::Nested;
 pub use paths::{all_columns, select_list};
-pub use scan::flags;
+pub use scan::{JoinSide, collect_join_keys, find_whole_files, join_side};
 
 /// Reports that INSERT, UPDATE and DELETE are all supported.
 #[pg_guard]
@@ -68,7 +70,9 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
     for option in options {
         let name = option.split_once('=').map_or(option.as_str(), |(name, _)| name);
         let is_known = match catalog {
-            pg_sys::ForeignTableRelationId => matches!(name, "namespace" | "table_name" | "relation" | "padded"),
+            pg_sys::ForeignTableRelationId => {
+                matches!(name, "namespace" | "table_name" | "relation" | "padded" | "write_path")
+            }
             // Dumps of release 0.2.0 may have `misplaced`, which has no effect.
             pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),
             pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog" | "properties"),

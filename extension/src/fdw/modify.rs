@@ -205,7 +205,7 @@ pub unsafe extern "C-unwind" fn begin(
         let estate = (*mtstate).ps.state;
         let lock = !plan.lock_late && !is_gated_off((*mtstate).ps.lefttree);
         let state = start(info, estate, plan, lock);
-        scan::collect_join_keys((*mtstate).ps.lefttree);
+        scan::collect_join_keys((*mtstate).ps.lefttree, scan::join_side);
         if state.plan.kind != ModifyKind::Insert {
             if let Some(other) = other_modification(info, estate) {
                 state.seen = other.seen.clone();

@@ -5,8 +5,6 @@ mod join_keys;
 pub mod parallel;
 mod whole_files;
 
-use std::{cell::RefCell, rc::Rc};
-
 use coldfront_core::frame::{Delivery, Shortcut};
 use pgrx::pg_sys;
 
@@ -30,18 +28,8 @@ use crate::{
     txn::{self, joint, pending},
 };
 
-pub use callbacks::{begin, end, explain, iterate, rescan, whole_files_of};
-pub use join_keys::collect_join_keys;
-
-/// Executor flags with which a real table reads its foreign table. PostgreSQL passes them on to the scan.
-pub mod flags {
-    /// The scan leaves out the heap part.
-    pub const COLD_ONLY: i32 = 1 << 20;
-    /// The rows may be changed or locked.
-    pub const FOR_WRITE: i32 = 1 << 21;
-    /// The scan also returns the rows that have tombstones.
-    pub const WITH_DELETED: i32 = 1 << 22;
-}
+pub use callbacks::{begin, end, explain, find_whole_files, iterate, rescan, whole_files_of};
+pub use join_keys::{JoinSide, SharedKeys, collect_join_keys, join_side};
 
 /// The state of a foreign scan. The executor's memory context owns it.
 struct ForeignScan {
@@ -63,7 +51,7 @@ struct ForeignScan {
     tombstones: Option<delta::Tombstones>,
     cache: RescanCache,
     whole_files: whole_files::WholeFiles,
-    join_keys: Option<Rc<RefCell<join_keys::JoinKeys>>>,
+    join_keys: Option<SharedKeys>,
     /// The stream was opened as the statement started, and no row has been read yet.
     is_early: bool,
     /// A real table may change or lock the rows.

@@ -2,10 +2,14 @@
 
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
-static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(false);
+static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
 
 pub fn creates_real_tables() -> bool {
     REAL_TABLES.get()
+}
+
+pub fn unchecked_keys() -> bool {
+    super::UNCHECKED_KEYS.get()
 }
 
 pub(super) fn init() {

@@ -6,10 +6,13 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
+    catalog::real_tables,
+    ddl::{real_statements, real_tables::settle},
     delta::bulk,
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, xact},
+    table::{create_as, statement},
     txn::joint,
     watermark,
 };
@@ -35,12 +38,27 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         loop {
             let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
+            if is_writer(description, flags) && real_tables::may_be_open() {
+                statement::lock_targets((*description).estate);
+            }
             // The loop ends because each iteration must have locked another of the statement's tables.
             if lock_counts() == before || !undo_if_stale(description, &raw const before) {
                 break;
             }
         }
+        if is_writer(description, flags) {
+            statement::begin_executor(description);
+        } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && real_statements::is_creating() {
+            create_as::intercept(description, settle);
+        }
     }
+}
+
+/// Whether an executor that has started is going to change a table.
+unsafe fn is_writer(description: *mut pg_sys::QueryDesc, flags: i32) -> bool {
+    // SAFETY: the executor has started.
+    let targets = unsafe { (*(*description).estate).es_opened_result_relations };
+    flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0 && !targets.is_null()
 }
 
 /// Runs a plan without workers if its functions could read cold rows that the transaction has written. Workers see

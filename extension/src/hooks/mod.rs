@@ -6,6 +6,7 @@
 //! them by a long jump, so they must not hold a value with a destructor. They do their work in guarded functions.
 
 mod authentication;
+mod executor_end;
 mod executor_run;
 mod executor_start;
 mod log_mask;
@@ -24,6 +25,7 @@ pub fn install() {
     permissions::install();
     executor_start::install();
     executor_run::install();
+    executor_end::install();
     utility::install();
     object_access::install();
     transaction::install();

@@ -1,8 +1,13 @@
-//! The parse analysis hook, which redirects writes from a tiered table's view to its hot table.
+//! The parse analysis hook, which redirects writes from a tiered table's view to its hot table, and from a
+//! foreign table to its real table.
 
 use pgrx::pg_sys;
 
-use crate::{ddl::dump, pg::config, tier::target};
+use crate::{
+    ddl::{dump, former_names},
+    pg::config,
+    tier::target,
+};
 
 static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
 
@@ -18,6 +23,9 @@ unsafe extern "C-unwind" fn analyzed(
         }
         if config::has_dump_settings() {
             dump::observe_query(pstate);
+        }
+        if former_names::may_write_to_foreign_table(query) {
+            former_names::redirect_writes(query);
         }
         if target::may_write_to_view(query) {
             target::redirect_all(query);

@@ -7,6 +7,7 @@ use crate::{
     ddl::{copy_cold, dispatch, real_tables},
     delta::tokens,
     pg::node,
+    table,
 };
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
@@ -50,8 +51,13 @@ unsafe extern "C-unwind" fn process_utility(
             tokens::committed_prepared();
         }
         let position = table_changes::position();
-        // A subcommand leaves its changes of real tables to the statement that it is part of.
+        let is_load = node::cast::<pg_sys::CopyStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_CopyStmt)
+            .is_some_and(|copy| (*copy).is_from);
         let settle = || {
+            if is_load && table::statement::end(statement as usize) {
+                table::statement::drain_due();
+            }
+            // A subcommand leaves its changes of real tables to the statement that it is part of.
             if table_changes::position() > position
                 && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
             {
@@ -60,6 +66,9 @@ unsafe extern "C-unwind" fn process_utility(
         };
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
+        if is_load && (plan.is_null() || ((*plan).rows.is_none() && (*plan).copy_cold.is_none())) {
+            table::statement::begin_load(statement as usize);
+        }
         if plan.is_null() {
             next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
             settle();

@@ -23,8 +23,7 @@ pub use claims::{assert_claims, assert_definition_applied, claim, has_claims, re
 
 /// Whether this server is part of a mesh, which is the case if it has the publication for claims.
 pub fn is_enabled() -> Result<bool> {
-    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
-    let is_member = unsafe { pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) != pg_sys::InvalidOid };
+    let is_member = is_member();
     if is_member {
         let missing = match (gucs::node(), gucs::loopback_dsn().is_empty()) {
             (None, _) => Some("coldfront.node"),
@@ -40,6 +39,12 @@ pub fn is_enabled() -> Result<bool> {
         }
     }
     Ok(is_member)
+}
+
+/// Like [`is_enabled`], but does not check the settings.
+pub fn is_member() -> bool {
+    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
+    unsafe { pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) != pg_sys::InvalidOid }
 }
 
 /// Returns the node numbers of this server and of its peers, or zero outside a mesh.

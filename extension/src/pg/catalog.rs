@@ -89,6 +89,11 @@ pub fn is_padded(relation: pg_sys::Oid) -> bool {
     options(relation).iter().any(|(name, _)| name == "padded")
 }
 
+/// Whether the foreign table of a real table is marked for the write path `lake`.
+pub fn is_marked_for_lake(relation: pg_sys::Oid) -> bool {
+    options(relation).iter().any(|(name, _)| name == "write_path")
+}
+
 /// Returns the name of a column.
 pub fn column_name(relation: pg_sys::Oid, attribute: i16) -> String {
     // SAFETY: get_attname raises for a missing column because missing_ok is false.
@@ -303,5 +308,16 @@ pub fn with_descendants(table: pg_sys::Oid, lock: u32) -> Vec<pg_sys::Oid> {
         super::node::oids(pg_sys::ffi::pg_guard_ffi_boundary(|| {
             find_all_inheritors(table, lock as i32, std::ptr::null_mut())
         }))
+    }
+}
+
+/// Opens a relation for `f`. The lock is held until the transaction ends; with `NoLock`, the caller must hold one.
+pub fn with_relation<T>(relation: pg_sys::Oid, lock: u32, f: impl FnOnce(pg_sys::Relation) -> T) -> T {
+    // SAFETY: opening raises an error if the relation does not exist, and PostgreSQL closes it after any other error.
+    unsafe {
+        let opened = pg_sys::relation_open(relation, lock as i32);
+        let result = f(opened);
+        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
+        result
     }
 }

@@ -458,3 +458,35 @@ pub unsafe fn index_beginscan(
         )
     }
 }
+
+/// Whether a publication has a table.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn is_published(table: pg_sys::Relation) -> bool {
+    unsafe extern "C-unwind" {
+        /// `utils/relcache.h`; the description begins with one flag for each action, and has fewer than 32 flags.
+        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [bool; 32]);
+    }
+    let mut description = [false; 32];
+    // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
+    unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table, &raw mut description)) };
+    description[..3].contains(&true)
+}
+
+/// Turns a virtual generated column into a stored one.
+///
+/// # Safety
+/// `column` is a raw column definition that may be changed.
+#[cfg_attr(not(feature = "pg18"), allow(unused_variables, reason = "earlier versions have no virtual columns"))]
+pub unsafe fn store_generated(column: *mut pg_sys::ColumnDef) {
+    #[cfg(feature = "pg18")]
+    // SAFETY: the list holds Constraint nodes.
+    unsafe {
+        for constraint in super::node::members::<pg_sys::Constraint>((*column).constraints) {
+            if (*constraint).contype == pg_sys::ConstrType::CONSTR_GENERATED {
+                (*constraint).generated_kind = pg_sys::ATTRIBUTE_GENERATED_STORED as _;
+            }
+        }
+    }
+}

@@ -74,3 +74,25 @@ pub unsafe fn insert(
         }
     }
 }
+
+/// Whether a relation has a unique index.
+///
+/// # Safety
+/// `relation` is open.
+pub unsafe fn has_unique(relation: pg_sys::Relation) -> bool {
+    // SAFETY: the relation is open, and each tuple of pg_index is pinned until it is released.
+    unsafe {
+        let is_unique = |index: pg_sys::Oid| {
+            let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::INDEXRELID as i32, index.into());
+            !tuple.is_null() && {
+                let is_unique = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_index>()).indisunique;
+                pg_sys::ReleaseSysCache(tuple);
+                is_unique
+            }
+        };
+        let list = pg_sys::RelationGetIndexList(relation);
+        let found = PgList::<pg_sys::Oid>::from_pg(list).iter_oid().any(is_unique);
+        pg_sys::list_free(list);
+        found
+    }
+}

@@ -74,7 +74,7 @@ pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointer
         let identity = std::mem::replace(&mut (*(*table).rd_rel).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
         let _restore = Finally(|| (*(*table).rd_rel).relreplident = identity);
         let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
-        pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), false, &raw mut failure, true)
+        pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), true, &raw mut failure, true)
             == pg_sys::TM_Result::TM_Ok
     }
 }

@@ -208,3 +208,11 @@ pub fn writing_command() -> u32 {
     // SAFETY: writes happen inside a transaction, and never in a parallel worker.
     unsafe { pg_sys::GetCurrentCommandId(true) }
 }
+
+/// Waits until another transaction has ended.
+pub fn wait_for(other: pg_sys::TransactionId) {
+    // SAFETY: without an operation, the function needs neither a relation nor a TID.
+    unsafe {
+        pg_sys::XactLockTableWait(other, std::ptr::null_mut(), std::ptr::null_mut(), pg_sys::XLTW_Oper::XLTW_None)
+    };
+}

@@ -7,10 +7,13 @@ use pgrx::{
 };
 
 use super::{is_cold, reads};
-use crate::pg::{
-    catalog,
-    node::{self, Step},
-    subxact,
+use crate::{
+    catalog::real_tables,
+    pg::{
+        catalog,
+        node::{self, Step},
+        subxact,
+    },
 };
 
 /// What the plan depends on because of the inlined functions.
@@ -63,13 +66,17 @@ pub unsafe extern "C-unwind" fn inline(statement: *mut pg_sys::Query, params: pg
                 (*call).functions = pg_sys::eval_const_expressions(root, (*call).functions.cast()).cast();
                 pg_sys::inline_set_returning_function(root, call)
             });
-            if let Some(body) = body.filter(|body| !body.is_null() && reads(*body, is_cold)) {
+            if let Some(body) = body.filter(|body| !body.is_null() && reads(*body, has_cold_rows)) {
                 ((*entry).rtekind, (*entry).subquery) = (pg_sys::RTEKind::RTE_SUBQUERY, body);
                 (*entry).functions = std::ptr::null_mut();
             }
         }
         Inlined((*root).glob)
     }
+}
+
+fn has_cold_rows(entry: &pg_sys::RangeTblEntry) -> bool {
+    is_cold(entry) || real_tables::is_real_table(entry.relid)
 }
 
 unsafe fn is_candidate(entry: *mut pg_sys::RangeTblEntry) -> bool {

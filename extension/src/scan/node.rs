@@ -44,6 +44,8 @@ impl Drop for ScanNode {
 }
 
 impl ScanNode {
+    /// `views` is given if the scan continues one that has already chosen them.
+    ///
     /// # Safety
     /// `state` is being initialized, `values` are the expressions of its plan, and the result does not outlive it.
     pub unsafe fn new(
@@ -51,6 +53,7 @@ impl ScanNode {
         values: *mut pg_sys::List,
         condition: Option<usize>,
         tables: Vec<ScanTable>,
+        views: Option<Vec<View>>,
     ) -> Self {
         // SAFETY: PostgreSQL assigns the executor state and the expression context before it begins a scan.
         unsafe {
@@ -60,7 +63,8 @@ impl ScanNode {
                 stale_snapshot::refuse_later_snapshot(table.foreign_table, (*estate).es_snapshot).or_raise();
             }
             let command = (*(*estate).es_snapshot).curcid;
-            let views = tables.iter().map(|table| View::new(table.delta, command, false).or_raise()).collect();
+            let view = |table: &ScanTable| View::new(table.delta, command, false).or_raise();
+            let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
             let stream = Stream::new((*estate).es_query_cxt);
             shared::join(estate as usize);
             Self { estate, econtext, values, condition, tables, views, stream }

@@ -11,8 +11,7 @@ use crate::{
 
 #[pg_extern]
 fn _drain(foreign_table: pg_sys::Oid) -> i64 {
-    of(foreign_table)
-        .map_or(0, |delta| (bulk::before_drain(delta).or_raise() + drain::run(foreign_table, delta).or_raise()) as i64)
+    of(foreign_table).map_or(0, |delta| drain::run_with_bulk_writes(foreign_table, delta).or_raise() as i64)
 }
 
 #[pg_extern]

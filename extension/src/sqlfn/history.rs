@@ -8,11 +8,11 @@ use pgrx::{JsonB, Spi, datum::TimestampWithTimeZone, iter::SetOfIterator, pg_ext
 
 use crate::{
     catalog::{embedded, real_tables, registry},
-    delta,
+    ddl, delta,
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
-    pg::{catalog, locks, privilege, xact},
+    pg::{catalog, compat, locks, privilege, xact},
     txn,
 };
 
@@ -54,7 +54,8 @@ fn _rollback_table(
     };
     // Constraints are the owner's code.
     privilege::as_restricted_owner(catalog::owner(view), || {
-        let arguments = [view.into(), entry.cold().into(), state.snapshot_id.into()];
+        let constrained = if real_tables::is_real_table(view) { view } else { entry.cold() };
+        let arguments = [view.into(), constrained.into(), state.snapshot_id.into()];
         run(include_str!("../../sql/query/check_past_rows.sql"), &arguments);
     });
     privilege::as_bootstrap_superuser(|| {
@@ -64,6 +65,16 @@ fn _rollback_table(
         Restore { snapshot: state.snapshot_id.into(), copy_files: copy_files.unwrap_or(!embedded::is_used()) };
     let written = write::apply(&table, vec![Action::Restore(restore)], Write::Rows, xact::writing_command());
     written.map_err(|error| error.on_relation(&relation)).or_raise();
+    if real_tables::is_real_table(view) {
+        xact::see_last_command();
+        xact::with_snapshot(|| ddl::real_tables::check_keys(view));
+        // SAFETY: the table is open.
+        if catalog::with_relation(view, pg_sys::NoLock, |table| unsafe { compat::is_published(table) }) {
+            pgrx::warning!(
+                "coldfront: subscribers of {relation} do not receive the rollback, so they must copy it again"
+            );
+        }
+    }
     JsonB(serde_json::json!(state))
 }
 
@@ -72,10 +83,6 @@ fn lock(view: pg_sys::Oid) -> Result<registry::Entry> {
     let relation = time_travel::decoupled(view)?.relation();
     if !privilege::owns_relation(view, privilege::current_user()) {
         return Err(Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: must be owner of {relation}")));
-    }
-    if real_tables::is_real_table(view) {
-        let message = format!("coldfront: cannot roll back {relation}, because a past state could violate its keys");
-        return Err(Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Copy the rows from coldfront.as_of()."));
     }
     txn::refuse_read_only(&relation);
     let refused = |when, hint| {
@@ -93,11 +100,11 @@ fn lock(view: pg_sys::Oid) -> Result<registry::Entry> {
     lock(view);
     let entry = time_travel::decoupled(view)?;
     lock(entry.cold());
-    // SAFETY: the table is locked, and stays open during the check.
-    unsafe {
-        let opened = pg_sys::relation_open(entry.cold(), pg_sys::NoLock as i32);
-        pg_sys::CheckTableNotInUse(opened, c"roll back".as_ptr());
-        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
+    for relation in [view, entry.cold()] {
+        // SAFETY: the relation is open.
+        catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
+            pg_sys::CheckTableNotInUse(opened, c"roll back".as_ptr())
+        });
     }
     let (table, delta) = (registry::parse_table_ref(&entry.iceberg_table), delta::of(entry.cold()));
     // The history lists the state before a rollback, so that state must have no uncommitted changes.

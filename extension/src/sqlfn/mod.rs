@@ -6,6 +6,7 @@ mod delta;
 mod dump;
 mod engine;
 mod handler;
+mod heap_part;
 mod history;
 mod publication;
 mod references;

@@ -67,7 +67,7 @@ fn readable_entry(relation: pg_sys::Oid) -> registry::Entry {
 fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
     let entry = readable_entry(relation);
     let cold = catalog::relation_oid("coldfront_cold", &entry.foreign_table);
-    (registry::parse_table_ref(&entry.iceberg_table), entry.hot_table.is_none() && delta::of(cold.into()).is_none())
+    (registry::parse_table_ref(&entry.iceberg_table), entry.hot_table.is_none() && !delta::is_on_path_wal(cold.into()))
 }
 
 #[pg_extern]

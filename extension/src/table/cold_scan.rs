@@ -10,9 +10,9 @@ use super::{lake::Lake, old_rows};
 use crate::{
     catalog::table_changes,
     deparse::table_rows,
-    engine::rowid,
+    engine::{row_set::RowSet, rowid},
     error::Result,
-    fdw::flags,
+    fdw::{self, Nested},
     pg::{catalog, compat, config, node, planner, xact},
 };
 
@@ -28,8 +28,7 @@ pub struct Request<'a> {
     pub snapshot: pg_sys::Snapshot,
     /// The snapshot may be newer than the transaction's.
     pub ignores_isolation: bool,
-    /// [`flags`] of the foreign scan.
-    pub flags: i32,
+    pub nested: Nested,
 }
 
 /// After an error, PostgreSQL releases what an open scan holds.
@@ -43,6 +42,8 @@ pub struct ColdScan {
     nulls: Vec<bool>,
     ignores_isolation: bool,
     has_started: bool,
+    /// The query has every condition of the request.
+    is_exact: bool,
 }
 
 impl ColdScan {
@@ -63,6 +64,7 @@ impl ColdScan {
                 nulls: vec![true; count],
                 ignores_isolation: request.ignores_isolation,
                 has_started: false,
+                is_exact: false,
             };
             let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
             scan.description = scan.in_scope(request.snapshot, || {
@@ -73,7 +75,7 @@ impl ColdScan {
                 let description =
                     pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, parameters, none.cast(), 0);
                 (*plan).jitFlags = 0;
-                pg_sys::standard_ExecutorStart(description, request.flags | flags::COLD_ONLY);
+                request.nested.clone().apply(|| pg_sys::standard_ExecutorStart(description, 0));
                 description
             });
             scan
@@ -97,7 +99,7 @@ impl ColdScan {
                 let at = number as usize - 1;
                 match column(number) {
                     Some(var) => {
-                        table_rows::select(query, var.cast(), "");
+                        table_rows::select(query, widened(var, compat::attribute(request.descriptor, at as i32)), "");
                         self.attributes.push(at);
                     }
                     None => {
@@ -120,7 +122,9 @@ impl ColdScan {
                 });
                 (!lacks_column).then_some(copy)
             };
-            let conditions = node::list(request.conditions.iter().filter_map(translate));
+            let conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
+            self.is_exact = conditions.len() == request.conditions.len();
+            let conditions = node::list(conditions);
             (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();
         }
         query
@@ -166,6 +170,17 @@ impl ColdScan {
         }
     }
 
+    /// Returns the rows of the files in which all rows satisfy the conditions. The request must need no attribute.
+    pub fn whole_files(self) -> Result<RowSet> {
+        // SAFETY: the executor has started.
+        let rows = unsafe {
+            let find = || fdw::find_whole_files((*self.description).planstate);
+            if self.is_exact { self.in_scope((*self.description).snapshot, find)? } else { RowSet::default() }
+        };
+        self.close();
+        Ok(rows)
+    }
+
     pub fn close(self) {
         // SAFETY: `open` has started the executor, which is ended once. A SELECT leaves nothing for `ExecutorFinish`.
         unsafe {
@@ -173,6 +188,30 @@ impl ColdScan {
             pg_sys::standard_ExecutorEnd(self.description);
             pg_sys::FreeQueryDesc(self.description);
             pg_sys::MemoryContextDelete(self.context);
+        }
+    }
+}
+
+/// Converts a column of the foreign table to the type that a running ALTER TABLE has given it.
+unsafe fn widened(column: *mut pg_sys::Var, attribute: pg_sys::Form_pg_attribute) -> *mut pg_sys::Expr {
+    use pg_sys::{CoercionContext::COERCION_ASSIGNMENT, CoercionForm::COERCE_IMPLICIT_CAST};
+    // SAFETY: both arguments are valid, and a cast without unknown literals needs no parser state.
+    unsafe {
+        let (from, to, state) = ((*column).vartype, (*attribute).atttypid, std::ptr::null_mut());
+        let cast = pg_sys::coerce_to_target_type(
+            state,
+            column.cast(),
+            from,
+            to,
+            -1,
+            COERCION_ASSIGNMENT,
+            COERCE_IMPLICIT_CAST,
+            -1,
+        );
+        if from == to {
+            column.cast()
+        } else {
+            cast.as_mut().map(std::ptr::from_mut).expect("a widening is a cast").cast()
         }
     }
 }

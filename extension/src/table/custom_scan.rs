@@ -11,16 +11,20 @@ use pgrx::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    cold_row,
     cold_scan::{ColdScan, Request},
     lake::Lake,
-    old_rows, writes,
+    old_rows, statement, whole_files,
 };
 use crate::{
-    delta::heap_part,
+    catalog::table_changes,
+    convert::target::targets,
+    delta::{bulk::View, heap_part},
     error::OrRaise,
-    fdw::flags,
+    fdw::{self, JoinSide, Nested},
     pg::{catalog, compat, expressions, io, node, xact},
     scan::{explain::Explain, plan},
+    txn::row_sender::ModifyKind,
 };
 
 pub const NAME: &CStr = c"Iceberg Table";
@@ -63,6 +67,12 @@ struct State {
     has_found_key: bool,
     /// Identifies the current lookup, if its cold row may be remembered for later ones.
     key: Option<Vec<u8>>,
+    nested: Nested,
+    /// Nothing fetches a row after the next one has been returned.
+    keeps_only_current: bool,
+    /// Set if the statement deletes every row that satisfies `conditions`, and needs no values. It tells whether those rows
+    /// count as the statement's.
+    deletes_all: Option<bool>,
 }
 
 #[repr(C)]
@@ -144,11 +154,14 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             node::Step::Into
         });
         // If this waits for a drain, the ExecutorStart hook restarts the statement with a new snapshot.
-        if plan.is_for_write
-            && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
+        let mut nested = Nested { is_for_write: plan.is_for_write, ..Nested::default() };
+        if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
             && let Some(lake) = Lake::of((*node).ss.ss_currentRelation).or_raise()
         {
-            lake.lock_rows().or_raise();
+            if plan.is_for_write {
+                lake.lock_rows().or_raise();
+            }
+            nested.view = View::new(Some(lake.delta), (*(*estate).es_snapshot).curcid, plan.is_for_write).or_raise();
         }
         let key_context = pg_sys::CreateExprContext(estate);
         let state = State {
@@ -160,8 +173,72 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             phase: Phase::Start,
             has_found_key: false,
             key: None,
+            nested,
+            keeps_only_current: false,
+            deletes_all: None,
         };
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
+    }
+}
+
+/// Returns the state of a node if it is this scan.
+unsafe fn of_node<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut State> {
+    // SAFETY: the tag is checked before the cast, and the methods identify the provider.
+    unsafe {
+        let node = node::cast::<CustomScanState, _>(plan, Tag::T_CustomScanState)?;
+        std::ptr::eq((*node).methods, &raw const EXEC_METHODS.0).then(|| state(node))
+    }
+}
+
+unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
+    // SAFETY: the node is null or initialized, and this scan has its table open.
+    unsafe {
+        let Some(state) = of_node(plan) else { return fdw::join_side(plan) };
+        let table = (*plan.cast::<pg_sys::ScanState>()).ss_currentRelation;
+        let lake = Lake::of(table).or_raise().filter(|lake| !table_changes::is_changing(lake.table))?;
+        let is_plain = |name: &str| {
+            let number = catalog::column_number(lake.foreign_table, CStr::from_ptr(node::c_string(name)));
+            number.is_some_and(|number| !catalog::is_converted(lake.foreign_table, number))
+        };
+        let columns = targets(table, |_| true).or_raise().into_iter().filter(|column| is_plain(&column.name));
+        let columns = columns.map(|column| (column.attribute, column.name, column.ty)).collect();
+        Some(JoinSide { columns, keys: &mut state.nested.join_keys })
+    }
+}
+
+/// Tells the scans below a ModifyTable node what it needs of them. `is_alone` is set if the statement has no other such node.
+///
+/// # Safety
+/// The node is initialized and has not started.
+pub(super) unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bool) {
+    // SAFETY: the node has a subplan and at least one result relation, which is open.
+    unsafe {
+        let (source, target) = ((*writer).ps.lefttree, &*(*writer).resultRelInfo);
+        let (table, triggers) = (target.ri_RelationDesc, target.ri_TrigDesc.as_ref());
+        // The wrapper does this for the statements that change a foreign table.
+        if target.ri_FdwRoutine.is_null() {
+            fdw::collect_join_keys(source, join_side);
+        }
+        let Some(state) = of_node(source).filter(|state| state.plan.is_for_write) else { return };
+        if (*writer).mt_nrels != 1 || (*source.cast::<pg_sys::ScanState>()).ss_currentRelation != table {
+            return;
+        }
+        let is_delete = (*writer).operation == pg_sys::CmdType::CMD_DELETE;
+        // A lookup remembers its row for later ones, and a row that moves to another partition fires other triggers.
+        state.keeps_only_current = state.plan.index.is_none()
+            && (is_delete || !(*(*table).rd_rel).relispartition)
+            && triggers.is_none_or(|triggers| !triggers.trig_update_after_row && !triggers.trig_delete_after_row);
+        let needs_no_values = is_delete
+            && is_alone
+            && state.keeps_only_current
+            && target.ri_projectReturning.is_null()
+            && (*writer).mt_transition_capture.is_null()
+            && triggers.is_none_or(|triggers| !triggers.trig_delete_before_row)
+            && node::members::<pg_sys::Node>((*(*source).plan).qual).len() == state.conditions.len()
+            && (*(*writer).ps.state).es_crosscheck_snapshot.is_null()
+            && !xact::is_serializable()
+            && statement::can_bypass_heap(table, ModifyKind::Delete);
+        state.deletes_all = needs_no_values.then_some((*writer).canSetTag);
     }
 }
 
@@ -220,14 +297,14 @@ impl State {
         }
     }
 
-    unsafe fn begin_cold_rows(&self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
+    unsafe fn begin_cold_rows(&mut self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
         unsafe extern "C-unwind" {
             /// `storage/predicate.h`; not part of the generated bindings.
             fn PredicateLockRelation(table: pg_sys::Relation, snapshot: pg_sys::Snapshot);
         }
         // SAFETY: the list has room for each parameter. The planner copies the values, because they are marked as constant.
         unsafe {
-            let (table, estate) = (node.ss_currentRelation, &*node.ps.state);
+            let (table, estate) = (node.ss_currentRelation, &mut *node.ps.state);
             pg_sys::ffi::pg_guard_ffi_boundary(|| PredicateLockRelation(table, estate.es_snapshot));
             let parameters = pg_sys::makeParamList(self.parameters.len() as i32);
             for (slot, (ptype, value)) in
@@ -237,16 +314,23 @@ impl State {
                 *slot =
                     pg_sys::ParamExternData { value, isnull, pflags: pg_sys::PARAM_FLAG_CONST as u16, ptype: *ptype };
             }
-            let request = Request {
+            let mut request = Request {
                 descriptor: (*table).rd_att,
-                needs: &|attribute| self.plan.attributes.binary_search(&attribute).is_ok(),
+                needs: &|_| false,
                 conditions: &self.conditions,
                 parameters,
                 snapshot: estate.es_snapshot,
                 // Foreign keys look for rows that the transaction's snapshot does not see.
                 ignores_isolation: !estate.es_crosscheck_snapshot.is_null(),
-                flags: if self.plan.is_for_write { flags::FOR_WRITE } else { 0 },
+                nested: self.nested.clone(),
             };
+            if let Some(sets_count) = self.deletes_all.take() {
+                request.nested.excluded = ColdScan::open(&lake, &request, estate.es_query_cxt).whole_files().or_raise();
+                let deleted = whole_files::delete(table, &lake, &mut request.nested.excluded, estate).or_raise();
+                estate.es_processed += if sets_count { deleted } else { 0 };
+            }
+            let needs = |attribute| self.plan.attributes.binary_search(&attribute).is_ok();
+            request.needs = &needs;
             let scan = ColdScan::open(&lake, &request, estate.es_query_cxt);
             pg_sys::pfree(parameters.cast());
             Phase::Cold(scan)
@@ -266,7 +350,10 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                     state.phase = state.begin_heap_part(&*node);
                     continue;
                 }
-                Phase::Sequential(scan) => pg_sys::heap_getnextslot(*scan, forward, slot),
+                Phase::Sequential(scan) => match pg_sys::heap_getnextslot(*scan, forward, slot) {
+                    true if state.nested.view.has_original_at((*slot).tts_tid) => continue,
+                    is_found => is_found,
+                },
                 Phase::Index(scan) => {
                     let is_found = pg_sys::index_getnext_slot(*scan, forward, slot);
                     state.has_found_key |= is_found;
@@ -274,6 +361,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                 }
                 Phase::Cold(scan) => {
                     match scan.next(slot).or_raise() {
+                        Some(id) if state.keeps_only_current => old_rows::set_current(node as usize, Some((id, slot))),
                         Some(id) if state.plan.is_fetched_again => {
                             old_rows::remember(id, slot, state.plan.is_for_write).or_raise();
                             state.key.take().into_iter().for_each(|key| old_rows::remember_key(key, id));
@@ -295,7 +383,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
             {
                 state.key.iter_mut().for_each(|key| key.extend(lake.own_changes().to_le_bytes()));
                 let known = state.key.as_deref().and_then(old_rows::by_key);
-                if let Some(id) = known.filter(|id| writes::is_visible(&lake, *id, (*(*node).ps.state).es_snapshot)) {
+                if let Some(id) = known.filter(|id| cold_row::is_visible(&lake, *id, (*(*node).ps.state).es_snapshot)) {
                     old_rows::fetch(lake.table, id, slot).or_raise();
                     return slot;
                 }
@@ -333,7 +421,10 @@ unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
 #[pg_guard]
 unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
     // SAFETY: `begin` has initialized the node.
-    unsafe { state(node) }.switch_to(Phase::Done);
+    unsafe {
+        state(node).switch_to(Phase::Done);
+        old_rows::set_current(node as usize, None);
+    }
 }
 
 #[pg_guard]

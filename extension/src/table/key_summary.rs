@@ -13,7 +13,7 @@ use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
 use coldfront_core::{frame::Scope, key_filter::KeyFilter, quote, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
 
-use super::{keys::Key, lake::Lake, shared_filter, writes::in_temporary_context};
+use super::{cold_row::in_temporary_context, keys::Key, lake::Lake, shared_filter};
 use crate::{
     catalog::{embedded, lake_state},
     engine::query,

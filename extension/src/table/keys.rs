@@ -12,12 +12,12 @@ use pgrx::{
 };
 
 use super::{
+    cold_row::{in_temporary_context, is_visible},
     cold_scan::{ColdScan, Request},
     key_summary::{self, LakeState},
     lake::Lake,
     method::heap,
-    old_rows, tid,
-    writes::{self, in_temporary_context},
+    old_rows, tid, writes,
 };
 use crate::{
     catalog::{
@@ -26,7 +26,7 @@ use crate::{
     },
     engine::rowid,
     error::{Error, OrRaise, Result},
-    fdw::flags,
+    fdw::Nested,
     pg::{compat, internals, io, locks, node, xact},
 };
 
@@ -56,21 +56,6 @@ macro_rules! btree {
     ($callback:ident($($argument:expr),*)) => {
         (*ROUTINES.get()).btree.$callback.expect("the B-tree has this callback")($($argument),*)
     };
-}
-
-/// Returns the bytes of the columns to which a foreign key could refer.
-///
-/// # Safety
-/// The table is open, and the slot holds one of its rows.
-pub unsafe fn image(table: Relation, row: *mut TupleTableSlot) -> Vec<u8> {
-    // SAFETY: the set holds attributes of the table, and the row is deformed first.
-    unsafe {
-        let set = pg_sys::RelationGetIndexAttrBitmap(table, pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
-        pg_sys::slot_getallattrs(row);
-        let is_key = |at: &i32| pg_sys::bms_is_member(at + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber, set);
-        let value = |at: i32| (at, (!*(*row).tts_isnull.add(at as usize)).then(|| *(*row).tts_values.add(at as usize)));
-        image_of(table, (0..(*(*table).rd_att).natts).filter(is_key).map(value))
-    }
 }
 
 /// # Safety
@@ -159,7 +144,7 @@ impl Key {
                         parameters: null_mut(),
                         snapshot,
                         ignores_isolation: true,
-                        flags: flags::WITH_DELETED | if is_for_write { flags::FOR_WRITE } else { 0 },
+                        nested: Nested { is_for_write, with_deleted: true, ..Nested::default() },
                     };
                     let (mut scan, mut found) =
                         (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), Vec::new());
@@ -245,9 +230,9 @@ unsafe extern "C-unwind" fn is_free(
             let mut dirty =
                 pg_sys::SnapshotData { snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY, ..Default::default() };
             let rows = key.probe(&lake, state, false).or_raise();
-            let is_taken = rows.into_iter().any(|id| writes::is_visible(&lake, id, &raw mut dirty));
+            let is_taken = rows.into_iter().any(|id| is_visible(&lake, id, &raw mut dirty));
             if is_taken && dirty.xmax != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {
-                pg_sys::XactLockTableWait(dirty.xmax, null_mut(), null_mut(), pg_sys::XLTW_Oper::XLTW_None);
+                xact::wait_for(dirty.xmax);
             } else if !is_taken || LakeState::of(&lake).or_raise() == state {
                 return !is_taken;
             }
@@ -429,7 +414,7 @@ unsafe extern "C-unwind" fn find_conflict(scan: IndexScanDesc) -> bool {
             keys.iter().map(|key| (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument)).collect();
         let rows =
             LakeState::of(&lake).and_then(|state| Key { table, index, values }.probe(&lake, state, true)).or_raise();
-        let found = rows.into_iter().find(|id| writes::is_visible(&lake, *id, (*scan).xs_snapshot));
+        let found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
         found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id).or_raise(), false)).is_some()
     })
 }

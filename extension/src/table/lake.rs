@@ -1,17 +1,23 @@
 //! Finds the objects that hold the cold rows of a real table.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+};
 
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
+use super::statement;
 use crate::{
     catalog::{real_tables, table_changes},
-    delta::{self, heap_part},
+    delta::{self, heap_part, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
-    pg::{catalog, config, inval, xact},
-    txn::{self, joint},
+    mesh,
+    pg::{catalog, config, index, inval, xact},
+    txn::{self, joint, row_sender::ModifyKind},
 };
 
 pub struct Lake {
@@ -19,6 +25,10 @@ pub struct Lake {
     pub foreign_table: pg_sys::Oid,
     pub delta: pg_sys::Oid,
     pub cold: catalog::ColdTable,
+    /// Every writer takes the table's write lock, and drains its rows before it commits.
+    pub is_on_path_lake: bool,
+    /// The delta shows that this session has written on the current timeline, or need not.
+    has_timeline: Cell<bool>,
 }
 
 thread_local! {
@@ -52,27 +62,60 @@ impl Lake {
         if is_copy || is_obsolete || heap_part::is_dumping() || config::is_binary_upgrade() {
             return Ok(None);
         }
-        match Self::find(id) {
+        // SAFETY: the table is open.
+        match unsafe { Self::find(table) } {
             None if !is_loading_dump() => Err(missing(id)),
             found => Ok(found),
         }
     }
 
-    fn find(table: pg_sys::Oid) -> Option<Rc<Self>> {
-        let changes = inval::changes();
+    unsafe fn find(opened: pg_sys::Relation) -> Option<Rc<Self>> {
+        // SAFETY: the table is open.
+        let (table, changes) = (unsafe { (*opened).rd_id }, inval::changes());
         if let Some((_, known)) = KNOWN.with_borrow(|all| all.get(&table).cloned()).filter(|(at, _)| *at == changes) {
             return Some(known);
         }
         let foreign_table = real_tables::foreign_table(table)?;
         let (delta, cold) = (delta::of(foreign_table)?, catalog::cold_table(foreign_table));
-        let lake = Rc::new(Self { table, foreign_table, delta, cold });
+        // Another server could insert the same key, and it sees only the rows in the lake.
+        // SAFETY: the table is open.
+        let shares_keys = mesh::is_member() && unsafe { index::has_unique(opened) };
+        let is_on_path_lake = shares_keys || !delta::is_on_path_wal(foreign_table);
+        let lake = Rc::new(Self {
+            table,
+            foreign_table,
+            delta,
+            cold,
+            is_on_path_lake,
+            has_timeline: Cell::new(is_on_path_lake),
+        });
         KNOWN.with_borrow_mut(|all| all.insert(table, (changes, lake.clone())));
         Some(lake)
     }
 
     /// Keeps drains and compaction from moving rows until the transaction ends.
     pub fn lock_rows(&self) -> Result<()> {
-        txn::lock_rows(&self.cold.table, &self.cold.relation)
+        match self.is_on_path_lake {
+            true => self.take_turn(),
+            false => txn::lock_rows(&self.cold.table, &self.cold.relation),
+        }
+    }
+
+    /// Waits for the other writers on the path `lake`, and makes COMMIT drain the table.
+    pub fn take_turn(&self) -> Result<()> {
+        txn::lock_rows_alone(&self.cold.table, &self.cold.relation)
+    }
+
+    /// Takes the lock that new rows need, unless the statement may upload them first. The end of a tracked statement
+    /// then takes it.
+    ///
+    /// # Safety
+    /// `table` is the open real table.
+    pub unsafe fn lock_to_insert(&self, table: pg_sys::Relation, is_tracked: bool) -> Result<()> {
+        // SAFETY: the table is open.
+        let has_key = || unsafe { index::has_unique(table) };
+        let may_wait = || ModifyKind::Insert.uploads_before_lock() && is_tracked && !has_key();
+        if self.is_on_path_lake && !may_wait() { self.take_turn() } else { Ok(()) }
     }
 
     pub fn holds_rows(&self) -> bool {
@@ -91,9 +134,16 @@ impl Lake {
         session::with(|s| s.txn.changes_of(&self.cold.table))
     }
 
-    /// Counts a write towards the next drain.
-    pub fn count(&self, rows: u64, bytes: u64) {
+    /// Counts a write towards the next drain. The rows of a bulk write count as zero.
+    pub fn count(self: &Rc<Self>, rows: u64, bytes: u64) {
         session::with(|s| s.txn.add_delta_write(self.delta, Amount { rows, bytes }));
+        if !self.has_timeline.get() && delta::is_after_failover() {
+            Stubs::with(self.delta, pg_sys::RowExclusiveLock, Stubs::mark_timeline);
+        }
+        self.has_timeline.set(true);
+        if self.is_on_path_lake {
+            statement::drain_later(self);
+        }
     }
 
     /// Whether a snapshot sees every cold row that exists now.
@@ -110,7 +160,7 @@ fn missing(table: pg_sys::Oid) -> Error {
     Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         format!(
-            "coldfront: cannot use {}, because it was restored without its cold rows",
+            "coldfront: cannot use {}, because it was restored without its registry entry and its cold rows",
             catalog::qualified_name(table)
         ),
         "Restore a dump of the whole database with its data. To keep only the rows that were restored, run ALTER TABLE … \

@@ -7,7 +7,9 @@
 //! Plain reads become reads of the table's foreign table ([`reads`]), to which pushdown applies. Every other scan is a
 //! custom scan ([`paths`], [`custom_scan`]).
 
+mod cold_row;
 mod cold_scan;
+pub mod create_as;
 pub mod custom_scan;
 mod key_summary;
 mod keys;
@@ -19,8 +21,11 @@ pub mod paths;
 pub mod reads;
 mod sequential;
 mod shared_filter;
+pub mod statement;
 mod storable;
 mod tid;
+pub mod validation;
+mod whole_files;
 mod writes;
 
 pub use lake::is_loading_dump;
@@ -34,6 +39,7 @@ use crate::{
 pub fn end_transaction() {
     heap_part::set_dumping(false);
     table_changes::forget_from(0);
+    statement::forget_from(0);
     if real_tables::may_be_open() {
         key_summary::transaction_changed();
         old_rows::reset();
@@ -43,6 +49,7 @@ pub fn end_transaction() {
 
 pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
-    old_rows::forget_keys();
+    statement::forget_from(id);
+    old_rows::abort_subtransaction(id);
     key_summary::transaction_changed();
 }

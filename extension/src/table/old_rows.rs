@@ -1,7 +1,7 @@
 //! The cold rows that the executor may fetch again by TID: for an UPDATE, for RETURNING, for triggers and for EvalPlanQual.
 //!
 //! Asking the engine each time would be too slow. The rows are kept in a temporary file until the transaction ends, because
-//! deferred triggers run only then.
+//! deferred triggers run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -12,15 +12,23 @@ use super::tid;
 use crate::{
     delta::bulk::spool::{Place, Spool},
     error::{Error, Result},
-    pg::{catalog, inval},
+    pg::{catalog, inval, xact},
 };
 
 #[derive(Default)]
 struct Rows {
     spool: Spool,
     places: HashMap<u64, Stored>,
+    /// A scan, the ID of its current row, and that row as a composite datum.
+    current: Vec<(Scan, u64, Vec<u64>)>,
     /// The rows that lookups have found under that lock. A foreign key looks up the same parent for each of its children.
     by_key: HashMap<Vec<u8>, u64>,
+}
+
+#[derive(Clone, Copy)]
+struct Scan {
+    address: usize,
+    subxact: u32,
 }
 
 struct Stored {
@@ -63,6 +71,33 @@ pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: 
     })
 }
 
+/// Replaces the current row of a scan for a write.
+///
+/// # Safety
+/// The slot has a tuple with all columns of a cold row, none of which is stored out of line.
+pub unsafe fn set_current(address: usize, row: Option<(u64, *mut pg_sys::TupleTableSlot)>) {
+    ROWS.with_borrow_mut(|rows| {
+        let previous =
+            rows.current.iter().position(|(scan, ..)| scan.address == address).map(|at| rows.current.remove(at));
+        let Some((id, slot)) = row else { return };
+        let mut words = previous.map(|(.., words)| words).unwrap_or_default();
+        // SAFETY: the words have room for the tuple, whose header then gets the length of a composite datum.
+        unsafe {
+            let tuple = &*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            words.resize((tuple.t_len as usize).div_ceil(size_of::<u64>()), 0);
+            std::ptr::copy_nonoverlapping(tuple.t_data.cast::<u8>(), words.as_mut_ptr().cast(), tuple.t_len as usize);
+            pgrx::set_varsize_4b(words.as_mut_ptr().cast(), tuple.t_len as i32);
+        }
+        rows.current.push((Scan { address, subxact: xact::current_subxact() }, id, words));
+    });
+}
+
+impl Rows {
+    fn current(&self, id: u64) -> Option<&Vec<u64>> {
+        self.current.iter().rfind(|(_, other, _)| *other == id).map(|(.., words)| words)
+    }
+}
+
 /// Records the row that a lookup has found. `key` identifies the lookup and the state of the lake.
 pub fn remember_key(key: Vec<u8>, id: u64) {
     ROWS.with_borrow_mut(|rows| {
@@ -77,14 +112,19 @@ pub fn by_key(key: &[u8]) -> Option<u64> {
     ROWS.with_borrow(|rows| rows.by_key.get(key).copied())
 }
 
-/// A rollback may have undone a drain of this transaction.
-pub fn forget_keys() {
-    ROWS.with_borrow_mut(|rows| rows.by_key.clear());
+/// A rollback may have undone a drain of this transaction, and ends the scans that began in it.
+pub fn abort_subtransaction(subxact: u32) {
+    ROWS.with_borrow_mut(|rows| {
+        rows.by_key.clear();
+        rows.current.retain(|(scan, ..)| scan.subxact < subxact);
+    });
 }
 
 /// Returns the ID of a row that may be changed or locked.
 pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64> {
-    let is_for_write = |id: &u64| ROWS.with_borrow(|rows| rows.places.get(id).is_some_and(|row| row.is_for_write));
+    let is_for_write = |id: &u64| {
+        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.places.get(id).is_some_and(|row| row.is_for_write))
+    };
     tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
 }
 
@@ -102,7 +142,9 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
 /// # Safety
 /// The slot has the row type of `table`.
 pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-    let words = ROWS.with_borrow(|rows| rows.places.get(&id).map(|row| rows.spool.read(row.place)));
+    let words = ROWS.with_borrow(|rows| {
+        rows.current(id).cloned().map(Ok).or_else(|| rows.places.get(&id).map(|row| rows.spool.read(row.place)))
+    });
     let mut words = words.ok_or_else(|| not_locked(table))??;
     // SAFETY: the words hold a composite datum of the table's row type, whose header has its length.
     unsafe {

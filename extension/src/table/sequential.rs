@@ -10,7 +10,12 @@ use super::{
     cold_scan::{ColdScan, Request},
     lake::Lake,
 };
-use crate::error::{Error, OrRaise};
+use crate::{
+    catalog::table_changes::{self, Change},
+    delta::bulk::View,
+    error::{Error, OrRaise},
+    fdw::Nested,
+};
 
 enum Phase {
     HeapPart,
@@ -22,6 +27,7 @@ enum Phase {
 struct State {
     scan: pg_sys::TableScanDesc,
     phase: Phase,
+    view: View,
 }
 
 thread_local! {
@@ -63,21 +69,27 @@ pub unsafe extern "C-unwind" fn begin(
 ) -> pg_sys::TableScanDesc {
     // SAFETY: the arguments are those of the callback, and a sequential scan has a snapshot.
     unsafe {
-        let scan = pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
-        // Index builds, VACUUM FULL, CLUSTER and ANALYZE work on the heap part.
+        let begin = || pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
+        // Index builds, VACUUM FULL, CLUSTER, ANALYZE and the widening of a column work on the heap part.
         if flags & pg_sys::ScanOptions::SO_TYPE_SEQSCAN == 0
             || !parallel.is_null()
+            || table_changes::of((*table).rd_id).contains(&Change::Widened)
             || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
         {
-            return scan;
+            return begin();
         }
-        let Some(lake) = Lake::of(table).or_raise() else { return scan };
+        let Some(lake) = Lake::of(table).or_raise() else { return begin() };
         if key_count > 0 || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC {
             let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
             Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "A subscribed table needs a primary key.").raise();
         }
-        let state =
-            PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(State { scan, phase: Phase::HeapPart });
+        // Choosing the view can add rows to the heap part.
+        let (view, scan) = (View::new(Some(lake.delta), (*snapshot).curcid, false).or_raise(), begin());
+        let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(State {
+            scan,
+            phase: Phase::HeapPart,
+            view,
+        });
         SCANS.with_borrow_mut(|all| all.insert(scan, state));
         scan
     }
@@ -94,8 +106,10 @@ pub unsafe extern "C-unwind" fn next(
         let Some(state) = State::of(scan) else { return pg_sys::heap_getnextslot(scan, direction, slot) };
         assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
         if matches!(state.phase, Phase::HeapPart) {
-            if pg_sys::heap_getnextslot(scan, direction, slot) {
-                return true;
+            while pg_sys::heap_getnextslot(scan, direction, slot) {
+                if !state.view.has_original_at((*slot).tts_tid) {
+                    return true;
+                }
             }
             let request = Request {
                 descriptor: (*slot).tts_tupleDescriptor,
@@ -104,7 +118,7 @@ pub unsafe extern "C-unwind" fn next(
                 parameters: null_mut(),
                 snapshot: (*scan).rs_snapshot,
                 ignores_isolation: true,
-                flags: 0,
+                nested: Nested { view: state.view.clone(), ..Nested::default() },
             };
             let context = pg_sys::GetMemoryChunkContext(scan.cast());
             let lake = Lake::of((*scan).rs_rd).or_raise();

@@ -38,8 +38,9 @@ pub unsafe fn check(table: pg_sys::Relation, slot: *mut pg_sys::TupleTableSlot) 
         let mut known = match known {
             Some(known) => known,
             None => {
-                let fallible =
-                    targets(table, |_| true)?.into_iter().filter(|c| !matches!(c.ty, Bool | Int2 | Int4 | Int8 | Uuid));
+                let fallible = targets(table, |_| true)?
+                    .into_iter()
+                    .filter(|c| c.attribute > 0 && !matches!(c.ty, Bool | Int2 | Int4 | Int8 | Uuid));
                 let (attributes, columns) =
                     fallible.map(|c| (c.attribute as usize - 1, Column::new(c.ty, c.name))).unzip();
                 Converters { changes, attributes, columns, bytes: 0 }

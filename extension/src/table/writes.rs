@@ -3,152 +3,30 @@
 //! A row of the heap part is heap's business. A cold row is locked and removed through its stub, and its new version goes
 //! to the heap part. The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
 
-use std::{ptr::null_mut, rc::Rc};
+use std::ptr::null_mut;
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    PgMemoryContexts, itemptr, pg_guard,
+    itemptr, pg_guard,
     pg_sys::{
         self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData,
         TM_Result, TupleTableSlot,
     },
 };
 
-use super::{keys, lake::Lake, method::heap, old_rows, storable, tid};
-use crate::{
-    delta::stubs::{Lock, Stub, Stubs, Tombstone},
-    error::{Error, OrRaise},
-    pg::{internals, io, xact},
+use super::{
+    cold_row::{ColdRow, in_temporary_context, is_visible},
+    keys,
+    lake::Lake,
+    method::heap,
+    old_rows, statement, storable, tid,
 };
-
-/// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
-pub(super) fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the callers return no pointer into the context.
-    unsafe { PgMemoryContexts::new("coldfront row").switch_to(|_| f()) }
-}
-
-/// Whether a snapshot sees a cold row that is known to be in its state of the lake. A dirty snapshot learns for whom to
-/// wait.
-pub(super) unsafe fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot) -> bool {
-    // SAFETY: the snapshot is valid. The fields that a dirty snapshot has as output are only written in such a snapshot.
-    unsafe {
-        let (is_dirty, none) =
-            ((*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY, pg_sys::InvalidTransactionId);
-        let stub =
-            in_temporary_context(|| Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, snapshot)));
-        let is_removed = stub.is_some_and(|stub| stub.tombstone.is_some());
-        if is_dirty {
-            let writer = match stub {
-                Some(_) if is_removed => (*snapshot).xmin,
-                Some(_) => (*snapshot).xmax,
-                None => none,
-            };
-            ((*snapshot).xmin, (*snapshot).xmax, (*snapshot).speculativeToken) = (none, writer, 0);
-            return !is_removed || writer != none;
-        }
-        !is_removed
-    }
-}
-
-/// A cold row that the executor has read for a write.
-struct ColdRow {
-    lake: Rc<Lake>,
-    id: u64,
-    at: ItemPointerData,
-    slot: *mut TupleTableSlot,
-    key: Vec<u8>,
-}
-
-impl ColdRow {
-    /// Runs `f` with the row and the table's stubs.
-    unsafe fn with<T>(table: Relation, at: ItemPointerData, f: impl FnOnce(&Self, &Stubs) -> T) -> T {
-        // SAFETY: the table is open, and the slot lives in the temporary context.
-        in_temporary_context(|| unsafe {
-            let lake = Lake::of(table).or_raise().ok_or_else(|| old_rows::not_locked((*table).rd_id)).or_raise();
-            let (id, slot) =
-                (old_rows::to_change(lake.table, at).or_raise(), pg_sys::table_slot_create(table, null_mut()));
-            old_rows::fetch(lake.table, id, slot).or_raise();
-            let row = Self { key: keys::image(table, slot), lake, id, at, slot };
-            let result = Stubs::with(row.lake.delta, pg_sys::RowExclusiveLock, |stubs| f(&row, stubs));
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            result
-        })
-    }
-
-    fn key_hash(&self) -> i64 {
-        io::hash(&self.key) as i64
-    }
-
-    /// Locks the row, or describes the obstacle as heap would. `crosscheck` is a snapshot that must see the row, or null.
-    unsafe fn lock(
-        &self,
-        stubs: &Stubs,
-        (mode, wait): (LockTupleMode::Type, LockWaitPolicy::Type),
-        crosscheck: Snapshot,
-        failure: *mut TM_FailureData,
-    ) -> Result<Stub, TM_Result::Type> {
-        // SAFETY: `failure` is the caller's output, and the snapshot is valid unless it is null.
-        unsafe {
-            *failure = TM_FailureData { ctid: self.at, ..Default::default() };
-            match stubs.lock(self.id, self.key_hash(), mode, wait) {
-                Lock::Held(_) if !crosscheck.is_null() && !self.lake.is_seen_by(crosscheck).or_raise() => {
-                    Err(TM_Result::TM_Updated)
-                }
-                Lock::Held(stub) => Ok(stub),
-                Lock::WouldBlock => Err(TM_Result::TM_WouldBlock),
-                Lock::Changed(Tombstone { successor, xid, own_command }) => {
-                    ((*failure).ctid, (*failure).xmax) = (successor.unwrap_or(self.at), xid);
-                    (*failure).cmax = own_command.unwrap_or(u32::MAX);
-                    Err(match (own_command, successor) {
-                        (Some(_), _) => TM_Result::TM_SelfModified,
-                        (None, Some(_)) => TM_Result::TM_Updated,
-                        (None, None) => TM_Result::TM_Deleted,
-                    })
-                }
-            }
-        }
-    }
-
-    /// For logical decoding, inserts the row into the heap part without announcing it. Returns the TID of the copy and a
-    /// command that can change it.
-    unsafe fn copy_for_decoding(&self, table: Relation, command: u32) -> Option<(ItemPointerData, u32)> {
-        // SAFETY: the slot has the table's row type. The next command is marked as used, so that later snapshots follow it.
-        unsafe {
-            if pg_sys::wal_level < pg_sys::WalLevel::WAL_LEVEL_LOGICAL as i32 {
-                return None;
-            }
-            let copy = pg_sys::ExecCopySlotHeapTuple(self.slot);
-            pg_sys::heap_insert(table, copy, command, pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
-            if xact::writing_command() == command {
-                xact::see_last_command();
-                xact::writing_command();
-            }
-            Some(((*copy).t_self, command + 1))
-        }
-    }
-
-    unsafe fn remove(
-        &self,
-        table: Relation,
-        stubs: &Stubs,
-        stub: Stub,
-        successor: Option<ItemPointerData>,
-        command: u32,
-    ) {
-        unsafe extern "C-unwind" {
-            /// `storage/predicate.h`; not part of the generated bindings.
-            fn CheckForSerializableConflictIn(table: Relation, at: ItemPointer, block: pg_sys::BlockNumber);
-        }
-        // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
-        unsafe {
-            pg_sys::ffi::pg_guard_ffi_boundary(|| {
-                CheckForSerializableConflictIn(table, null_mut(), pg_sys::InvalidBlockNumber)
-            });
-        }
-        stubs.remove_row(self.id, self.key_hash(), stub, successor, command);
-        self.lake.count(1, 0);
-    }
-}
+use crate::{
+    delta::{row_identity, stubs::Stubs},
+    error::{Error, OrRaise},
+    pg::internals,
+    txn::row_sender::ModifyKind,
+};
 
 fn blocking(waits: bool) -> LockWaitPolicy::Type {
     if waits { LockWaitPolicy::LockWaitBlock } else { LockWaitPolicy::LockWaitSkip }
@@ -238,6 +116,62 @@ pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPoin
     }
 }
 
+/// Hands new rows to the statement's bulk write, and returns how many of them it has taken.
+#[pg_guard]
+unsafe extern "C-unwind" fn collect_rows(
+    table: Relation,
+    slots: *const *mut TupleTableSlot,
+    count: usize,
+    command: u32,
+) -> usize {
+    // SAFETY: the table is open, and `slots` has `count` rows of its type.
+    unsafe {
+        let Some(lake) = Lake::of(table).or_raise() else { return 0 };
+        let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise()
+        else {
+            return 0;
+        };
+        lake.lock_to_insert(table, statement::is_running()).or_raise();
+        lake.count(0, 0);
+        let mut collector = collector.borrow_mut();
+        let take = |slot: &&*mut TupleTableSlot| {
+            collector.is_open() && {
+                collector.add(0, Some(**slot)).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+                (***slot).tts_tableOid = lake.table;
+                true
+            }
+        };
+        std::slice::from_raw_parts(slots, count).iter().take_while(take).count()
+    }
+}
+
+/// Hands the change of a cold row to the statement's bulk write, and returns whether it has taken it. `new` is null for a
+/// DELETE.
+#[pg_guard]
+unsafe extern "C-unwind" fn collect_change(
+    table: Relation,
+    at: ItemPointer,
+    new: *mut TupleTableSlot,
+    command: u32,
+) -> bool {
+    // SAFETY: the table is open, and `new` is null or a row of its type.
+    unsafe {
+        let kind = if new.is_null() { ModifyKind::Delete } else { ModifyKind::Update };
+        let Some(lake) = Lake::of(table).or_raise() else { return false };
+        let Some(collector) = statement::collector((table, &lake), kind, command, false).or_raise() else {
+            return false;
+        };
+        let (id, mut collector) = (old_rows::to_change(lake.table, *at).or_raise(), collector.borrow_mut());
+        collector.lock(id).or_raise() && {
+            lake.count(0, 0);
+            new.as_mut().into_iter().for_each(|new| new.tts_tableOid = lake.table);
+            let added = collector.add(id, (!new.is_null()).then_some(new));
+            added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+            true
+        }
+    }
+}
+
 /// Validates and counts new rows, and prepares the indexes into which the executor inserts them next.
 #[pg_guard]
 unsafe extern "C-unwind" fn before_write(table: Relation, slots: *const *mut TupleTableSlot, count: usize) {
@@ -246,6 +180,7 @@ unsafe extern "C-unwind" fn before_write(table: Relation, slots: *const *mut Tup
         let check = |slot: &*mut TupleTableSlot| storable::check(table, *slot).or_raise();
         let bytes = in_temporary_context(|| std::slice::from_raw_parts(slots, count).iter().map(check).sum());
         if let Some(lake) = Lake::of(table).or_raise() {
+            lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);
         }
         keys::prepare_indexes(table);
@@ -261,8 +196,10 @@ pub unsafe extern "C-unwind" fn insert(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        before_write(table, &raw const slot, 1);
-        heap!(tuple_insert(table, slot, command, options, bulk));
+        if collect_rows(table, &raw const slot, 1, command) == 0 {
+            before_write(table, &raw const slot, 1);
+            heap!(tuple_insert(table, slot, command, options, bulk));
+        }
     }
 }
 
@@ -291,33 +228,60 @@ pub unsafe extern "C-unwind" fn insert_many(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        before_write(table, slots, count as usize);
-        heap!(multi_insert(table, slots, count, command, options, bulk));
+        let taken = collect_rows(table, slots, count as usize, command);
+        if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
+            before_write(table, slots, count as usize);
+            heap!(multi_insert(table, slots, count, command, options, bulk));
+        }
     }
 }
 
+/// What a statement is about to do to a row of the heap part.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Departure {
+    is_blocked: bool,
+    /// The row loses the identity `hash`, which a tombstone may have.
+    is_followed: bool,
+    hash: i64,
+}
+
 /// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`, which may be null. If that takes
-/// its key away, it waits for those who have locked the key on a cold version. Returns false if it would have to wait.
+/// its key away, it waits for those who have locked the key on a cold version.
 #[pg_guard]
-unsafe extern "C-unwind" fn release_key(
+unsafe extern "C-unwind" fn depart(
     table: Relation,
     at: ItemPointer,
     new: *mut TupleTableSlot,
     wait: LockWaitPolicy::Type,
-) -> bool {
+) -> Departure {
+    let unnoticed = Departure { is_blocked: false, is_followed: false, hash: 0 };
     // SAFETY: the table is open, and `at` is a row of its heap part.
     in_temporary_context(|| unsafe {
-        let Some(lake) = Lake::of(table).or_raise() else { return true };
-        let old = pg_sys::table_slot_create(table, null_mut());
-        let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, old));
-        let key = if pg_sys::ffi::pg_guard_ffi_boundary(fetch) { keys::image(table, old) } else { Vec::new() };
-        pg_sys::ExecDropSingleTupleTableSlot(old);
-        key.is_empty()
-            || (!new.is_null() && keys::image(table, new) == key)
-            || Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| {
-                stubs.await_key_sharers(io::hash(&key) as i64, wait)
-            })
+        let Some(lake) = Lake::of(table).or_raise() else { return unnoticed };
+        let slot = pg_sys::table_slot_create(table, null_mut());
+        let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
+        let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+        let new = (!new.is_null()).then(|| row_identity::of(table, new));
+        let Some(old) = old.filter(|old| new.as_ref().is_none_or(|new| new.hash != old.hash)) else { return unnoticed };
+        let keeps_key = old.key.is_empty() || new.is_some_and(|new| new.key == old.key);
+        let is_blocked = !keeps_key
+            && !Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.await_key_sharers(old.hash, wait));
+        Departure { is_blocked, is_followed: true, hash: old.hash }
     })
+}
+
+/// Runs after a row of the heap part has lost its identity. `new` is its next version, or null.
+#[pg_guard]
+unsafe extern "C-unwind" fn follow(table: Relation, hash: i64, new: *mut TupleTableSlot, moves: bool, command: u32) {
+    // SAFETY: the table is open, and `new` is null or a stored row of it.
+    in_temporary_context(|| unsafe {
+        let Some(lake) = Lake::of(table).or_raise() else { return };
+        let successor = (!new.is_null()).then(|| ((*new).tts_tid, row_identity::of(table, new).hash));
+        let successor = successor.or(moves.then(|| (moved(), 0)));
+        Stubs::with(lake.delta, pg_sys::RowExclusiveLock, |stubs| stubs.follow(hash, successor, command));
+    });
 }
 
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
@@ -335,14 +299,25 @@ pub unsafe extern "C-unwind" fn update(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
+        if tid::is_cold(*at) && crosscheck.is_null() && collect_change(table, at, new, command) {
+            (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
+            return TM_Result::TM_Ok;
+        }
         before_write(table, &raw const new, 1);
         let result = if tid::is_cold(*at) {
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
             update_cold(table, at, new, command, crosscheck, waits, failure, mode)
-        } else if release_key(table, at, new, blocking(waits)) {
-            heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes))
         } else {
-            TM_Result::TM_BeingModified
+            let departure = depart(table, at, new, blocking(waits));
+            if departure.is_blocked {
+                return TM_Result::TM_BeingModified;
+            }
+            let result =
+                heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
+            if result == TM_Result::TM_Ok && departure.is_followed {
+                follow(table, departure.hash, new, false, command);
+            }
+            result
         };
         if result == TM_Result::TM_Ok && *mode == LockTupleMode::LockTupleNoKeyExclusive {
             keys::note_unchanged((*table).rd_id, (*new).tts_tid);
@@ -366,7 +341,8 @@ unsafe extern "C-unwind" fn update_cold(
     // SAFETY: the arguments are those of the callback. The boundaries turn an ERROR into an unwinding panic.
     unsafe {
         ColdRow::with(table, *at, |row, stubs| {
-            let keeps_key = keys::image(table, new) == row.key;
+            let identity = row_identity::of(table, new);
+            let keeps_key = identity.key == row.identity.key;
             *mode = if keeps_key { LockTupleMode::LockTupleNoKeyExclusive } else { LockTupleMode::LockTupleExclusive };
             let stub = match row.lock(stubs, (*mode, blocking(waits)), crosscheck, failure) {
                 Ok(stub) => stub,
@@ -382,7 +358,7 @@ unsafe extern "C-unwind" fn update_cold(
                 }),
                 None => pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_insert(table, new, command, 0, null_mut()))),
             }
-            row.remove(table, stubs, stub, Some((*new).tts_tid), command);
+            row.remove(table, stubs, stub, Some(((*new).tts_tid, identity.hash)), command);
             TM_Result::TM_Ok
         })
     }
@@ -401,13 +377,21 @@ pub unsafe extern "C-unwind" fn delete(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
-        if tid::is_cold(*at) {
+        if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
+            TM_Result::TM_Ok
+        } else if tid::is_cold(*at) {
             delete_cold(table, at, command, crosscheck, waits, failure, moves)
-        } else if release_key(table, at, null_mut(), blocking(waits)) {
-            count_deletion(table);
-            heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves))
         } else {
-            TM_Result::TM_BeingModified
+            let departure = depart(table, at, null_mut(), blocking(waits));
+            if departure.is_blocked {
+                return TM_Result::TM_BeingModified;
+            }
+            count_deletion(table);
+            let result = heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves));
+            if result == TM_Result::TM_Ok && departure.is_followed {
+                follow(table, departure.hash, null_mut(), moves, command);
+            }
+            result
         }
     }
 }
@@ -441,7 +425,7 @@ unsafe extern "C-unwind" fn delete_cold(
             if let Some((mut copy, later)) = row.copy_for_decoding(table, command) {
                 pg_sys::heap_delete(table, &raw mut copy, later, null_mut(), true, failure, moves);
             }
-            row.remove(table, stubs, stub, moves.then(moved), command);
+            row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
             TM_Result::TM_Ok
         })
     }
@@ -470,7 +454,7 @@ pub unsafe extern "C-unwind" fn lock(
             }
             *at = (*failure).ctid;
         }
-        if mode == LockTupleMode::LockTupleExclusive && !release_key(table, at, null_mut(), wait) {
+        if mode == LockTupleMode::LockTupleExclusive && depart(table, at, null_mut(), wait).is_blocked {
             return TM_Result::TM_WouldBlock;
         }
         let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));

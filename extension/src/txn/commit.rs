@@ -183,7 +183,7 @@ fn name_tables(error: Error, names: &str) -> Error {
 }
 
 pub fn pre_prepare() -> Result<()> {
-    if mesh::has_claims() || drops::is_pending()? || session::with(|s| s.txn.write_count() > 0) {
+    if mesh::has_claims() || drops::is_pending()? || session::with(|s| s.txn.write_count() > 0 || s.txn.owes_drain()) {
         return Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             "coldfront: a transaction that wrote to a cold table cannot be prepared",

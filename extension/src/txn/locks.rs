@@ -5,6 +5,7 @@ use pgrx::pg_sys;
 
 use super::{joint, publication};
 use crate::{
+    catalog::lake,
     engine::{session, table_context, version::Version},
     error::{Error, OrRaise, Result},
     mesh,
@@ -62,6 +63,19 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
             "Use READ COMMITTED, or the write path lake.",
         ));
     }
+    lock_rows_as(table, relation, is_shared)
+}
+
+/// Like [`lock_rows`], for a table that all its writers drain at COMMIT. They take turns, at any isolation level.
+pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
+    if session::with(|s| s.txn.shared_tables().contains(table)) {
+        return Ok(());
+    }
+    lake::require_configured()?;
+    lock_rows_as(table, relation, true)
+}
+
+fn lock_rows_as(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
     // Take the locks in the same order as a drain.
     locks::rows_xact(&table.to_string(), is_shared);
     locks::files_xact(&table.to_string(), false);

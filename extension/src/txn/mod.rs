@@ -9,4 +9,4 @@ pub mod publication;
 pub mod row_sender;
 pub mod subxact;
 
-pub use locks::{lock_rows, lock_table, lock_to_change, lock_without_publishing, refuse_read_only};
+pub use locks::{lock_rows, lock_rows_alone, lock_table, lock_to_change, lock_without_publishing, refuse_read_only};

@@ -29,8 +29,9 @@ pub fn is_safe(column: &ColumnDescriptor) -> bool {
         || matches!(column.logical_type_ref(), Some(LogicalType::Uuid))
 }
 
-/// Decides for a top-level column, in row groups of `group_rows` rows.
-pub fn is_useful(sample: &[RecordBatch], column: usize, group_rows: usize) -> bool {
+/// Decides for a top-level column, in row groups of `group_rows` rows. An indexed column is a key whatever its values
+/// look like.
+pub fn is_useful(sample: &[RecordBatch], column: usize, group_rows: usize, is_indexed: bool) -> bool {
     let arrays = sample.iter().map(|batch| batch.column(column));
     match sample.first().map(|batch| batch.column(column).data_type()) {
         Some(DataType::Int32) => {
@@ -38,6 +39,9 @@ pub fn is_useful(sample: &[RecordBatch], column: usize, group_rows: usize) -> bo
         }
         Some(DataType::Int64) => {
             are_scattered(arrays.flat_map(|a| a.as_primitive::<Int64Type>()).flatten(), group_rows)
+        }
+        Some(DataType::Utf8) if is_indexed => {
+            are_distinct(&arrays.flat_map(|a| a.as_string::<i32>()).flatten().take(SAMPLE_ROWS).collect::<Vec<_>>())
         }
         Some(DataType::Utf8) => are_keys(arrays.flat_map(|a| a.as_string::<i32>()).flatten().map(str::as_bytes)),
         Some(DataType::FixedSizeBinary(_)) => are_keys(arrays.flat_map(|a| a.as_fixed_size_binary()).flatten()),

@@ -49,6 +49,8 @@ const SAMPLE_BYTES: usize = 4 * 1024 * 1024;
 /// If this table property is `false`, integers and timestamps are not delta-encoded, which Iceberg for Spark cannot read
 /// before version 1.10.
 const DELTA_PROPERTY: &str = "coldfront.parquet.delta-encoding";
+/// A JSON array with the names of the columns by which the table's owner looks up rows.
+const INDEXED_PROPERTY: &str = "coldfront.indexed-columns";
 const BLOOM_PROPERTY_PREFIX: &str = "write.parquet.bloom-filter-enabled.column.";
 
 pub fn zstd() -> Compression {
@@ -103,6 +105,7 @@ pub struct Format {
     pub without_dictionary: Vec<usize>,
     /// The Bloom filters that table properties turn on or off, by field ID.
     bloom_filters: HashMap<i32, bool>,
+    indexed_fields: Vec<i32>,
     /// The ID of the cluster column by which the rows are sorted.
     cluster_field: Option<i32>,
 }
@@ -114,6 +117,8 @@ impl Format {
         let bloom_filters = metadata.properties().iter().filter_map(|(key, value)| {
             Some((metadata.current_schema().field_id_by_name(key.strip_prefix(BLOOM_PROPERTY_PREFIX)?)?, flag(value)?))
         });
+        let indexed: Option<Vec<String>> =
+            metadata.properties().get(INDEXED_PROPERTY).and_then(|names| serde_json::from_str(names).ok());
         Self {
             arrow,
             parquet: None,
@@ -121,6 +126,11 @@ impl Format {
             delta_encoding: metadata.properties().get(DELTA_PROPERTY).and_then(flag).unwrap_or(delta_encoding),
             without_dictionary: Vec::new(),
             bloom_filters: bloom_filters.collect(),
+            indexed_fields: indexed
+                .iter()
+                .flatten()
+                .filter_map(|name| metadata.current_schema().field_id_by_name(name))
+                .collect(),
             cluster_field: vectors::order(metadata).map(|order| order.source_id),
         }
     }
@@ -169,8 +179,10 @@ impl Format {
                 properties = properties.set_column_encoding(path.clone(), Encoding::DELTA_BINARY_PACKED);
             }
             let configured = adapt::column_id(column).and_then(|id| self.bloom_filters.get(&id).copied());
+            let is_indexed = adapt::column_id(column).is_some_and(|id| self.indexed_fields.contains(&id));
             if bloom::is_safe(column)
-                && configured.unwrap_or_else(|| bloom::is_useful(sample, schema.get_column_root_idx(leaf), rows))
+                && configured
+                    .unwrap_or_else(|| bloom::is_useful(sample, schema.get_column_root_idx(leaf), rows, is_indexed))
             {
                 properties = properties
                     .set_column_bloom_filter_ndv(path.clone(), rows as u64)

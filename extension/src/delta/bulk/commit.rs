@@ -15,7 +15,7 @@ use super::{
     write::{BulkWrite, log_fallback},
 };
 use crate::{
-    delta::{drain, read},
+    delta::{self, drain},
     engine::session,
     error::{OrRaise, Result},
     pg::{config, interrupts, locks, subxact, xact},
@@ -47,6 +47,14 @@ pub fn before_drain(delta: pg_sys::Oid) -> Result<u64> {
         xact::see_last_command();
     }
     Ok(rows)
+}
+
+/// Settles the pending writes of a real table whose definition is about to change, which the caller has locked.
+pub fn settle(delta: pg_sys::Oid) -> Result<()> {
+    match xact::uses_transaction_snapshot() {
+        true => pending(delta).iter().try_for_each(|write| write.materialize()),
+        false => before_drain(delta).map(drop),
+    }
 }
 
 /// Settles all pending writes and runs `commit_lake`.
@@ -106,7 +114,7 @@ fn lock(table: &str, delta: pg_sys::Oid) -> Result<bool> {
         super::has_changes(delta) || session::with(|s| s.txn.delta_writes().iter().any(|(own, _)| *own == delta));
     let drains = match must_drain {
         true => poll(deadline, || locks::try_rows_xact(table)),
-        false => read::has(delta, |_| true) && locks::try_rows_xact(table),
+        false => delta::has_stored_rows(delta) && locks::try_rows_xact(table),
     };
     if (drains || !must_drain) && poll(deadline, || locks::try_advisory_xact(locks::key_of(table))) {
         return Ok(drains);

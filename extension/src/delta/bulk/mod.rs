@@ -5,6 +5,7 @@
 //! Iceberg table. Whenever that is not possible, it is *materialized*: written to the delta with its original command
 //! ID, after which nothing distinguishes it from a small statement.
 
+mod collector;
 mod commit;
 pub mod row_locks;
 pub mod spool;
@@ -16,7 +17,8 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::pg_sys;
 
-pub use commit::{before_drain, commit, materialize_all};
+pub use collector::{Collector, Storage, direct_rows, threshold};
+pub use commit::{before_drain, commit, materialize_all, settle};
 pub use statement::Statement;
 pub use view::View;
 use write::BulkWrite;
@@ -47,6 +49,11 @@ pub fn has_pending() -> bool {
     !select(BulkWrite::is_pending).is_empty()
 }
 
+/// Whether the transaction has written to a table in bulk.
+pub fn has_written(delta: pg_sys::Oid) -> bool {
+    !select(|write| write.delta == delta).is_empty()
+}
+
 /// Whether a pending write updates or deletes rows.
 pub fn has_changes(delta: pg_sys::Oid) -> bool {
     pending(delta).iter().any(|write| write.kind != ModifyKind::Insert)
@@ -65,7 +72,13 @@ pub fn begin_change(id: u64) -> bool {
 
 /// Whether a pending write has updated or deleted a row of a data file.
 pub fn is_replaced(id: u64) -> bool {
-    WRITES.with_borrow(|writes| writes.iter().any(|write| write.is_pending() && write.replaced.borrow().contains(id)))
+    replaced_by(id).is_some()
+}
+
+/// Returns the command of that write.
+pub fn replaced_by(id: u64) -> Option<u32> {
+    let replaces = |write: &&Rc<BulkWrite>| write.is_pending() && write.replaced.borrow().contains(id);
+    WRITES.with_borrow(|writes| writes.iter().find(replaces).map(|write| write.command))
 }
 
 fn mark_referenced(file: u64) {
@@ -81,6 +94,10 @@ pub fn discard(delta: pg_sys::Oid) {
 pub fn forget_from(subxact: u32) {
     WRITES.with_borrow_mut(|writes| {
         writes.retain(|write| write.subxact < subxact);
-        writes.iter().for_each(|write| write.settled.update(|settled| settled.filter(|by| by.subxact < subxact)));
+        for write in writes.iter().filter(|write| write.settled.get().is_some_and(|by| by.subxact >= subxact)) {
+            write.settled.set(None);
+            // Other rows can take the places of the copies in a heap part.
+            write.numbers.take();
+        }
     });
 }

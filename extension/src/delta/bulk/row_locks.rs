@@ -54,11 +54,9 @@ fn key(delta: pg_sys::Oid, file: &str, position: Option<i64>) -> pg_sys::Datum {
     hasher.finish().into()
 }
 
-/// Opens the table, which is missing until the extension has been updated from release 0.2.0.
-fn open(mode: u32) -> Option<pg_sys::Relation> {
-    let oid = Some(catalog::relation_oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0)?;
-    // SAFETY: a transaction is in progress, and PostgreSQL closes the relation after an error.
-    Some(unsafe { pg_sys::table_open(oid.into(), mode as i32) })
+/// Returns the table, which is missing until the extension has been updated from release 0.2.0.
+fn lock_table() -> Option<pg_sys::Oid> {
+    Some(catalog::relation_oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0).map(Into::into)
 }
 
 /// Returns the byte and the mask of a row's bit.
@@ -75,10 +73,10 @@ unsafe fn bit(tuple: &pg_sys::HeapTupleData, row: u64) -> (*mut u8, u8) {
 pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<pg_sys::TransactionId> {
     // Either a bulk write notices this increment, or it has set its bit before the search below.
     requests(delta).fetch_add(1, SeqCst);
-    let relation = open(pg_sys::AccessShareLock)?;
-    let index = catalog::relation_oid("coldfront", "bulk_lock_key").into();
+    let (table, index) = (lock_table()?, catalog::relation_oid("coldfront", "bulk_lock_key").into());
     // SAFETY: a zeroed snapshot with its type set is what InitDirtySnapshot creates. A scan pins its current tuple.
     unsafe {
+        let relation = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
         let found = [None, Some(position)].into_iter().find_map(|part| {
             let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
             dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
@@ -99,33 +97,25 @@ pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<pg_sys::T
 
 /// The locks of one statement.
 pub struct RowLocks {
-    relation: pg_sys::Relation,
-    delta: pg_sys::Relation,
-    delta_oid: pg_sys::Oid,
+    relation: pg_sys::Oid,
+    delta: pg_sys::Oid,
     table: String,
     bitmaps: BTreeMap<u64, pg_sys::ItemPointerData>,
-    /// The request counter and the rows that the delta had replaced, as of a moment without other writers.
+    /// The request counter and the rows to which the delta referred, as of a moment without other writers.
     alone: Option<(u64, RowSet)>,
     /// The number of rows for which `alone` was unknown or outdated.
     misses: u64,
 }
 
 impl RowLocks {
-    /// # Safety
-    /// `delta` stays open until [`Self::close`].
-    pub unsafe fn open(table: &TableRef, delta: pg_sys::Relation) -> Option<Self> {
-        let (relation, table) = (open(pg_sys::RowExclusiveLock)?, table.to_string());
-        // SAFETY: the delta is open.
-        let delta_oid = unsafe { (*delta).rd_id };
-        Some(Self { relation, delta, delta_oid, table, bitmaps: BTreeMap::new(), alone: None, misses: 0 })
+    pub fn new(table: &TableRef, delta: pg_sys::Oid) -> Option<Self> {
+        let relation = lock_table()?;
+        // The lock keeps the bitmaps in place until the transaction ends.
+        locks::relation_to_write(relation);
+        Some(Self { relation, delta, table: table.to_string(), bitmaps: BTreeMap::new(), alone: None, misses: 0 })
     }
 
-    pub fn close(self) {
-        // SAFETY: `open` opened the relation. Its lock keeps the bitmaps in place until the transaction ends.
-        unsafe { pg_sys::table_close(self.relation, pg_sys::NoLock as i32) };
-    }
-
-    /// Locks a row, waiting for other writers. Returns false if a delta row has replaced it.
+    /// Locks a row, waiting for other writers. Returns false if a delta row refers to it.
     pub fn lock(&mut self, id: u64) -> Result<bool> {
         if self.is_alone() && self.alone.as_ref().is_some_and(|(_, replaced)| !replaced.contains(id)) {
             self.set(id, true);
@@ -135,29 +125,32 @@ impl RowLocks {
             self.set(id, false);
         }
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
-        // SAFETY: the delta is open.
-        let lock = unsafe { FileLock::new(self.delta, &file, position, false) };
-        let is_locked = lock.acquire();
-        if is_locked {
-            self.set(id, true);
-            lock.release();
-        }
+        let is_locked = catalog::with_relation(self.delta, pg_sys::RowExclusiveLock, |delta| {
+            // SAFETY: the delta is open.
+            let lock = unsafe { FileLock::new(delta, &file, position, false) };
+            let is_locked = lock.acquire();
+            if is_locked {
+                self.set(id, true);
+                lock.release();
+            }
+            is_locked
+        });
         self.misses += 1;
         // Each check may scan the delta, so the checks become rarer.
         if self.misses.is_power_of_two() {
-            let observe = || Ok((requests(self.delta_oid).load(SeqCst), read::replaced_rows(self.delta_oid)?));
+            let observe = || Ok((requests(self.delta).load(SeqCst), read::claimed_rows(self.delta)?));
             self.alone = locks::if_only_writer(&self.table, observe).transpose()?;
         }
         Ok(is_locked)
     }
 
-    /// Locks the files of `rows` entirely, and returns the rows that the delta has not replaced. Returns no rows if the
+    /// Locks the files of `rows` entirely, and returns the rows to which the delta does not refer. Returns no rows if the
     /// table has other writers.
     pub fn lock_files(&self, mut rows: RowSet) -> Result<RowSet> {
         let lock = || {
-            rows.remove_all(&read::replaced_rows(self.delta_oid)?);
+            rows.remove_all(&read::claimed_rows(self.delta)?);
             for file in rows.files() {
-                self.insert(rowid::resolve(file, |file, _| key(self.delta_oid, file, None)), &[]);
+                self.insert(rowid::resolve(file, |file, _| key(self.delta, file, None)), &[]);
             }
             Ok(rows)
         };
@@ -165,44 +158,44 @@ impl RowLocks {
     }
 
     fn is_alone(&self) -> bool {
-        self.alone.as_ref().is_some_and(|(count, _)| requests(self.delta_oid).load(SeqCst) == *count)
+        self.alone.as_ref().is_some_and(|(count, _)| requests(self.delta).load(SeqCst) == *count)
     }
 
     fn set(&mut self, id: u64, is_locked: bool) {
         let t_self = self.bitmaps.get(&(id / BITMAP_ROWS)).copied().unwrap_or_else(|| {
-            let key = rowid::resolve(id, |file, position| key(self.delta_oid, file, Some(position)));
+            let key = rowid::resolve(id, |file, position| key(self.delta, file, Some(position)));
             let new = self.insert(key, &[0; BITMAP_BYTES]);
             *self.bitmaps.entry(id / BITMAP_ROWS).or_insert(new)
         });
         // SAFETY: the pin keeps the tuple in place, and it is changed under an exclusive content lock, whose release is
         // a memory barrier. An unlogged table needs no WAL record.
-        unsafe {
+        catalog::with_relation(self.relation, pg_sys::NoLock, |relation| unsafe {
             let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self, ..Default::default() }, 0);
             let any = &raw mut pg_sys::SnapshotAnyData;
-            let exists = pg_sys::heap_fetch(self.relation, any, &raw mut tuple, &raw mut buffer, false);
+            let exists = pg_sys::heap_fetch(relation, any, &raw mut tuple, &raw mut buffer, false);
             assert!(exists && tuple.t_len as usize > BITMAP_BYTES, "a bitmap exists until its transaction ends");
             pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_EXCLUSIVE as i32);
             let (byte, mask) = bit(&tuple, id);
             *byte = if is_locked { *byte | mask } else { *byte & !mask };
             pg_sys::MarkBufferDirty(buffer);
             pg_sys::UnlockReleaseBuffer(buffer);
-        }
+        });
     }
 
     fn insert(&self, key: pg_sys::Datum, bitmap: &[u8]) -> pg_sys::ItemPointerData {
         // SAFETY: the table has a bigint and a bytea column, and only a copy of the ctid leaves the memory context.
-        unsafe {
+        catalog::with_relation(self.relation, pg_sys::NoLock, |relation| unsafe {
             PgMemoryContexts::new("coldfront bulk lock").switch_to(|_| {
                 let mut values = [key, bitmap.into_datum().unwrap_or(pg_sys::Datum::null())];
-                let descriptor = (*self.relation).rd_att;
+                let descriptor = (*relation).rd_att;
                 let tuple = pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), [false; 2].as_mut_ptr());
                 // Only a later command can delete a tuple. No snapshot depends on the real command IDs.
-                pg_sys::heap_insert(self.relation, tuple, 0, 0, std::ptr::null_mut());
+                pg_sys::heap_insert(relation, tuple, 0, 0, std::ptr::null_mut());
                 let (mut at, mut failure) = ((*tuple).t_self, pg_sys::TM_FailureData::default());
-                index::insert(self.relation, &[0], &mut [key], &raw mut at);
-                pg_sys::heap_delete(self.relation, &raw mut at, 1, std::ptr::null_mut(), true, &raw mut failure, false);
+                index::insert(relation, &[0], &mut [key], &raw mut at);
+                pg_sys::heap_delete(relation, &raw mut at, 1, std::ptr::null_mut(), true, &raw mut failure, false);
                 at
             })
-        }
+        })
     }
 }

@@ -5,7 +5,12 @@ use std::rc::Rc;
 use pgrx::pg_sys;
 
 use super::write::{self, BulkWrite};
-use crate::{engine::row_set::RowSet, error::Result, pg::config, txn::row_sender::ModifyKind};
+use crate::{
+    engine::{row_set::RowSet, rowid},
+    error::Result,
+    pg::config,
+    txn::row_sender::ModifyKind,
+};
 
 /// A view is fixed when its scan begins. If one of its writes is materialized later, the scan keeps reading the staged
 /// files and skips their copies in the delta.
@@ -48,7 +53,16 @@ impl View {
     /// The slot holds a deformed delta row.
     pub unsafe fn has_original(&self, slot: *mut pg_sys::TupleTableSlot) -> bool {
         // SAFETY: the first column is a bigint that is never NULL.
-        self.0.iter().any(|write| write.numbers.borrow().contains(unsafe { *(*slot).tts_values }.value() as u64))
+        self.has_number(unsafe { *(*slot).tts_values }.value() as u64)
+    }
+
+    /// Like [`Self::has_original`], for a row of a heap part.
+    pub fn has_original_at(&self, at: pg_sys::ItemPointerData) -> bool {
+        self.has_number(rowid::of_delta(at))
+    }
+
+    fn has_number(&self, number: u64) -> bool {
+        self.0.iter().any(|write| write.numbers.borrow().contains(number))
     }
 }
 

@@ -16,8 +16,14 @@ use roaring::RoaringTreemap;
 
 use super::spool::Spool;
 use crate::{
-    delta::Writer,
-    engine::{row_batches::RowBatches, row_set::RowSet, rowid, session, transaction::Write, write},
+    delta::{Writer, row_identity, stubs::Stubs},
+    engine::{
+        row_batches::RowBatches,
+        row_set::RowSet,
+        rowid, session,
+        transaction::{Amount, Write},
+        write,
+    },
     error::{Error, Result},
     mesh,
     pg::{catalog, interrupts, xact},
@@ -32,6 +38,8 @@ pub struct BulkWrite {
     pub table: TableRef,
     pub foreign_table: pg_sys::Oid,
     pub delta: pg_sys::Oid,
+    /// The real table, if the foreign table has one.
+    pub heap_part: Option<pg_sys::Oid>,
     pub kind: ModifyKind,
     pub command: u32,
     pub subxact: u32,
@@ -48,7 +56,7 @@ pub struct BulkWrite {
     pub files: RefCell<BTreeSet<u64>>,
     /// A later change refers to a position in a staged file, so the write can no longer be materialized.
     pub is_referenced: Cell<bool>,
-    /// The numbers of the delta rows that materialization has created.
+    /// The numbers of the delta rows that materialization has created, or the TIDs of its rows in the heap part.
     pub numbers: RefCell<RoaringTreemap>,
 }
 
@@ -165,36 +173,85 @@ impl BulkWrite {
             let cause = format!("It had staged rows of {relation} that this transaction has changed since.");
             return Err(Error::EngineLost { cause });
         }
-        // SAFETY: the statement's locks are still held. Columns change only while no write is pending.
+        // SAFETY: the statement's locks are still held, and each relation is open while its rows are added.
         unsafe {
-            let relation = pg_sys::table_open(self.foreign_table, pg_sys::RowExclusiveLock as i32);
-            let mut writer = Writer::open(relation, self.delta);
-            self.materialize_with(&mut writer, (*relation).rd_att)?;
-            writer.close();
+            let relation = pg_sys::table_open(self.relation(), pg_sys::RowExclusiveLock as i32);
+            if self.heap_part.is_some() {
+                let mut written = Amount::default();
+                Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
+                    self.add_each(|id, row| self.add_to_real_table(relation, stubs, (id, row), &mut written))
+                })?;
+                session::with(|s| s.txn.add_delta_write(self.delta, written));
+            } else {
+                let mut writer = Writer::open(relation, self.delta);
+                self.add_each(|id, row| Some(writer.add_locked(self.kind, id, row, self.command)))?;
+                writer.close();
+            }
+            pg_sys::table_close(relation, pg_sys::NoLock as i32);
+        }
+        self.settle(None);
+        Ok(())
+    }
+
+    /// Returns the relation whose row type the spool has.
+    fn relation(&self) -> pg_sys::Oid {
+        self.heap_part.unwrap_or(self.foreign_table)
+    }
+
+    /// Calls `visit` with the ID and the values of each row in the spool.
+    pub fn replay(&self, visit: impl FnMut(u64, *mut pg_sys::TupleTableSlot) -> Result<()>) -> Result<()> {
+        // SAFETY: the statement has locked the relation, whose columns change only while no write is pending.
+        unsafe {
+            let relation = pg_sys::table_open(self.relation(), pg_sys::NoLock as i32);
+            self.spool.borrow().replay((*relation).rd_att, visit)?;
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
         }
         Ok(())
     }
 
-    /// # Safety
-    /// `writer` writes to this delta, and `descriptor` is that of the foreign table.
-    pub unsafe fn materialize_with(&self, writer: &mut Writer, descriptor: pg_sys::TupleDesc) -> Result<()> {
-        let (spool, mut numbers) = (self.spool.borrow(), self.numbers.borrow_mut());
-        let mut context = PgMemoryContexts::new("coldfront delta row");
-        // SAFETY: the spool holds rows of the foreign table, and nothing refers to the context after each of them.
-        unsafe {
-            let mut add = |id, row| {
-                interrupts::serve();
-                numbers.insert(context.switch_to(|_| writer.add_locked(self.kind, id, row, self.command)));
+    /// Passes each change to `add`, and records the numbers that it returns.
+    fn add_each(&self, mut add: impl FnMut(u64, Option<*mut pg_sys::TupleTableSlot>) -> Option<u64>) -> Result<()> {
+        let (mut numbers, mut context) = (self.numbers.borrow_mut(), PgMemoryContexts::new("coldfront delta row"));
+        let mut add = |id, row| {
+            interrupts::serve();
+            // SAFETY: nothing refers to the context after each row.
+            unsafe {
+                numbers.extend(context.switch_to(|_| add(id, row)));
                 context.reset();
-                Ok(())
-            };
-            match spool.is_empty() {
-                true => self.replaced.borrow().clone().into_ids().try_for_each(|id| add(id, None))?,
-                false => spool.replay(descriptor, |id, row| add(id, Some(row)))?,
             }
+            Ok(())
+        };
+        match self.spool.borrow().is_empty() {
+            true => self.replaced.borrow().clone().into_ids().try_for_each(|id| add(id, None)),
+            false => self.replay(|id, row| add(id, Some(row))),
         }
-        self.settle(None);
-        Ok(())
+    }
+
+    /// Returns the ID of the new row, if there is one. A table with indexes has no bulk write with new rows.
+    ///
+    /// # Safety
+    /// `table` is the open heap part, and `row` has its row type.
+    unsafe fn add_to_real_table(
+        &self,
+        table: pg_sys::Relation,
+        stubs: &Stubs,
+        (id, row): (u64, Option<*mut pg_sys::TupleTableSlot>),
+        written: &mut Amount,
+    ) -> Option<u64> {
+        written.rows += 1;
+        // SAFETY: the slot is deformed, and heap_insert sets the TID of the tuple.
+        let at = row.map(|row| unsafe {
+            assert!(pg_sys::RelationGetIndexList(table).is_null(), "DDL settles the bulk writes of its table");
+            let tuple = pg_sys::heap_form_tuple((*table).rd_att, (*row).tts_values, (*row).tts_isnull);
+            written.bytes += u64::from((*tuple).t_len);
+            pg_sys::heap_insert(table, tuple, self.command, 0, std::ptr::null_mut());
+            (*tuple).t_self
+        });
+        if self.kind != ModifyKind::Insert {
+            // SAFETY: the row has the table's row type.
+            let hash = row.map(|row| unsafe { row_identity::of(table, row) }.hash);
+            stubs.add_tombstone(id, at.zip(hash), self.command);
+        }
+        at.map(rowid::of_delta)
     }
 }

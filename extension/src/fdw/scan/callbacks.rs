@@ -2,11 +2,12 @@
 
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{ForeignScan, flags, whole_files::WholeFiles};
+use super::{ForeignScan, whole_files::WholeFiles};
 use crate::{
     delta,
-    engine::session,
-    error::OrRaise,
+    engine::{row_set::RowSet, session},
+    error::{OrRaise, Result},
+    fdw::Nested,
     pg::{expressions::comes_from_nodes, node},
     scan::{
         explain::Explain,
@@ -52,6 +53,20 @@ pub unsafe fn whole_files_of<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut
     }
 }
 
+/// Returns the rows of the files in which all rows satisfy the conditions of a scan that has no outputs.
+///
+/// # Safety
+/// `plan` is an initialized node, and the snapshot of its executor is active.
+pub unsafe fn find_whole_files(plan: *mut pg_sys::PlanState) -> Result<RowSet> {
+    // SAFETY: the node is initialized.
+    let Some(scan) = (unsafe { of_base_scan(plan).filter(|_| (*plan).qual.is_null()) }) else {
+        return Ok(RowSet::default());
+    };
+    scan.rewind();
+    scan.find_whole_files()?;
+    Ok(std::mem::take(&mut scan.whole_files.rows))
+}
+
 unsafe fn plan_of(node: *mut pg_sys::ForeignScanState) -> ScanPlan {
     // SAFETY: the private list was packed by `paths::plan` or `upper::plan`.
     unsafe { plan::unpack((*(*node).ss.ps.plan.cast::<pg_sys::ForeignScan>()).fdw_private) }
@@ -67,7 +82,8 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let estate = (*node).ss.ps.state;
         let scan_plan = (*node).ss.ps.plan.cast::<pg_sys::ForeignScan>();
         let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
-        let plan = plan_of(node);
+        let (plan, nested) = (plan_of(node), Nested::take());
+        let (is_nested, nested) = (nested.is_some(), nested.unwrap_or_default());
         let (foreign_table, writes) = (plan.foreign_table.into(), plan.is_target || plan.locks);
         let delta = if writes { delta::to_change(foreign_table, &plan.table) } else { delta::of(foreign_table) };
         let delta = delta.filter(|_| plan.sql.reads_present(&plan.table));
@@ -76,7 +92,8 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         if writes {
             delta::bulk::View::new(delta, (*(*estate).es_snapshot).curcid, true).or_raise();
         }
-        let scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table]);
+        let views = is_nested.then(|| vec![nested.view]);
+        let scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table], views);
         let view = scan_node.views[0].clone();
         let scan = ForeignScan {
             node: scan_node,
@@ -87,14 +104,14 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             is_started: false,
             delta_rows: delta
                 .filter(|_| (*scan_plan).scan.scanrelid > 0 && !(*scan_plan).scan.plan.parallel_aware)
-                .map(|delta| delta::Rows::new(delta, view, eflags & flags::COLD_ONLY != 0)),
+                .map(|delta| delta::Rows::new(delta, view, is_nested)),
             locker: None,
             tombstones: None,
             cache: RescanCache::Counting(0),
-            whole_files: WholeFiles::default(),
-            join_keys: None,
+            whole_files: WholeFiles::excluding(nested.excluded),
+            join_keys: nested.join_keys,
             is_early: false,
-            is_for_write: eflags & flags::FOR_WRITE != 0,
+            is_for_write: nested.is_for_write,
             shared_key: None,
         };
         (*node).fdw_state = context.leak_and_drop_on_delete(scan).cast();
@@ -102,7 +119,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         if let Some(delta) = delta.filter(|_| scan.plan.checks_tombstones && scan.delta_rows.is_some()) {
             scan.tombstones = Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)));
         }
-        if eflags & flags::WITH_DELETED != 0 {
+        if nested.with_deleted {
             scan.tombstones.iter_mut().for_each(delta::Tombstones::ignore);
         }
         // EvalPlanQual initializes all subplans in a second executor, but may run none of them.

@@ -29,6 +29,30 @@ thread_local! {
     static COLLECTING: RefCell<Vec<Weak<RefCell<JoinKeys>>>> = const { RefCell::new(Vec::new()) };
 }
 
+pub type SharedKeys = Rc<RefCell<JoinKeys>>;
+
+/// A scan that can be restricted to keys.
+pub struct JoinSide<'a> {
+    /// The attribute number, name and type of each column whose stored values equal those that the scan returns.
+    pub columns: Vec<(i16, String, ColumnType)>,
+    pub keys: &'a mut Option<SharedKeys>,
+}
+
+/// Returns a node as a side of a join if it is a base scan of the wrapper.
+///
+/// # Safety
+/// `plan` is null or an initialized node.
+pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
+    // SAFETY: the node is initialized.
+    let scan = unsafe { callbacks::of_base_scan(plan) }?;
+    let is_plain = |attribute: i16| !catalog::is_converted(scan.plan.foreign_table.into(), attribute);
+    let column = |output: &Output| match output {
+        Output::Column { attribute, name, ty, .. } if is_plain(*attribute) => Some((*attribute, name.clone(), *ty)),
+        _ => None,
+    };
+    Some(JoinSide { columns: scan.plan.outputs.iter().filter_map(column).collect(), keys: &mut scan.join_keys })
+}
+
 pub struct JoinKeys {
     source: *mut pg_sys::PlanState,
     original: pg_sys::ExecProcNodeMtd,
@@ -50,28 +74,31 @@ struct Key {
 ///
 /// # Safety
 /// `plan` is null or an initialized node that runs at most once and has not started.
-pub unsafe fn collect_join_keys(plan: *mut pg_sys::PlanState) {
+pub unsafe fn collect_join_keys<'a>(
+    plan: *mut pg_sys::PlanState,
+    side: unsafe fn(*mut pg_sys::PlanState) -> Option<JoinSide<'a>>,
+) {
     use pg_sys::JoinType::{JOIN_ANTI, JOIN_INNER, JOIN_LEFT, JOIN_RIGHT, JOIN_RIGHT_ANTI, JOIN_SEMI};
     // SAFETY: the tag is checked before the cast, and the inner child of a hash join is a Hash node with one child.
     unsafe {
         let Some(outer) = plan.as_ref().map(|plan| plan.lefttree) else { return };
-        collect_join_keys(outer);
+        collect_join_keys(outer, side);
         let Some(join) = node::cast::<pg_sys::HashJoinState, _>(plan, pg_sys::NodeTag::T_HashJoinState) else { return };
         let hash = (*plan).righttree;
-        collect_join_keys(hash);
+        collect_join_keys(hash, side);
         let (inner, kind, planned) = ((*hash).lefttree, (*join).js.jointype, (*plan).plan.cast::<pg_sys::HashJoin>());
         let (outer_keys, inner_keys) = ((*planned).hashkeys, (*(*hash).plan.cast::<pg_sys::Hash>()).hashkeys);
         // The join must discard the rows of the scan that have no match.
-        let (keys, scan, source) = match (callbacks::of_base_scan(outer), callbacks::of_base_scan(inner)) {
+        let (keys, scan, source) = match (side(outer), side(inner)) {
             (Some(scan), _) if matches!(kind, JOIN_INNER | JOIN_SEMI | JOIN_RIGHT | JOIN_RIGHT_ANTI) => {
-                (keys(scan, (*outer).plan, planned, [outer_keys, inner_keys]), scan, inner)
+                (keys(&scan, (*outer).plan, planned, [outer_keys, inner_keys]), scan, inner)
             }
             (_, Some(scan))
                 if matches!(kind, JOIN_INNER | JOIN_SEMI | JOIN_LEFT | JOIN_ANTI)
                     && (*(*outer).plan).plan_rows < (*(*inner).plan).plan_rows
                     && is_repeatable((*outer).plan) =>
             {
-                (keys(scan, (*inner).plan, planned, [inner_keys, outer_keys]), scan, outer)
+                (keys(&scan, (*inner).plan, planned, [inner_keys, outer_keys]), scan, outer)
             }
             _ => return,
         };
@@ -79,7 +106,7 @@ pub unsafe fn collect_join_keys(plan: *mut pg_sys::PlanState) {
             return;
         }
         let keys = JoinKeys { source, original: (*source).ExecProcNodeReal, keys, bytes: 0, is_complete: false };
-        let keys = scan.join_keys.insert(Rc::new(RefCell::new(keys)));
+        let keys = scan.keys.insert(Rc::new(RefCell::new(keys)));
         COLLECTING.with_borrow_mut(|all| {
             all.retain(|other| other.strong_count() > 0);
             all.push(Rc::downgrade(keys));
@@ -106,7 +133,7 @@ unsafe fn is_repeatable(plan: *mut pg_sys::Plan) -> bool {
 
 /// Returns the join's keys that are plain columns, and whose equality is the same in the engine.
 unsafe fn keys(
-    scan: &ForeignScan,
+    scan: &JoinSide,
     plan: *mut pg_sys::Plan,
     join: *mut pg_sys::HashJoin,
     [of_scan, of_source]: [*mut pg_sys::List; 2],
@@ -119,13 +146,10 @@ unsafe fn keys(
         let key = |at: usize| {
             let entry = pg_sys::get_tle_by_resno((*plan).targetlist, as_var(columns[at])?.varattno).as_ref()?;
             let (column, value) = (as_var(entry.expr)?, as_var(values[at])?);
-            let (name, stored) = scan.plan.outputs.iter().find_map(|output| match output {
-                Output::Column { attribute, name, ty, .. } if *attribute == column.varattno => Some((name, *ty)),
-                _ => None,
-            })?;
+            let (_, name, stored) = scan.columns.iter().find(|(attribute, ..)| *attribute == column.varattno)?;
             let ty = ColumnType::from_postgres(value.vartype.to_u32(), value.vartypmod).ok()?;
             let function = pg_sys::get_opcode(operators[at]).to_u32();
-            let is_exact = match (stored, ty) {
+            let is_exact = match (*stored, ty) {
                 (Int2 | Int4 | Int8, Int2 | Int4 | Int8) | (Uuid, Uuid) => function < pg_sys::FirstGenbkiObjectId,
                 (Text, Text) => {
                     function == pg_sys::F_TEXTEQ
@@ -135,12 +159,7 @@ unsafe fn keys(
                 _ => false,
             };
             let position = usize::try_from(value.varattno - 1).ok()?;
-            (is_exact && !catalog::is_converted(scan.plan.foreign_table.into(), column.varattno)).then(|| Key {
-                column: quote::ident(name),
-                position,
-                ty,
-                values: Vec::new(),
-            })
+            is_exact.then(|| Key { column: quote::ident(name), position, ty, values: Vec::new() })
         };
         (0..columns.len()).filter_map(key).collect()
     }
@@ -155,7 +174,7 @@ unsafe fn as_var<'a>(expression: *mut pg_sys::Expr) -> Option<&'a pg_sys::Var> {
     }
 }
 
-fn find(source: *mut pg_sys::PlanState) -> Option<Rc<RefCell<JoinKeys>>> {
+fn find(source: *mut pg_sys::PlanState) -> Option<SharedKeys> {
     COLLECTING.with_borrow(|all| all.iter().filter_map(Weak::upgrade).find(|keys| keys.borrow().source == source))
 }
 

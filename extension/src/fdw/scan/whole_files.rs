@@ -24,6 +24,11 @@ pub struct WholeFiles {
 }
 
 impl WholeFiles {
+    /// Makes the engine skip rows that are deleted already.
+    pub fn excluding(rows: RowSet) -> Self {
+        Self { rows, ..Self::default() }
+    }
+
     /// Leaves out rows that have been deleted. The others start again from the first.
     pub fn skip(&mut self, deleted: &RowSet) {
         let mut rows = self.rows.clone();
@@ -32,7 +37,9 @@ impl WholeFiles {
     }
 
     pub fn reset(&mut self) {
-        *self = Self { is_enabled: self.is_enabled, ..Self::default() };
+        if self.is_enabled {
+            *self = Self { is_enabled: true, ..Self::default() };
+        }
     }
 
     /// Stores the next row, which has only an ID. Returns false at the end.

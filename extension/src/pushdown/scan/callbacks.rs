@@ -84,7 +84,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
         });
         let is_parameterized = expressions::comes_from_nodes((*custom).custom_exprs.cast());
         let mut state = PushdownScan {
-            node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect()),
+            node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect(), None),
             plan,
             user: pg_sys::GetUserId(),
             fallback_query: custom_path::fallback_of(custom),

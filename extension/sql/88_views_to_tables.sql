@@ -1,0 +1,122 @@
+-- Turns the view of a decoupled table into a real table. The relation keeps its OID, and with it its privileges, comments,
+-- row type and dependent objects. PostgreSQL has no statement for that, so this changes its catalogs directly, and must be
+-- checked against every new major version. Neither the lake nor the engine is needed.
+
+CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_adopt_delta_wrapper';
+
+-- Returns why a view cannot be converted, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH parts (view, cold) AS (SELECT coldfront._view_of(p_entry), format('coldfront_cold.%I', p_entry.foreign_table)::regclass)
+    SELECT CASE WHEN NOT p_entry.is_iceberg_only THEN 'it is tiered'
+                WHEN NOT p_entry.is_writable OR EXISTS (SELECT FROM pg_foreign_table WHERE ftrelid = cold AND 'padded=true' = ANY (ftoptions))
+                THEN 'another program or server has created its Iceberg table'
+                WHEN EXISTS (SELECT FROM coldfront._column_renames(view, cold)) THEN 'its columns have other names in the lake'
+                ELSE coalesce((SELECT format('its view has the trigger %I', min(tgname)) FROM pg_trigger WHERE tgrelid = view HAVING count(*) > 0),
+                              (SELECT format('its view has the rule %I', min(rulename)) FROM pg_rewrite
+                                WHERE ev_class = view AND rulename NOT IN ('_RETURN', 'empty_rows') HAVING count(*) > 0)) END
+      FROM parts;
+$$;
+
+-- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same column numbers. The
+-- table borrows the model's file, so it must be rewritten before the model is dropped.
+CREATE OR REPLACE FUNCTION coldfront._view_to_heap(p_view regclass, p_model regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_fields text := (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+                       WHERE attrelid = 'pg_attribute'::regclass AND attnum > 0 AND attname NOT IN ('attrelid', 'attmissingval'));
+BEGIN
+    WITH rules AS (DELETE FROM pg_rewrite WHERE ev_class = p_view RETURNING oid)
+    DELETE FROM pg_depend USING rules WHERE (classid, objid) = ('pg_rewrite'::regclass, rules.oid);
+    EXECUTE format('INSERT INTO pg_attribute (attrelid, %1$s) SELECT $1, %1$s FROM pg_attribute WHERE attrelid = $2 AND attnum < 0', v_fields)
+      USING p_view, p_model;
+    -- The view's own defaults have always taken precedence.
+    WITH moved AS (UPDATE pg_attrdef SET adrelid = p_view
+                    WHERE adrelid = p_model AND adnum NOT IN (SELECT adnum FROM pg_attrdef WHERE adrelid = p_view) RETURNING oid, adnum),
+         ties AS (UPDATE pg_depend SET refobjid = p_view FROM moved
+                   WHERE (classid, objid, refclassid, refobjid) = ('pg_attrdef'::regclass, moved.oid, 'pg_class'::regclass, p_model))
+    UPDATE pg_attribute AS a
+       SET (atthasdef, attgenerated, attndims) = (a.attrelid = p_view AND (a.atthasdef OR m.atthasdef), CASE WHEN a.attrelid = p_view THEN m.attgenerated ELSE '' END, m.attndims)
+      FROM pg_attribute AS m
+     WHERE m.attrelid = p_model AND m.attnum = a.attnum AND a.attnum > 0
+       AND (a.attrelid = p_view OR (a.attrelid = p_model AND a.attnum IN (SELECT adnum FROM moved)));
+    UPDATE pg_class AS c
+       SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
+         = (m.relkind, m.relam, m.relfilenode, m.reltablespace, m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
+      FROM pg_class AS m WHERE c.oid = p_view AND m.oid = p_model;
+END
+$$;
+
+-- Moves the constraints, triggers and identity columns of a foreign table to its new real table, which is still empty.
+CREATE OR REPLACE FUNCTION coldfront._move_definition(p_cold regclass, p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_item record;
+BEGIN
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name), false) FROM coldfront._columns(p_cold) WHERE not_null;
+    PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)', p_cold, p_table), false);
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname, coldfront._check_definition(oid, p_table)), true)
+       FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c';
+    FOR v_item IN SELECT i.*, a.attnum FROM coldfront._identities(p_table, p_cold) AS i JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (p_table, i."column") LOOP
+        PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I DROP DEFAULT; COMMENT ON SEQUENCE %s IS NULL; REVOKE USAGE ON SEQUENCE %3$s FROM PUBLIC',
+                                                        p_table, v_item."column", v_item.sequence), false);
+        UPDATE pg_attribute SET attidentity = 'd' WHERE (attrelid, attnum) = (p_table, v_item.attnum);
+        UPDATE pg_depend SET deptype = 'i' WHERE (classid, objid, refobjid, deptype) = ('pg_class'::regclass, v_item.sequence, p_table, 'a');
+    END LOOP;
+    FOR v_item IN SELECT name, creation, removal FROM coldfront._table_parts(p_cold) WHERE kind = 'trigger' LOOP
+        PERFORM coldfront._unguarded(replace(replace(v_item.creation, format(' ON %s FOR EACH ', p_cold), format(' ON %s FOR EACH ', p_table)),
+                                             format('; ALTER TABLE %s ', p_cold), format('; ALTER TABLE %s ', p_table)) || ';' || v_item.removal);
+    END LOOP;
+    -- The planner would go on trusting the constraints of the foreign table after the real table has dropped them.
+    PERFORM coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s', p_cold, name,
+                                        CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
+       FROM coldfront._columns(p_cold) WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._convert_view(p_view regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
+DECLARE
+    v_entry    coldfront.tiered_views := coldfront._entry_of(p_view);
+    v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_scratch  name := 'coldfront_' || p_view::oid;
+    v_model    regclass;
+    v_former   regclass;
+    v_obstacle text;
+BEGIN
+    PERFORM coldfront._lock_relation(p_view), coldfront._lock_relation(v_cold), coldfront._lock_changes(v_entry.iceberg_table, v_cold);
+    v_obstacle := coldfront._conversion_obstacle(v_entry);
+    IF v_obstacle IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle USING ERRCODE = '0A000';
+    END IF;
+    v_former := coldfront._delta(v_entry.foreign_table);
+    PERFORM coldfront._unguarded(format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_cold));
+    v_model := format('coldfront_cold.%I', v_scratch);
+    PERFORM coldfront._view_to_heap(p_view, v_model);
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP TABLE %s', p_view, v_model));
+    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_view;
+    PERFORM coldfront._move_definition(v_cold, p_view);
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, v_scratch)) WHERE v_former IS NOT NULL;
+    PERFORM coldfront._create_stubs(p_view);
+    IF v_former IS NULL THEN
+        PERFORM coldfront._mark_write_path(v_entry.foreign_table, 'lake');
+    ELSE
+        PERFORM coldfront._adopt_delta(p_view, v_former);
+        PERFORM setval(pg_get_serial_sequence(coldfront._delta(v_entry.foreign_table)::text, 'rowid'), last)
+           FROM pg_sequence_last_value(pg_get_serial_sequence(v_former::text, 'rowid')) AS last WHERE last IS NOT NULL;
+        PERFORM coldfront._unguarded(format('DROP TABLE %s', v_former));
+        -- An older snapshot would not see the undrained rows.
+        PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
+    END IF;
+    -- An update of the extension would make the new delta one of its members, which dumps leave out.
+    DELETE FROM pg_depend USING coldfront._delta(v_entry.foreign_table) AS delta
+     WHERE classid = 'pg_class'::regclass AND deptype = 'e' AND objid IN (delta, pg_get_serial_sequence(delta::text, 'rowid')::regclass);
+    DELETE FROM pg_depend USING pg_type AS t
+     WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = coldfront._delta(v_entry.foreign_table);
+    PERFORM coldfront._forget_plans(v_cold);
+    -- This publishes the change in a mesh.
+    UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;
+END
+$$;

@@ -1,0 +1,218 @@
+//! Collects the rows of a running statement in a bulk write, and begins to upload them once they reach the threshold.
+
+use std::{cell::Cell, rc::Rc, time::Instant};
+
+use pgrx::{Spi, pg_sys};
+
+use super::{
+    WRITES,
+    row_locks::RowLocks,
+    write::{self, BulkWrite, Phase},
+};
+use crate::{
+    catalog::lake,
+    engine::{row_batches::RowBatches, row_set::RowSet, rowid, session},
+    error::{Error, OrRaise, Result},
+    gucs,
+    pg::{locks, privilege, subxact, xact},
+    txn::row_sender::{ModifyKind, WritePlan},
+};
+
+/// An UPDATE or DELETE writes this many rows to the delta first, so that a small one allocates no bitmaps.
+const DIRECT_CHANGES: u64 = 100;
+/// A wide row counts toward the threshold once for each of these units.
+const ROW_UNIT_BYTES: usize = 1024;
+
+/// The relations that hold a table's rows.
+#[derive(Clone, Copy)]
+pub struct Storage {
+    pub foreign_table: pg_sys::Oid,
+    pub delta: pg_sys::Oid,
+    /// The real table, whose row type the statement's rows then have.
+    pub heap_part: Option<pg_sys::Oid>,
+}
+
+/// Returns the number of rows from which a statement is large, unless it cannot use a bulk write.
+pub fn threshold() -> Option<u64> {
+    // At SERIALIZABLE, the catalog rows that COMMIT reads and writes would make two loaders conflict.
+    gucs::bulk_rows().filter(|_| !xact::is_serializable())
+}
+
+/// Returns the number of rows that a statement writes before it begins to collect them.
+pub fn direct_rows(kind: ModifyKind, threshold: u64) -> u64 {
+    if kind == ModifyKind::Insert { 0 } else { DIRECT_CHANGES.min(threshold - 1) }
+}
+
+pub struct Collector {
+    plan: WritePlan,
+    pub(super) write: Rc<BulkWrite>,
+    /// Verifies that the lake could store the rows that are not uploaded.
+    checker: RowBatches,
+    locks: Option<RowLocks>,
+    /// The number of rows that are missing to reach the threshold.
+    missing_rows: u64,
+}
+
+impl Collector {
+    /// The plan has all columns of the table. Without `missing_rows`, the collector accepts no rows.
+    pub fn new(storage: Storage, plan: WritePlan, command: u32, missing_rows: Option<u64>) -> Self {
+        let write = Rc::new(BulkWrite {
+            table: plan.table.clone(),
+            foreign_table: storage.foreign_table,
+            delta: storage.delta,
+            heap_part: storage.heap_part,
+            kind: plan.kind,
+            command,
+            subxact: xact::current_subxact(),
+            began: Instant::now(),
+            phase: Cell::new(if missing_rows.is_some() { Phase::Small } else { Phase::Local }),
+            settled: Cell::default(),
+            rows: Cell::default(),
+            replaced: Default::default(),
+            spool: Default::default(),
+            upload: Default::default(),
+            files: Default::default(),
+            is_referenced: Cell::default(),
+            numbers: Default::default(),
+        });
+        let checker = RowBatches::new(plan.columns.clone(), false);
+        Self { plan, write, checker, locks: None, missing_rows: missing_rows.unwrap_or(u64::MAX) }
+    }
+
+    /// Whether the write accepts more rows. A scan of the table that begins during the statement closes it.
+    pub fn is_open(&self) -> bool {
+        self.write.is_open()
+    }
+
+    fn locks(&mut self) -> Option<&mut RowLocks> {
+        if self.locks.is_none() {
+            self.locks = RowLocks::new(&self.plan.table, self.write.delta);
+        }
+        self.locks.as_mut()
+    }
+
+    /// Locks a row for the write. If this returns false, the row must be changed through the delta.
+    pub fn lock(&mut self, id: u64) -> Result<bool> {
+        let is_wanted = rowid::is_in_file(id) && self.is_open() && super::begin_change(id);
+        Ok(is_wanted && self.locks().map_or(Ok(false), |locks| locks.lock(id))?)
+    }
+
+    /// Fails if the lake cannot store a row.
+    ///
+    /// # Safety
+    /// `row` has the table's row type.
+    pub(super) unsafe fn check(&mut self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+        // SAFETY: the checker was created for the table's columns.
+        unsafe { self.checker.convert(row) }?;
+        if self.checker.complete_row() {
+            self.checker.discard();
+        }
+        Ok(())
+    }
+
+    /// Records a new row, or the change of the locked row `id`. The write must be open.
+    ///
+    /// # Safety
+    /// `row` has the table's row type, and is deformed if the statement deletes it.
+    pub unsafe fn add(&mut self, id: u64, row: Option<*mut pg_sys::TupleTableSlot>) -> Result<()> {
+        // SAFETY: both kinds of conversion deform all attributes, as the spool requires.
+        let bytes = unsafe {
+            match row.filter(|_| self.plan.kind != ModifyKind::Delete) {
+                Some(row) if self.write.phase.get() == Phase::Large => self.upload(row)?,
+                Some(row) => self.check(row)?,
+                None => {}
+            }
+            row.map_or(Ok(1), |row| self.write.spool.borrow_mut().push(id, row))?
+        };
+        if self.plan.kind != ModifyKind::Insert {
+            self.write.replaced.borrow_mut().insert(id);
+        }
+        self.count(1, bytes.div_ceil(ROW_UNIT_BYTES) as u64);
+        Ok(())
+    }
+
+    /// Tries to delete the rows of whole files at once. Returns those that it has deleted.
+    pub fn delete_files(&mut self, mut rows: RowSet) -> Result<RowSet> {
+        super::pending(self.write.delta).iter().for_each(|other| rows.remove_all(&other.replaced.borrow()));
+        let is_wanted = self.is_open() && rows.len() >= self.missing_rows;
+        let Some(locks) = is_wanted.then(|| self.locks()).flatten() else { return Ok(RowSet::default()) };
+        let rows = locks.lock_files(rows)?;
+        if !rows.is_empty() {
+            for file in rows.files() {
+                super::mark_referenced(file);
+            }
+            self.write.replaced.borrow_mut().add_all(&rows);
+            self.count(rows.len(), rows.len());
+        }
+        Ok(rows)
+    }
+
+    /// Sends a row to the engine. Only an invalid value is an error.
+    unsafe fn upload(&self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+        let Some(upload) = &mut *self.write.upload.borrow_mut() else { return Ok(()) };
+        // SAFETY: the input was created for the table's columns.
+        unsafe { upload.convert(row) }?;
+        if upload.complete_row()
+            && let Err(error) = write::stage(&self.plan.table, upload).and_then(|_| upload.send())
+        {
+            self.give_up(&error);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, rows: u64, units: u64) {
+        if self.write.rows.replace(self.write.rows.get() + rows) == 0 {
+            WRITES.with_borrow_mut(|writes| writes.push(self.write.clone()));
+        }
+        self.missing_rows = self.missing_rows.saturating_sub(units);
+        if self.missing_rows == 0 && self.write.phase.get() == Phase::Small {
+            match self.begin_upload() {
+                Ok(()) => self.write.phase.set(Phase::Large),
+                Err(error) => self.give_up(&error),
+            }
+        }
+    }
+
+    fn begin_upload(&self) -> Result<()> {
+        let table = &self.plan.table;
+        lake::require_configured()?;
+        session::ensure_connected_within(0)?;
+        if !session::with(|s| s.txn.has_created(table)) {
+            // Like its drains, the bulk writes of a copy of the database must not change the original's table.
+            let check = || Spi::run_with_args("SELECT coldfront._refuse_foreign($1)", &[table.to_string().into()]);
+            let refused = |message| Error::value(coldfront_core::sqlstate::NOT_IN_PREREQUISITE_STATE, message);
+            let check = || privilege::as_bootstrap_superuser(check).map_err(|e| refused(e.to_string())).or_raise();
+            subxact::attempt_write(check).map_err(refused)?;
+        }
+        // The transaction needs an ID, so that PostgreSQL's commit record decides its outcome.
+        xact::current_id();
+        if self.plan.kind != ModifyKind::Delete {
+            if !locks::try_staging_xact(&table.to_string()) {
+                return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
+            }
+            let mut upload = RowBatches::new(self.plan.columns.clone(), false);
+            write::stage(table, &upload)?;
+            // SAFETY: the input was created for the table's columns.
+            self.write.replay(|_, row| unsafe { upload.add(row) })?;
+            self.write.upload.replace(Some(upload));
+        }
+        Ok(())
+    }
+
+    fn give_up(&self, error: &Error) {
+        write::log_fallback(&self.plan.table, error);
+        self.write.phase.set(Phase::Local);
+    }
+
+    /// Completes the statement. Its rows are materialized unless they are staged.
+    pub fn close(&self) -> Result<()> {
+        let write = &self.write;
+        if write.rows.get() > 0 && write.is_pending() && !write.is_referenced.get() && !write.seal() {
+            write.materialize()?;
+        }
+        if write.settled.get().is_some_and(|settled| settled.applied_by.is_none()) {
+            WRITES.with_borrow_mut(|writes| writes.retain(|other| !Rc::ptr_eq(other, write)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,34 @@
+//! Identifies the rows of a real table by their values, because TIDs survive neither pruning nor a dump.
+//!
+//! A tombstone has the hash of its row's newest version, which pairs the two for as long as they are undrained.
+
+use pgrx::pg_sys::{self, IndexAttrBitmapKind, Relation, TupleTableSlot};
+
+use crate::pg::{compat, io};
+
+pub struct Identity {
+    /// The bytes of the columns to which a foreign key could refer.
+    pub key: Vec<u8>,
+    /// The hash of those columns if they are unique, and otherwise of the whole row.
+    pub hash: i64,
+}
+
+/// # Safety
+/// The table is open, and the slot holds one of its rows.
+pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
+    // SAFETY: the set holds attributes of the table, and the row is deformed first.
+    unsafe {
+        let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
+        pg_sys::slot_getallattrs(row);
+        let attribute = |at: i32| &*compat::attribute((*table).rd_att, at);
+        let all = || (0..(*(*table).rd_att).natts).filter(|at| !attribute(*at).attisdropped);
+        let keys =
+            || all().filter(|at| pg_sys::bms_is_member(at + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber, set));
+        let is_null = |at: i32| *(*row).tts_isnull.add(at as usize);
+        let value = |at: i32| (attribute(at).atttypid, (!is_null(at)).then(|| *(*row).tts_values.add(at as usize)));
+        let key = io::image(keys().map(value));
+        let is_unique = (*table).rd_pkindex != pg_sys::InvalidOid || !(key.is_empty() || keys().any(is_null));
+        let hash = if is_unique { io::hash(&key) } else { io::hash(&io::image(all().map(value))) };
+        Identity { key, hash: hash as i64 }
+    }
+}

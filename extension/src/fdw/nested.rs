@@ -1,0 +1,44 @@
+//! How a real table reads its foreign table. It runs the scan in a nested executor, and PostgreSQL has no way to pass
+//! anything to a node, so the scan finds these settings here as it begins.
+
+use std::cell::RefCell;
+
+use super::scan::SharedKeys;
+use crate::{delta::bulk::View, engine::row_set::RowSet};
+
+/// A scan with these settings leaves out the heap part.
+#[derive(Clone, Default)]
+pub struct Nested {
+    /// The rows may be changed or locked.
+    pub is_for_write: bool,
+    /// The scan also returns the rows that have been removed since the last drain.
+    pub with_deleted: bool,
+    /// The bulk writes that the scan of the heap part has seen.
+    pub view: View,
+    /// The rows that the statement has deleted already.
+    pub excluded: RowSet,
+    pub join_keys: Option<SharedKeys>,
+}
+
+thread_local! {
+    static NEXT: RefCell<Option<Nested>> = const { RefCell::new(None) };
+}
+
+impl Nested {
+    /// Applies the settings to the first foreign scan that `start` begins.
+    pub fn apply<T>(self, start: impl FnOnce() -> T) -> T {
+        struct Reset;
+        impl Drop for Reset {
+            fn drop(&mut self) {
+                NEXT.take();
+            }
+        }
+        NEXT.set(Some(self));
+        let _reset = Reset;
+        start()
+    }
+
+    pub(super) fn take() -> Option<Self> {
+        NEXT.take()
+    }
+}

@@ -1,0 +1,69 @@
+//! SQL functions that work on the heap part of a real table alone.
+
+use pgrx::{Spi, iter::TableIterator, name, pg_extern, pg_sys};
+
+use crate::{
+    catalog::{
+        real_tables,
+        table_changes::{self, Change},
+    },
+    ddl::guard,
+    delta::{self, heap_part},
+    error::{Error, OrRaise},
+    pg::{catalog, locks, privilege},
+};
+
+fn lock(table: pg_sys::Oid) {
+    locks::relation_xact(table);
+    if !real_tables::is_real_table(table) {
+        Error::value("42809", format!("coldfront: {} is not a real table", catalog::qualified_name(table))).raise();
+    }
+}
+
+/// Runs a statement while the table shows only its heap part, and does not apply its changes to the lake. A superuser runs it
+/// as the table's owner if `runs_code` is set.
+#[pg_extern]
+fn _on_heap_part(table: pg_sys::Oid, statement: &str, runs_code: bool) {
+    lock(table);
+    table_changes::note(table, Change::Detached);
+    let run = || guard::while_suspended(|| Spi::run(statement));
+    let outcome = match runs_code && privilege::is_superuser() {
+        true => privilege::as_restricted_owner(catalog::owner(table), run),
+        false => run(),
+    };
+    outcome
+        .map_err(|e| Error::value("XX000", format!("coldfront: could not execute internal statement: {e}")))
+        .or_raise();
+    table_changes::forget(table);
+}
+
+/// Describes each row of the heap part by its TID, its identity, its transaction, and whether an UPDATE wrote it.
+#[pg_extern]
+fn _heap_part_rows(
+    table: pg_sys::Oid,
+) -> TableIterator<
+    'static,
+    (name!(at, pg_sys::ItemPointerData), name!(hash, i64), name!(xid, i64), name!(is_updated, bool)),
+> {
+    lock(table);
+    TableIterator::new(heap_part::describe_rows(table).or_raise())
+}
+
+/// Removes rows from the heap part without firing triggers.
+#[pg_extern]
+fn _remove_heap_part_rows(table: pg_sys::Oid, rows: Vec<pg_sys::ItemPointerData>) {
+    lock(table);
+    heap_part::remove_rows(table, rows).or_raise();
+}
+
+/// Moves the rows of a view's delta to the real table that the view has become.
+#[pg_extern]
+fn _adopt_delta(table: pg_sys::Oid, former_delta: pg_sys::Oid) {
+    // The rows are copied without any check of their types.
+    if !privilege::is_superuser() {
+        Error::value("42501", "coldfront: must be superuser to convert a delta").raise();
+    }
+    lock(table);
+    let stubs = real_tables::foreign_table(table).and_then(delta::of).expect("the caller has created the delta");
+    delta::adoption::adopt(table, stubs, former_delta).or_raise();
+}

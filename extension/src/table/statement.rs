@@ -1,0 +1,261 @@
+//! Tracks the running statements that write to real tables, because the callbacks of an access method see only single rows.
+//!
+//! A large statement hands its rows to a bulk write. When the outermost statement ends, the tables on the write path `lake`
+//! are drained, which gives them one snapshot for each statement.
+
+use std::{cell::RefCell, rc::Rc};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag, Relation},
+};
+
+use super::{custom_scan, lake::Lake};
+use crate::{
+    catalog::{real_tables, table_changes},
+    convert::target::targets,
+    delta::{
+        self,
+        bulk::{self, Collector, Storage},
+        drain,
+    },
+    error::{OrRaise, Result},
+    gucs,
+    pg::{compat, node, xact},
+    txn::row_sender::{ModifyKind, WritePlan},
+};
+
+struct Running {
+    /// The address of the executor state or of the utility statement.
+    key: usize,
+    command: u32,
+    subxact: u32,
+    may_collect: bool,
+    targets: Vec<Target>,
+}
+
+/// One kind of change to one table.
+struct Target {
+    lake: Rc<Lake>,
+    kind: ModifyKind,
+    route: Route,
+}
+
+enum Route {
+    /// The numbers of rows that are still written directly, and of those that make the statement large after them.
+    Counting(u64, u64),
+    Collecting(Rc<RefCell<Collector>>),
+    Direct,
+}
+
+thread_local! {
+    /// The innermost statement comes last.
+    static RUNNING: RefCell<Vec<Running>> = const { RefCell::new(Vec::new()) };
+    /// The tables that are drained when no statement is running any more.
+    static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };
+}
+
+pub fn is_running() -> bool {
+    RUNNING.with_borrow(|running| !running.is_empty())
+}
+
+/// Begins to track COPY FROM.
+#[pg_guard]
+pub extern "C-unwind" fn begin_load(key: usize) {
+    // SAFETY: a transaction is in progress.
+    begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, true);
+}
+
+pub(super) fn begin(key: usize, command: u32, may_collect: bool) {
+    let running = Running { key, command, subxact: xact::current_subxact(), may_collect, targets: Vec::new() };
+    RUNNING.with_borrow_mut(|all| all.push(running));
+}
+
+/// Forgets the statements of an aborted subtransaction and its children. Zero stands for the whole transaction.
+pub fn forget_from(subxact: u32) {
+    RUNNING.with_borrow_mut(|all| all.retain(|running| running.subxact < subxact));
+    if subxact == 0 {
+        DUE.take();
+    }
+}
+
+/// Takes the locks of an executor that has started. If that waits, the caller restarts it with a new snapshot.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn lock_targets(estate: *mut pg_sys::EState) {
+    // SAFETY: the list holds open result relations.
+    unsafe {
+        for target in node::members::<pg_sys::ResultRelInfo>((*estate).es_opened_result_relations) {
+            let table = (*target).ri_RelationDesc;
+            if real_tables::is_real(table)
+                && let Some(lake) = Lake::of(table).or_raise()
+            {
+                lake.lock_to_insert(table, true).or_raise();
+            }
+        }
+    }
+}
+
+/// Begins to track an executor that has started, if it can write to a real table.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDesc) {
+    // SAFETY: the executor has started, so its lists hold open result relations and initialized ModifyTable nodes.
+    unsafe {
+        let estate = &*(*description).estate;
+        let may_be_real = |target: &*mut pg_sys::ResultRelInfo| {
+            let table = (**target).ri_RelationDesc;
+            real_tables::is_real(table) || (*(*table).rd_rel).relkind as u8 == b'p'
+        };
+        if !node::members(estate.es_opened_result_relations).iter().any(may_be_real) {
+            return;
+        }
+        let mut writers = node::members::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
+        writers.extend(node::cast((*description).planstate, Tag::T_ModifyTableState));
+        let may_collect = writers.iter().all(|writer| !returns_system_column(*writer))
+            && (gucs::async_parquet() || writers.iter().any(|writer| !has_one_row((*(**writer).ps.lefttree).plan)));
+        begin((*description).estate as usize, estate.es_output_cid, may_collect);
+        let is_alone = writers.len() == 1;
+        writers.into_iter().for_each(|writer| custom_scan::prepare_source(writer, is_alone));
+    }
+}
+
+/// A row of a bulk write has neither a TID nor a tuple header.
+unsafe fn returns_system_column(writer: *mut pg_sys::ModifyTableState) -> bool {
+    // SAFETY: the node's plan is a ModifyTable, whose RETURNING lists hold expressions.
+    unsafe {
+        let lists = (*(*writer).ps.plan.cast::<pg_sys::ModifyTable>()).returningLists;
+        node::walk(lists.cast(), &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            Some(var) if (*var).varattno < 0 => node::Step::Found,
+            _ => node::Step::Into,
+        })
+    }
+}
+
+unsafe fn has_one_row(plan: *mut pg_sys::Plan) -> bool {
+    // SAFETY: the plan is valid.
+    unsafe { (*plan).type_ == Tag::T_Result && (*plan).lefttree.is_null() }
+}
+
+/// Whether nothing needs the rows of a change to be in the heap part.
+///
+/// # Safety
+/// The table is open.
+pub(super) unsafe fn can_bypass_heap(table: Relation, kind: ModifyKind) -> bool {
+    // SAFETY: the table is open.
+    unsafe {
+        let has_triggers = (*table).trigdesc.as_ref().is_some_and(|triggers| match kind {
+            ModifyKind::Insert => triggers.trig_insert_after_row,
+            ModifyKind::Update => triggers.trig_update_after_row,
+            ModifyKind::Delete => triggers.trig_delete_after_row,
+        });
+        !has_triggers
+            && (kind == ModifyKind::Delete || pg_sys::RelationGetIndexList(table).is_null())
+            && !compat::is_published(table)
+            && !table_changes::is_changing((*table).rd_id)
+    }
+}
+
+/// Returns the collector for the next row of a command, unless that row is written directly. With `is_large`, the statement
+/// has so many rows that it writes none directly.
+///
+/// # Safety
+/// `table` is open, and `lake` belongs to it.
+pub(super) unsafe fn collector(
+    (table, lake): (Relation, &Rc<Lake>),
+    kind: ModifyKind,
+    command: u32,
+    is_large: bool,
+) -> Result<Option<Rc<RefCell<Collector>>>> {
+    RUNNING.with_borrow_mut(|all| {
+        let Some(running) = all.last_mut().filter(|running| running.command == command) else {
+            return Ok(None);
+        };
+        let known = running.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
+        let at = known.unwrap_or_else(|| {
+            let route = bulk::threshold().filter(|_| running.may_collect).map_or(Route::Direct, |rows| {
+                // Rows that are written directly would need a second snapshot.
+                let direct = if lake.is_on_path_lake { 0 } else { bulk::direct_rows(kind, rows) };
+                let is_uploaded_first = lake.is_on_path_lake && kind.uploads_before_lock();
+                Route::Counting(direct, if is_uploaded_first { 1 } else { rows - direct })
+            });
+            running.targets.push(Target { lake: lake.clone(), kind, route });
+            running.targets.len() - 1
+        });
+        let route = &mut running.targets[at].route;
+        match route {
+            Route::Counting(direct @ 1.., _) if !is_large => *direct -= 1,
+            // SAFETY: the table is open.
+            Route::Counting(direct, missing) if unsafe { can_bypass_heap(table, kind) } => {
+                // SAFETY: the table is open.
+                let columns = unsafe { targets(table, |_| true) }?;
+                let plan =
+                    WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
+                let storage =
+                    Storage { foreign_table: lake.foreign_table, delta: lake.delta, heap_part: Some(lake.table) };
+                let collector = Collector::new(storage, plan, command, Some(*direct + *missing));
+                *route = Route::Collecting(Rc::new(RefCell::new(collector)));
+            }
+            Route::Counting(..) => *route = Route::Direct,
+            Route::Collecting(_) | Route::Direct => {}
+        }
+        Ok(match route {
+            Route::Collecting(collector) if collector.borrow().is_open() => Some(collector.clone()),
+            _ => None,
+        })
+    })
+}
+
+/// Notes a write to a table that drains at COMMIT.
+pub(super) fn drain_later(lake: &Rc<Lake>) {
+    DUE.with_borrow_mut(|due| {
+        if due.iter().all(|other| other.table != lake.table) {
+            due.push(lake.clone());
+        }
+    });
+}
+
+/// Completes the bulk writes of a statement. Returns false if it is not tracked.
+#[pg_guard]
+pub extern "C-unwind" fn end(key: usize) -> bool {
+    let found =
+        RUNNING.with_borrow_mut(|all| all.iter().rposition(|running| running.key == key).map(|at| all.remove(at)));
+    let Some(running) = found else { return false };
+    for Target { lake, route, .. } in running.targets {
+        if let Route::Collecting(collector) = route {
+            let close = || collector.borrow().close();
+            xact::with_snapshot(close).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+        }
+    }
+    // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.
+    DUE.with_borrow(Clone::clone).iter().try_for_each(|lake| lake.take_turn()).or_raise();
+    true
+}
+
+/// Drains the tables that the statements have written. One that is still in use waits for a later statement or for COMMIT.
+#[pg_guard]
+pub extern "C-unwind" fn drain_due() {
+    if is_running() {
+        return;
+    }
+    for lake in DUE.take().into_iter().filter(|lake| is_idle(lake.table)) {
+        xact::see_last_command();
+        let drain = || match delta::of(lake.foreign_table).filter(|delta| delta::has_rows(*delta)) {
+            Some(delta) => drain::run_with_bulk_writes(lake.foreign_table, delta),
+            None => Ok(0),
+        };
+        xact::with_snapshot(drain).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+        xact::see_last_command();
+    }
+}
+
+/// Whether a table exists, and neither a cursor nor a deferred trigger needs its heap part.
+fn is_idle(table: pg_sys::Oid) -> bool {
+    // SAFETY: the write has locked the table, which is open while its references are counted.
+    !table_changes::is_changing(table)
+        && unsafe {
+            pg_sys::RelationIdGetRelation(table).as_mut().is_some_and(|opened| {
+                let is_idle = opened.rd_refcnt == 1 && !pg_sys::AfterTriggerPendingOnRel(table);
+                pg_sys::RelationClose(opened);
+                is_idle
+            })
+        }
+}

@@ -1,0 +1,108 @@
+"""Two servers share real tables: their keys hold across both, and their definitions follow each other."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import SCRATCH
+from mesh import Mesh
+from probe import fails
+from stack import wait_until
+
+pytestmark = pytest.mark.coldfront
+
+
+@pytest.fixture(scope="module")
+def mesh():
+    with Mesh(SCRATCH / f"mesh-real-{os.getpid()}", 2, **{"coldfront.drain_ms": "1h"}) as mesh:
+        for server in range(2):
+            with mesh.connect(server) as db:
+                db.execute("CREATE ROLE app; GRANT CREATE ON SCHEMA public TO app")
+                db.execute("CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.owner := current_user; RETURN NEW; END$$")
+        yield mesh
+
+
+@pytest.fixture
+def servers(mesh):
+    with mesh.connect(0) as first, mesh.connect(1) as second:
+        yield first, second
+
+
+def follows(first, second, table: str) -> None:
+    """Waits until both servers have the same definition, and retries it as the background worker would."""
+    describe = "SELECT coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE table_name = %s"
+
+    def agree() -> bool:
+        second.execute("SELECT coldfront._merge_relations()")
+        return first.execute(describe, [table]).fetchall() == second.execute(describe, [table]).fetchall()
+
+    wait_until(f"the definition of {table}", agree)
+
+
+def test_keys_hold_across_servers(mesh, servers):
+    first, second = servers
+    first.execute("CREATE TABLE counters (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text UNIQUE, n integer) USING iceberg")
+    follows(first, second, "counters")
+
+    def count(server: int) -> None:
+        with mesh.connect(server) as db:
+            for name in "abcabc":
+                db.execute("INSERT INTO counters (name, n) VALUES (%s, 1) ON CONFLICT (name) DO UPDATE SET n = counters.n + 1", [name])
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(count, range(2)))
+    for db, other, name in (first, second, "d"), (second, first, "e"):
+        db.execute("INSERT INTO counters (name, n) VALUES (%s, 0)", [name])
+        fails(other, f"INSERT INTO counters (name) VALUES ('{name}')", "23505")
+    assert second.execute("SELECT name, n FROM counters ORDER BY 1").fetchall() == [("a", 4), ("b", 4), ("c", 4), ("d", 0), ("e", 0)]
+    assert first.execute("SELECT id > 2e12 FROM counters WHERE name > 'c' ORDER BY name").fetchall() == [(False,), (True,)]
+
+
+def test_policies_triggers_and_columns_follow_and_undrained_rows_stay(servers):
+    first, second = servers
+    first.execute("SET ROLE app; CREATE TABLE notes (a integer, b integer, c text, owner name) USING iceberg; RESET ROLE")
+    follows(first, second, "notes")
+    second.execute("INSERT INTO notes VALUES (1, 2, 'dropped', 'nobody'); CREATE VIEW firsts AS SELECT a FROM notes")
+    first.execute("""ALTER TABLE notes RENAME a TO x; ALTER TABLE notes RENAME b TO a; ALTER TABLE notes RENAME x TO b; ALTER TABLE notes DROP c;
+        ALTER TABLE notes ADD c integer DEFAULT 3 CHECK (c > 0), ALTER a TYPE bigint; CREATE INDEX ON notes (c);
+        CREATE TRIGGER stamp BEFORE INSERT ON notes FOR EACH ROW EXECUTE FUNCTION stamp();
+        CREATE POLICY own ON notes USING (owner = current_user); ALTER TABLE notes ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY""")
+    follows(first, second, "notes")
+    assert second.execute("SELECT b, a, c, (TABLE firsts) FROM notes").fetchall() == [(1, 2, 3, 1)]
+    second.execute("SET ROLE app; INSERT INTO notes (b) VALUES (5)")
+    assert second.execute("SELECT b, owner FROM notes").fetchall() == [(5, "app")]
+    second.execute("RESET ROLE; DROP POLICY own ON notes")
+    follows(second, first, "notes")
+    assert first.execute("SELECT count(*) FROM pg_policy").fetchone() == (0,)
+
+
+def test_what_would_miss_the_rows_of_other_servers_is_refused(servers):
+    first, second = servers
+    first.execute("CREATE TABLE parent (id integer PRIMARY KEY); CREATE TABLE late (id integer) USING iceberg")
+    follows(first, second, "late")
+    for db in servers:
+        db.execute("INSERT INTO late VALUES (1)")
+    fails(first, "CREATE TABLE child (id integer REFERENCES parent) USING iceberg", "0A000")
+    for change in "ADD PRIMARY KEY (id)", "ALTER id TYPE text":
+        fails(first, f"ALTER TABLE late {change}", "55000")
+    first.execute("SELECT coldfront.set_write_path('public', 'late', 'lake')")
+    follows(first, second, "late")
+    fails(first, "ALTER TABLE late ADD PRIMARY KEY (id)", "23505")
+    first.execute("DELETE FROM late; INSERT INTO late VALUES (1); ALTER TABLE late ADD PRIMARY KEY (id), ALTER id TYPE text")
+    follows(first, second, "late")
+    fails(second, "INSERT INTO late VALUES ('1')", "23505")
+    fails(second, "CREATE TABLE child (id text REFERENCES late)", "0A000")
+
+
+def test_the_conversion_of_a_view_reaches_the_other_server(servers):
+    first, second = servers
+    first.execute("SET coldfront.real_tables = off; CREATE TABLE former (id bigint GENERATED BY DEFAULT AS IDENTITY, v integer DEFAULT 1) USING iceberg")
+    follows(first, second, "former")
+    second.execute("INSERT INTO former DEFAULT VALUES")
+    first.execute("ALTER TABLE former SET ACCESS METHOD iceberg")
+    follows(first, second, "former")
+    second.execute("INSERT INTO former DEFAULT VALUES; SELECT coldfront.drain('former')")
+    assert first.execute("SELECT id - 2000000000000, v FROM former ORDER BY 1").fetchall() == [(0, 1), (1, 1)]
+    assert second.execute("SELECT relkind FROM pg_class WHERE relname = 'former'").fetchone() == ("r",)

@@ -1,0 +1,243 @@
+"""The operations of decoupled tables on real tables: write paths, large statements, rollbacks, conflicts and former names."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator
+
+import psycopg
+import pyarrow.parquet
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from probe import Running, fails, waits_for
+from pyiceberg.catalog.sql import SqlCatalog
+
+pytestmark = pytest.mark.coldfront
+SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "200", "max_prepared_transactions": "1"}
+numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"real-operations-{os.getpid()}", **SETTINGS) as made:
+        yield made
+
+
+@pytest.fixture
+def connect(bare):
+    """Opens connections that share a new schema, whose table t has the drained rows 1 to 1000."""
+    schema, opened = f"o{next(numbers)}", []
+
+    def connect() -> psycopg.Connection:
+        opened.append(bare.connect(options=f"-c search_path={schema}"))
+        return opened[-1]
+
+    connect().execute(f"""CREATE SCHEMA {schema}; CREATE TABLE t (id integer PRIMARY KEY, v integer) USING iceberg;
+        INSERT INTO t SELECT g, g FROM generate_series(1, 1000) AS g; SELECT coldfront.drain('t')""")
+    yield connect
+    for connection in opened:
+        connection.close()
+
+
+@pytest.fixture
+def db(connect):
+    return connect()
+
+
+def value(db: psycopg.Connection, sql: str) -> object:
+    return db.execute(sql).fetchone()[0]
+
+
+def in_lake(bare: Bare, db: psycopg.Connection, table: str = "t"):
+    """Returns a table as another program sees it."""
+    uri = f"postgresql+psycopg://{bare.pg.user}@127.0.0.1:{bare.pg.port}/{bare.pg.dbname}?options=-csearch_path%3Dcoldfront_catalog"
+    return SqlCatalog("ice", uri=uri, warehouse=str(bare.warehouse)).load_table((value(db, "SELECT current_schema"), table))
+
+
+def files(table) -> set[str]:
+    return {task.file.file_path for task in table.scan().plan_files()}
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_the_path_lake_enforces_keys_and_commits_each_statement_as_a_snapshot(bare, db, level):
+    db.execute("SELECT coldfront.set_write_path(current_schema, 't', 'lake')")
+    db.execute("CREATE TABLE child (id integer REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    before = len(in_lake(bare, db).snapshots())
+    db.execute(f"BEGIN ISOLATION LEVEL {level}; INSERT INTO t VALUES (1001, 0); SAVEPOINT a")
+    fails(db, "INSERT INTO t VALUES (1001, 0)", "23505")
+    db.execute("ROLLBACK TO a; INSERT INTO t VALUES (1001, 0), (1, 0) ON CONFLICT (id) DO UPDATE SET v = -1")
+    # The deferred check of this deletion keeps its statement from being drained before COMMIT.
+    db.execute("DELETE FROM t WHERE id = 2; COMMIT")
+    table = in_lake(bare, db)
+    assert len(table.snapshots()) == before + 3
+    assert sorted(table.scan(row_filter="id < 3 OR id > 1000").to_arrow()["v"].to_pylist()) == [-1, -1]
+    fails(db, "BEGIN; UPDATE t SET v = 0 WHERE id = 3; PREPARE TRANSACTION 'p'", "0A000")
+    fails(db, "SELECT coldfront.drain('t')", "55000")
+
+
+def test_a_large_delete_holds_its_keys_until_it_commits(connect, db):
+    other = connect()
+    for end, outcome in ("ROLLBACK", "23505"), ("COMMIT", None):
+        db.execute("BEGIN; DELETE FROM t WHERE id % 2 = 0")
+        insert = Running(other, "INSERT INTO t VALUES (1000, 0)")
+        waits_for(connect(), insert.pid, "Lock")
+        assert value(connect(), "SELECT max(id) FROM (SELECT id FROM t WHERE id > 990 FOR UPDATE SKIP LOCKED) AS free") == 999
+        db.execute(end)
+        insert.fails(outcome) if outcome else insert.works()
+    db.execute("WITH gone AS (DELETE FROM t WHERE id % 2 = 1 RETURNING id) INSERT INTO t SELECT id, 0 FROM gone")
+    assert db.execute("SELECT count(*), count(DISTINCT id), sum(v) FROM t").fetchone() == (501, 501, 0)
+
+
+def test_a_key_covers_the_rows_that_its_transaction_has_loaded(db):
+    load = "CREATE TABLE u USING iceberg AS SELECT g % {} AS id FROM generate_series(1, 1000) AS g; ALTER TABLE u ADD PRIMARY KEY (id)"
+    fails(db, load.format(999), "23505")
+    fails(db, load.format(1000) + "; INSERT INTO u VALUES (7)", "23505")
+    db.execute(load.format(1000) + "; CREATE TABLE w (id integer) USING iceberg")
+    inserted = db.execute("INSERT INTO w TABLE u RETURNING ctid::text").fetchall()
+    assert len(set(inserted)) == 1000 and sorted(inserted) == sorted(db.execute("SELECT ctid::text FROM w"))
+
+
+def test_widening_a_column_rewrites_no_file(bare, db):
+    db.execute("CREATE TABLE child (id integer REFERENCES t, x real) USING iceberg; INSERT INTO child VALUES (1, 0.5); SELECT coldfront.drain('child')")
+    db.execute("INSERT INTO t VALUES (1001, 1001)")
+    before = files(in_lake(bare, db))
+    db.execute("ALTER TABLE t ALTER id TYPE bigint, ALTER v TYPE bigint USING v::bigint; ALTER TABLE child ALTER id TYPE bigint, ALTER x TYPE float8")
+    assert files(in_lake(bare, db)) >= before
+    assert db.execute("SELECT count(*), sum(v), sum(x) FROM t LEFT JOIN child USING (id)").fetchone() == (1001, 501501, 0.5)
+    for key in 5, 1001:
+        fails(db, f"INSERT INTO t VALUES ({key})", "23505")
+    db.execute("ALTER TABLE t ALTER v TYPE bigint USING v * 2")
+    assert value(db, "SELECT sum(v) FROM t") == 2 * 501501
+
+
+def test_a_rollback_cannot_violate_a_key(db):
+    first = value(db, "SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current")
+    roll_back = f"SELECT coldfront.rollback_table('t', {first})"
+    db.execute("CREATE TABLE parent AS SELECT generate_series(0, 999) AS v; ALTER TABLE parent ADD PRIMARY KEY (v)")
+    db.execute("DELETE FROM t WHERE id > 1; INSERT INTO t VALUES (2000, 0); CREATE TABLE child AS SELECT 2000 AS id")
+    for table, constraint, state in (
+        ("t", "CHECK (v < 5)", "23514"),
+        ("t", "FOREIGN KEY (v) REFERENCES parent", "23503"),
+        ("child", "FOREIGN KEY (id) REFERENCES t", "23503"),
+    ):
+        db.execute(f"ALTER TABLE {table} ADD CONSTRAINT later {constraint}")
+        fails(db, roll_back, state)
+        db.execute(f"ALTER TABLE {table} DROP CONSTRAINT later")
+    db.execute(roll_back)
+    fails(db, "INSERT INTO t VALUES (1000, 0)", "23505")
+    db.execute("INSERT INTO t VALUES (2000, 1); SELECT coldfront.drain('t')")
+    duplicated = value(db, "SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current")
+    db.execute("DELETE FROM t WHERE id = 2000; CREATE UNIQUE INDEX ON t (v)")
+    fails(db, f"SELECT coldfront.rollback_table('t', {duplicated})", "23505")
+
+
+@pytest.mark.parametrize("key", ["", "ALTER TABLE t DROP CONSTRAINT t_pkey"], ids=["key", "no key"])
+def test_a_conflict_takes_the_last_version_of_a_row_aside(bare, db, key):
+    db.execute(key)
+    db.execute("UPDATE t SET v = 0 WHERE id < 4; INSERT INTO t VALUES (1001, 0)")
+    for statement in "UPDATE t SET v = -1 WHERE v = 0", "UPDATE t SET id = -2 WHERE id = 2", "DELETE FROM t WHERE id = 3", "VACUUM FULL t":
+        db.execute(statement)
+    table = in_lake(bare, db)
+    table.overwrite(table.scan().to_arrow())
+    aside = value(db, "SELECT coldfront.set_aside_conflicts('t')::text")
+    found = db.execute(f"SELECT coldfront_operation, coldfront_old_row ->> 'id', id, v FROM {aside} ORDER BY 2").fetchall()
+    assert found == [("UPDATE", "1", 1, -1), ("UPDATE", "2", -2, -1), ("DELETE", "3", None, None)]
+    assert db.execute("SELECT * FROM t WHERE id < 4 OR id > 1000 ORDER BY 1").fetchall() == [(1, 1), (2, 2), (3, 3), (1001, -1)]
+
+
+def test_an_old_snapshot_can_reference_a_cold_row_whose_key_has_stayed(connect, db):
+    other = connect()
+    db.execute("CREATE TABLE child (id integer REFERENCES t)")
+    db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    other.execute("UPDATE t SET v = 0 WHERE id < 3; DELETE FROM t WHERE id = 2")
+    db.execute("INSERT INTO child VALUES (1); SAVEPOINT a")
+    fails(db, "INSERT INTO child VALUES (2)", "40001")
+    delete = Running(other, "DELETE FROM t WHERE id = 1")
+    waits_for(connect(), delete.pid, "Lock")
+    db.execute("ROLLBACK TO a; COMMIT")
+    delete.fails("23503")
+
+
+def test_statements_that_were_written_for_a_view_still_work(db):
+    cold = value(db, "SELECT format('coldfront_cold.%I', current_schema || '.t')")
+    db.execute(f"""
+        ALTER VIEW t ALTER v SET DEFAULT 7; ALTER VIEW t SET (security_invoker); COMMENT ON VIEW t IS 'rows';
+        CREATE FUNCTION negate() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.v := -NEW.v; RETURN NEW; END';
+        CREATE TRIGGER negate BEFORE INSERT ON {cold} FOR EACH ROW EXECUTE FUNCTION negate();
+        INSERT INTO t (id) VALUES (1001); DROP TRIGGER negate ON {cold};
+        INSERT INTO {cold} (id) VALUES (1002); WITH gone AS (DELETE FROM {cold} WHERE id < 1000) UPDATE {cold} SET v = 0 WHERE id = 1000;
+        ALTER FOREIGN TABLE {cold} ADD CHECK (id > 0); ALTER VIEW t RENAME v TO w; ALTER VIEW t RENAME TO u""")
+    with db.cursor().copy(f"COPY {cold} FROM STDIN") as copy:
+        copy.write("1003\t3\n")
+    fails(db, f"INSERT INTO {cold} VALUES (1000)", "23505")
+    fails(db, "INSERT INTO u VALUES (0)", "23514")
+    assert db.execute("SELECT id, w FROM u ORDER BY 1").fetchall() == [(1000, 0), (1001, -7), (1002, 7), (1003, 3)]
+    assert value(db, "SELECT obj_description('u'::regclass)") == "rows"
+
+
+def test_a_released_table_keeps_its_undrained_rows_in_the_lake(bare, db):
+    db.execute("DELETE FROM t WHERE id > 1; INSERT INTO t VALUES (2, 2)")
+    db.execute("SELECT coldfront.release_iceberg_table(current_schema, 't')")
+    assert value(db, "SELECT to_regclass('t')") is None
+    assert sorted(in_lake(bare, db).scan().to_arrow()["id"].to_pylist()) == [1, 2]
+
+
+def test_an_index_gives_new_files_a_bloom_filter_where_that_helps(bare, db):
+    def filtered(statement: str) -> set[str]:
+        before = files(in_lake(bare, db, "books"))
+        db.execute(f"{statement}; INSERT INTO books SELECT 'the title number ' || g, 'one of two: ' || g % 2 FROM generate_series(1, 500) AS g")
+        db.execute("SELECT coldfront.drain('books')")
+        (path,) = files(in_lake(bare, db, "books")) - before
+        group = pyarrow.parquet.read_metadata(path.removeprefix("file://")).row_group(0).to_dict()
+        return {column["path_in_schema"] for column in group["columns"] if column["bloom_filter_length"]}
+
+    db.execute("CREATE TABLE books (title text, genre text) USING iceberg")
+    assert filtered("SELECT") == set()
+    assert filtered("CREATE INDEX ON books (title); CREATE INDEX ON books (genre)") == {"title"}
+    assert filtered("ALTER TABLE books RENAME title TO name") == {"name"}
+
+
+DEFINITION = """
+    CREATE DOMAIN positive AS integer CHECK (VALUE > 0);
+    CREATE TABLE {0} (dropped integer, id bigint GENERATED BY DEFAULT AS IDENTITY, n serial, p positive, v integer NOT NULL DEFAULT 7,
+        doubled integer GENERATED ALWAYS AS (v * 2) STORED, body text CONSTRAINT short CHECK (length(body) < 99999)) USING iceberg;
+    ALTER TABLE {0} DROP dropped; ALTER TABLE {0} ALTER v SET STATISTICS 5; COMMENT ON COLUMN {0}.v IS 'value'; GRANT SELECT (v), INSERT ON {0} TO PUBLIC;
+    CREATE FUNCTION shout() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.body := upper(NEW.body); RETURN NEW; END';
+    CREATE TRIGGER shout BEFORE INSERT ON coldfront_cold."{0}" FOR EACH ROW EXECUTE FUNCTION shout();
+    CREATE VIEW bodies AS SELECT id, body FROM {0}; CREATE MATERIALIZED VIEW total AS SELECT sum(v) FROM {0};
+    CREATE FUNCTION first() RETURNS {0} RETURN (SELECT x FROM {0} AS x ORDER BY id LIMIT 1);
+    INSERT INTO {0} (body) SELECT 'row ' || g FROM generate_series(1, 5) AS g; SELECT coldfront.drain('{0}');
+    UPDATE {0} SET v = 1 WHERE id = 1; DELETE FROM {0} WHERE id = 2;
+    INSERT INTO {0} (body) SELECT string_agg(md5(g::text), '') FROM generate_series(1, 2000) AS g"""
+
+
+@pytest.mark.parametrize("path", ["wal", "lake"])
+def test_a_view_becomes_the_table_that_the_same_statements_would_create(bare, connect, path):
+    def state(db: psycopg.Connection, schema: str) -> list:
+        db.execute("INSERT INTO c (body) VALUES ('new'); UPDATE bodies SET body = 'changed' WHERE id = 3; REFRESH MATERIALIZED VIEW total")
+        dump = bare.pg.tool("pg_dump", "-d", db.info.dsn, "--schema-only", "-n", schema).stdout.replace(schema, "")
+        return [line for line in dump.splitlines() if "restrict" not in line] + [sorted(db.execute(q)) for q in ("TABLE c", "TABLE total", "SELECT first()")]
+
+    found = []
+    for is_real in "on", "off":
+        db, schema = connect(), f"converted_{path}_{is_real}"
+        db.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}; SET coldfront.real_tables = {is_real}")
+        db.execute(DEFINITION.format(f"{schema}.c"))
+        db.execute("SELECT coldfront.set_write_path(current_schema, 'c', %s)", [path])
+        before = bare.files()
+        db.execute("BEGIN; ALTER TABLE c SET ACCESS METHOD iceberg; ROLLBACK; ALTER TABLE c SET ACCESS METHOD iceberg")
+        assert bare.files() == before
+        found.append(state(db, schema))
+        db.execute("ALTER TABLE c ADD PRIMARY KEY (id), ALTER v DROP NOT NULL; UPDATE c SET v = NULL WHERE id = 4")
+        fails(db, "INSERT INTO c (id) VALUES (5)", "23505")
+        db.execute("SELECT coldfront.set_write_path(current_schema, 'c', 'lake')")
+        assert db.execute("SELECT id FROM c WHERE v IS NULL").fetchall() == [(4,)]
+        assert sorted(in_lake(bare, db, "c").scan().to_arrow()["id"].to_pylist()) == [1, 3, 4, 5, 6, 7]
+    assert found[0] == found[1]
+
+
+def test_a_view_with_its_own_rule_is_not_converted(db):
+    db.execute("SET coldfront.real_tables = off; CREATE TABLE kept (id integer) USING iceberg; CREATE RULE keep AS ON DELETE TO kept DO INSTEAD NOTHING")
+    assert "rule keep" in str(fails(db, "ALTER TABLE kept SET ACCESS METHOD iceberg", "0A000"))
