@@ -216,6 +216,15 @@ def test_writers_obey_constraints_made_elsewhere(mesh, db, table):
     assert db[0].execute(f"TABLE {table}").fetchall() == [(1, 9, "none")]
 
 
+def test_ddl_does_not_wait_for_the_ddl_of_another_table(mesh, db, table):
+    other = f"{table}_2"
+    create(db[0], *other.split("."), "n int")
+    with mesh.connect(0) as session, session.transaction():
+        session.execute(f"ALTER TABLE {other} ADD COLUMN a int")
+        db[0].execute(f"SET lock_timeout = '60s'; ALTER TABLE {table} ADD COLUMN b int")
+    wait_until("the columns to appear", lambda: "b" in columns(db[1], table) and there(db[1], other) and "a" in columns(db[1], other))
+
+
 def test_maintenance_settings_follow_their_table(db, table):
     db[0].execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, min_input_files) VALUES ('m', %s, 7)", [table[2:]])
     setting = f"SELECT min_input_files FROM coldfront.maintenance_config WHERE table_name = '{table[2:]}'"

@@ -118,7 +118,8 @@ BEGIN
       FROM coldfront._describe_columns(p_table) AS o
       FULL JOIN jsonb_to_recordset(p_real -> 'columns') AS n ("position" bigint, name name, type text, not_null boolean, "default" text, generated text, identity "char")
      USING (name);
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s %s', p_table, v_changes), true) WHERE v_changes IS NOT NULL;
+    -- Without a call, a qualified name or a new type, the owner's code cannot run, so the owner needs no access to the schema.
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s %s', p_table, v_changes), v_changes ~ '[.(]| TYPE ') WHERE v_changes IS NOT NULL;
 END
 $$;
 
@@ -161,8 +162,8 @@ BEGIN
          WHERE oid = p_table AND (relrowsecurity, relforcerowsecurity) <> (is_on, is_forced)
     LOOP
         BEGIN
-            -- The validation of a CHECK constraint is the only step that runs the owner's code as the current user.
-            PERFORM coldfront._on_heap_part(p_table, v_statement, v_statement ~ '^ALTER TABLE .* CHECK \(');
+            -- Only the validation of a CHECK constraint and the input of a literal run the owner's code as the current user.
+            PERFORM coldfront._on_heap_part(p_table, v_statement, v_statement ~ '^ALTER TABLE .* CHECK \(' OR strpos(v_statement, '''') > 0);
         EXCEPTION WHEN check_violation OR not_null_violation THEN
             v_trouble := SQLERRM;
         END;

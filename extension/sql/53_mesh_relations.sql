@@ -57,6 +57,8 @@ $$;
 -- Returns the definition of a relation, or NULL if it does not exist.
 CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    -- pg_get_viewdef() keeps its lock on the foreign table but not on the view, which everyone else locks first.
+    SELECT coldfront._share_relation(to_regclass(format('%I.%I', schema_name, table_name))) FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
     SELECT jsonb_build_object('schema', t.schema_name, 'table', t.table_name, 'foreign_table', t.foreign_table, 'is_writable', t.is_writable,
                'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
@@ -199,11 +201,25 @@ CREATE CONSTRAINT TRIGGER publish_relation AFTER INSERT OR UPDATE OR DELETE ON c
 -- of each changed relation, so that it is published at COMMIT.
 CREATE OR REPLACE FUNCTION coldfront._on_relation_ddl() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_busy    oid[];
+    v_changed text[];
 BEGIN
     IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
             AND (SELECT bool_and(in_extension OR schema_name IS NOT DISTINCT FROM 'pg_temp') FROM pg_event_trigger_ddl_commands()) IS NOT TRUE THEN
-        UPDATE coldfront.tiered_views AS t SET iceberg_table = t.iceberg_table FROM coldfront.mesh_relations AS m
-         WHERE m.iceberg_table = t.iceberg_table AND m.description IS NOT NULL AND m.description IS DISTINCT FROM coldfront._news_of_relation(t.iceberg_table, m.description, m.trouble);
+        -- These commands lock what they change. Waiting for the tables that other transactions are altering could deadlock.
+        v_busy := ARRAY(SELECT l.relation FROM pg_locks AS l JOIN pg_database AS d ON d.oid = l.database
+                         WHERE TG_TAG ~ '(TABLE|TABLE AS|VIEW|POLICY|TRIGGER|CREATE INDEX)$' AND d.datname = current_database()
+                           AND l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock' AND l.granted AND l.pid <> pg_backend_pid());
+        BEGIN
+            SELECT array_agg(iceberg_table) INTO v_changed FROM coldfront.tiered_views AS t JOIN coldfront.mesh_relations AS m USING (iceberg_table)
+             WHERE CASE WHEN m.description IS NULL OR to_regclass(format('%I.%I', t.schema_name, t.table_name)) = ANY (v_busy) THEN false
+                        ELSE m.description IS DISTINCT FROM coldfront._news_of_relation(iceberg_table, m.description, m.trouble) END;
+            -- Only the rollback of this block releases the locks that the comparison has taken on all relations.
+            RAISE no_data_found;
+        EXCEPTION WHEN no_data_found THEN
+            UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = ANY (v_changed);
+        END;
     END IF;
 END
 $$;
