@@ -112,6 +112,31 @@ def test_widening_a_column_rewrites_no_file(bare, db):
     assert value(db, "SELECT sum(v) FROM t") == 2 * 501501
 
 
+@pytest.mark.parametrize(
+    ("constraint", "state"),
+    [("ALTER TABLE u ADD CHECK (x + 1::real = 1::real)", "23514"), ("CREATE UNIQUE INDEX ON u (id) WHERE length(x::text) > 5", "23505")],
+)
+def test_widening_a_column_validates_the_expressions_that_use_it(db, constraint, state):
+    db.execute("CREATE TABLE u (id integer CHECK (id > 0), x real) USING iceberg; INSERT INTO u VALUES (1, 1e-10), (1, 2e-10); SELECT coldfront.drain('u')")
+    db.execute(f"{constraint}; ALTER TABLE u ALTER id TYPE bigint")
+    fails(db, "ALTER TABLE u ALTER x TYPE float8", state)
+
+
+def test_the_key_of_a_new_parent_covers_a_pending_load(db):
+    db.execute("CREATE TABLE p (id integer PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE u (id integer NOT NULL) USING iceberg")
+    fails(db, "INSERT INTO u SELECT generate_series(1, 500); ALTER TABLE p ATTACH PARTITION u DEFAULT; INSERT INTO p VALUES (7)", "23505")
+
+
+@pytest.mark.parametrize("is_real", ["on", "off"])
+def test_toasted_rows_of_a_large_update_can_be_deleted_in_its_transaction(db, is_real):
+    db.execute(f"SET coldfront.real_tables = {is_real}; CREATE TABLE u (id integer, body text) USING iceberg")
+    db.execute("INSERT INTO u SELECT g, (SELECT string_agg(md5(i::text), '') FROM generate_series(1, 150) AS i) FROM generate_series(1, 400) AS g")
+    db.execute("BEGIN; UPDATE u SET id = id + 0 * random()::integer")
+    assert db.execute("DELETE FROM u WHERE id = 350").rowcount == 1
+    db.execute("COMMIT")
+    assert db.execute("SELECT count(*), min(length(body)) FROM u").fetchone() == (399, 4800)
+
+
 def test_a_rollback_cannot_violate_a_key(db):
     first = value(db, "SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current")
     roll_back = f"SELECT coldfront.rollback_table('t', {first})"
@@ -236,6 +261,19 @@ def test_a_view_becomes_the_table_that_the_same_statements_would_create(bare, co
         assert db.execute("SELECT id FROM c WHERE v IS NULL").fetchall() == [(4,)]
         assert sorted(in_lake(bare, db, "c").scan().to_arrow()["id"].to_pylist()) == [1, 3, 4, 5, 6, 7]
     assert found[0] == found[1]
+
+
+def test_a_conversion_leaves_the_text_of_a_trigger_alone(db):
+    cold = f'coldfront_cold."{value(db, "SELECT current_schema")}.c"'
+    db.execute(f"""SET coldfront.real_tables = off; CREATE TABLE c (note text) USING iceberg;
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.note := TG_ARGV[0]; RETURN NEW; END';
+        CREATE TRIGGER "a ON b" BEFORE INSERT ON {cold} FOR EACH ROW EXECUTE FUNCTION note(' ON {cold} FOR EACH ');
+        CREATE TRIGGER disabled BEFORE INSERT ON {cold} FOR EACH ROW EXECUTE FUNCTION note(); ALTER TABLE {cold} DISABLE TRIGGER disabled;
+        ALTER TABLE c RENAME TO "it's" """)
+    convert = """ALTER TABLE "it's" SET ACCESS METHOD iceberg"""
+    fails(db, f"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; {convert}", "0A000")
+    db.execute(convert)
+    assert value(db, """INSERT INTO "it's" VALUES ('') RETURNING note""") == f" ON {cold} FOR EACH "
 
 
 def test_a_view_with_its_own_rule_is_not_converted(db):

@@ -449,8 +449,9 @@ def logical() -> Iterator[Bare]:
 
 def test_logical_replication_works_in_both_directions(logical):
     bare = logical
-    table = "CREATE EXTENSION coldfront; CREATE TABLE t (id integer PRIMARY KEY, v integer) USING iceberg"
-    source = database(bare, "source", table, "INSERT INTO t SELECT g, g FROM generate_series(1, 5) AS g", "SELECT coldfront.drain('t')")
+    table = "CREATE EXTENSION coldfront; CREATE TABLE t (id integer PRIMARY KEY, v integer, toasted text) USING iceberg"
+    load = "INSERT INTO t SELECT g, g, (SELECT string_agg(md5(i::text), '') FROM generate_series(1, 150) AS i) FROM generate_series(1, 5) AS g"
+    source = database(bare, "source", table, load, "SELECT coldfront.drain('t')")
     source.execute("CREATE PUBLICATION p FOR TABLE t")
     source.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
     address = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname=source"
@@ -458,7 +459,7 @@ def test_logical_replication_works_in_both_directions(logical):
         for sql in (
             "SELECT",
             "UPDATE t SET v = 0 WHERE id = 1; UPDATE t SET v = v + 1 WHERE id < 3; DELETE FROM t WHERE id = 3; INSERT INTO t VALUES (6, 6)",
-            "UPDATE t SET id = 7 WHERE id = 6",
+            "UPDATE t SET id = id + 10 WHERE id < 3; DELETE FROM t WHERE id IN (4, 5)",
             "TRUNCATE t; INSERT INTO t VALUES (1, 9)",
         ):
             source.execute(sql)

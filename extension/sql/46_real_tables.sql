@@ -216,3 +216,10 @@ BEGIN
              WHERE n <= v_index.indnkeyatts HAVING v_index.indisunique AND v_index.indisready);
 END
 $$;
+
+-- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.
+CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns smallint[]) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
+    SELECT string_agg(format('SELECT %L::text FROM ONLY %s WHERE NOT (%s)', conname, p_table::regclass, pg_get_expr(conbin, conrelid)), ' UNION ALL ' ORDER BY conname)
+      FROM pg_constraint WHERE conrelid = p_table AND contype = 'c' AND convalidated AND conkey && (p_columns || 0::smallint);
+$$;

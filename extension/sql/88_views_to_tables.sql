@@ -20,7 +20,8 @@ CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tier
 $$;
 
 -- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same column numbers. The
--- table borrows the model's file, so it must be rewritten before the model is dropped.
+-- model becomes a view, so that only one relation removes its file. That file is named after the model, so the table must be
+-- rewritten.
 CREATE OR REPLACE FUNCTION coldfront._view_to_heap(p_view regclass, p_model regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -44,13 +45,13 @@ BEGIN
     UPDATE pg_class AS c
        SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
          = (m.relkind, m.relam, m.relfilenode, m.reltablespace, m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
-      FROM pg_class AS m WHERE c.oid = p_view AND m.oid = p_model;
+      FROM pg_class AS m WHERE (c.oid, m.oid) IN ((p_view::oid, p_model::oid), (p_model::oid, p_view::oid));
 END
 $$;
 
 -- Moves the constraints, triggers and identity columns of a foreign table to its new real table, which is still empty.
 CREATE OR REPLACE FUNCTION coldfront._move_definition(p_cold regclass, p_table regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
     v_item record;
 BEGIN
@@ -64,9 +65,12 @@ BEGIN
         UPDATE pg_attribute SET attidentity = 'd' WHERE (attrelid, attnum) = (p_table, v_item.attnum);
         UPDATE pg_depend SET deptype = 'i' WHERE (classid, objid, refobjid, deptype) = ('pg_class'::regclass, v_item.sequence, p_table, 'a');
     END LOOP;
-    FOR v_item IN SELECT name, creation, removal FROM coldfront._table_parts(p_cold) WHERE kind = 'trigger' LOOP
-        PERFORM coldfront._unguarded(replace(replace(v_item.creation, format(' ON %s FOR EACH ', p_cold), format(' ON %s FOR EACH ', p_table)),
-                                             format('; ALTER TABLE %s ', p_cold), format('; ALTER TABLE %s ', p_table)) || ';' || v_item.removal);
+    -- The table's name follows the first ON that is not part of a quoted name.
+    FOR v_item IN SELECT tgname, tgenabled, definition, length(substring(definition FROM '^(?:"[^"]*"|[^" ]| (?!ON ))* ON ')) AS head
+                    FROM pg_trigger, pg_get_triggerdef(oid) AS definition WHERE tgrelid = p_cold AND NOT tgisinternal LOOP
+        PERFORM coldfront._on_heap_part(p_table, overlay(v_item.definition PLACING p_table::text FROM v_item.head + 1 FOR length(p_cold::text)), true);
+        UPDATE pg_trigger SET tgenabled = v_item.tgenabled WHERE (tgrelid, tgname) = (p_table, v_item.tgname);
+        PERFORM coldfront._unguarded(format('DROP TRIGGER %I ON %s', v_item.tgname, p_cold));
     END LOOP;
     -- The planner would go on trusting the constraints of the foreign table after the real table has dropped them.
     PERFORM coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
@@ -95,7 +99,7 @@ BEGIN
     PERFORM coldfront._unguarded(format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_cold));
     v_model := format('coldfront_cold.%I', v_scratch);
     PERFORM coldfront._view_to_heap(p_view, v_model);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP TABLE %s', p_view, v_model));
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model));
     UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_view;
     PERFORM coldfront._move_definition(v_cold, p_view);
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, v_scratch)) WHERE v_former IS NOT NULL;

@@ -28,7 +28,7 @@ SELECT * FROM t WHERE id = (SELECT 9)
 -- case: unique keys of other shapes
 CREATE DOMAIN code AS varchar(8) CHECK (VALUE <> '')
 CREATE TYPE mood AS ENUM ('sad', 'glad')
-CREATE COLLATION folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false)
+DO $$BEGIN CREATE COLLATION folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false); EXCEPTION WHEN feature_not_supported THEN CREATE COLLATION folded FROM "C"; END$$
 CREATE TABLE t (a code, b numeric, c uuid, d mood, e text COLLATE folded, f integer[], g char(4), live boolean, UNIQUE (a, b), UNIQUE NULLS NOT DISTINCT (c, d), UNIQUE (e), UNIQUE (f))
 CREATE UNIQUE INDEX ON t (g) WHERE live
 INSERT INTO t VALUES ('x', 1.0, md5('1')::uuid, NULL, 'Straße', '{1,2}', 'ab', true), ('x', NULL, NULL, 'sad', NULL, NULL, 'cd', false)

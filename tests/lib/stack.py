@@ -278,10 +278,9 @@ class Postgres:
         if self.account is not None:
             os.chown(self.dir, self.account.pw_uid, self.account.pw_gid)
         shutil.rmtree(self.data, ignore_errors=True)
-        self.tool(
-            "initdb", "-D", str(self.data), "-U", self.user, "-A", "trust", "-E", "UTF8", "--no-sync",
-            "--locale-provider=builtin", "--builtin-locale=C.UTF-8", "--locale=C.UTF-8",
-        )  # fmt: skip
+        # PostgreSQL 16 has no built-in provider.
+        provider = ["--locale-provider=builtin", "--builtin-locale=C.UTF-8"] if "--builtin-locale" in self.tool("initdb", "--help").stdout else []
+        self.tool("initdb", "-D", str(self.data), "-U", self.user, "-A", "trust", "-E", "UTF8", "--no-sync", "--locale=C.UTF-8", *provider)
         with open(self.data / "postgresql.conf", "a") as conf:
             conf.write("\ninclude_if_exists = 'stack.conf'\n")
 

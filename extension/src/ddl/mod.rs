@@ -17,6 +17,7 @@ pub mod identity;
 mod late_locks;
 mod layout;
 mod like;
+pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;
 mod rename;

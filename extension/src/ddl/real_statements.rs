@@ -96,7 +96,13 @@ pub unsafe fn handle(plan: &mut Plan) {
                 (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
             }
             Tag::T_AlterTableStmt => {
-                settle_bulk_writes((*statement.cast::<pg_sys::AlterTableStmt>()).relation);
+                let alter = &*statement.cast::<pg_sys::AlterTableStmt>();
+                settle_bulk_writes(alter.relation);
+                for command in node::members::<pg_sys::AlterTableCmd>(alter.cmds) {
+                    if (*command).subtype == At::AT_AttachPartition {
+                        settle_bulk_writes((*(*command).def.cast::<pg_sys::PartitionCmd>()).name);
+                    }
+                }
                 before_alter(plan);
             }
             Tag::T_IndexStmt => {
@@ -137,6 +143,11 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
         );
         Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, "Update the extension on all servers first.")
             .raise();
+    }
+    // The conversion reads the catalogs with queries, which would miss what other transactions have added since.
+    if xact::uses_transaction_snapshot() {
+        let message = format!("coldfront: cannot convert {} at this isolation level", entry.relation());
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use READ COMMITTED.").raise();
     }
     locks::relation_xact(view);
     // SAFETY: the foreign table is open.

@@ -5,7 +5,12 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{FromDatum, IntoDatum, JsonB, Spi, datum::DatumWithOid, pg_guard, pg_sys};
 
-use super::{dump, guard, layout::Layout, real_statements};
+use super::{
+    dump, guard,
+    layout::Layout,
+    real_constraints::{CHECK_INDEX, check_index, check_widened},
+    real_statements,
+};
 use crate::{
     catalog::{
         extension_version, real_tables,
@@ -16,7 +21,6 @@ use crate::{
     error::{Error, OrRaise},
     gucs, mesh,
     pg::{catalog, compat, config, io, locks, node, privilege, xact},
-    table,
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
@@ -99,8 +103,16 @@ pub extern "C-unwind" fn settle(position: usize) {
     for index in indexes.into_iter().filter(|_| !config::is_binary_upgrade()) {
         // SAFETY: the lookup accepts any OID.
         let table = unsafe { pg_sys::IndexGetRelation(index, true) };
-        // Widening a column only rebuilds its indexes.
-        if real_tables::is_real_table(table) && !widened.contains(&table) {
+        if widened.contains(&table) {
+            // Distinct keys stay distinct, but a predicate can have other results for the wider type.
+            let query =
+                "SELECT indpred IS NOT NULL FROM pg_catalog.pg_index WHERE indexrelid OPERATOR(pg_catalog.=) $1";
+            xact::with_snapshot(|| {
+                if call(index, query, &[]) == Some(true) {
+                    check_index(table, index, "could not create unique index");
+                }
+            });
+        } else if real_tables::is_real_table(table) {
             let uncheck = || call(index, "SELECT coldfront._uncheck_key($1::pg_catalog.regclass)", &[]) == Some(true);
             xact::with_snapshot(|| {
                 if !(gucs::tables::unchecked_keys() && !dump::is_restoring() && uncheck()) {
@@ -127,7 +139,7 @@ pub(super) fn require_shared_rows(table: pg_sys::Oid, new_index: pg_sys::Oid) {
     }
 }
 
-fn is_new(table: pg_sys::Oid) -> bool {
+pub(super) fn is_new(table: pg_sys::Oid) -> bool {
     let cold = real_tables::foreign_table(table).map(catalog::cold_table);
     cold.is_none_or(|cold| session::with(|s| s.txn.has_created(&cold.table)))
 }
@@ -155,6 +167,9 @@ fn settle_table(table: pg_sys::Oid) {
         None if is_bound => mirror(table, &changes),
         _ => None,
     };
+    if is_real && is_bound && changes.contains(&Change::Widened) {
+        check_widened(table, &changes);
+    }
     call::<()>(table, include_str!("../../sql/query/mark_table.sql"), &[is_real.into()]);
     xact::see_last_command();
 }
@@ -277,61 +292,4 @@ fn fill(table: pg_sys::Oid, update: &str, values: &[DatumWithOid]) {
     })
     .map_err(|error| failed(table, &error))
     .or_raise();
-}
-
-const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
-
-/// Validates all keys of a table whose cold rows were replaced.
-pub fn check_keys(table: pg_sys::Oid) {
-    // SAFETY: the relation is open.
-    let indexes = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        node::oids(pg_sys::RelationGetIndexList(opened))
-    });
-    indexes
-        .into_iter()
-        .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate unique index"));
-    table::validation::check_foreign_keys(table).or_raise();
-}
-
-/// The build of an index has seen the heap part only.
-fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
-    let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
-    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
-    else {
-        return;
-    };
-    let cold = catalog::cold_table(foreign_table).table;
-    let is_undrained = is_new(table) && session::with(|s| s.txn.drains().is_empty());
-    if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
-        return;
-    }
-    // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
-    locks::rows_xact(&cold.to_string(), true);
-    // The predicate of the index is the owner's code.
-    let find = || {
-        privilege::without_forced_row_security(|| {
-            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| latest_value(&query)))
-        })
-    };
-    if let Some(key) = privilege::as_restricted_owner(catalog::owner(table), find) {
-        Error::Refused {
-            sqlstate: "23505",
-            message: format!("{problem} \"{}\"", catalog::schema_and_name(index).1),
-            detail: Some(format!("Key {key} is duplicated.")),
-            hint: None,
-        }
-        .raise();
-    }
-}
-
-/// Returns the text that a query finds with the latest snapshot.
-fn latest_value(query: &str) -> Option<String> {
-    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
-    Spi::connect(|_| unsafe {
-        let plan = pg_sys::SPI_prepare(node::c_string(query), 0, std::ptr::null_mut());
-        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
-        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
-        let rows = &*pg_sys::SPI_tuptable;
-        (rows.numvals > 0).then(|| catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
-    })
 }

@@ -67,7 +67,7 @@ fn _rollback_table(
     written.map_err(|error| error.on_relation(&relation)).or_raise();
     if real_tables::is_real_table(view) {
         xact::see_last_command();
-        xact::with_snapshot(|| ddl::real_tables::check_keys(view));
+        xact::with_snapshot(|| ddl::real_constraints::check_keys(view));
         // SAFETY: the table is open.
         if catalog::with_relation(view, pg_sys::NoLock, |table| unsafe { compat::is_published(table) }) {
             pgrx::warning!(

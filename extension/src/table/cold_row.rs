@@ -128,7 +128,9 @@ impl ColdRow {
             }
             let copy = pg_sys::ExecCopySlotHeapTuple(self.slot);
             pg_sys::heap_insert(table, copy, command, pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
-            if xact::writing_command() == command {
+            // TOAST rows get the current command, which therefore cannot delete them. They are not made below this size.
+            let may_be_toasted = (*copy).t_len > pg_sys::BLCKSZ / 5;
+            if may_be_toasted || xact::writing_command() == command {
                 xact::see_last_command();
                 xact::writing_command();
             }

@@ -189,6 +189,9 @@ impl BulkWrite {
             }
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
         }
+        // TOAST rows have received the current command, which could not delete them.
+        xact::see_last_command();
+        xact::writing_command();
         self.settle(None);
         Ok(())
     }

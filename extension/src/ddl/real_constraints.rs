@@ -1,0 +1,94 @@
+//! Validates keys and constraints of real tables in the cases where PostgreSQL has seen only the heap part.
+
+use pgrx::{Spi, pg_sys};
+
+use super::{
+    real_statements,
+    real_tables::{call, is_new},
+};
+use crate::{
+    catalog::{real_tables, table_changes::Change},
+    delta,
+    engine::session,
+    error::{Error, OrRaise},
+    pg::{catalog, locks, node, privilege, xact},
+    table,
+};
+
+pub(super) const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
+
+/// Validates all keys of a table whose cold rows were replaced.
+pub fn check_keys(table: pg_sys::Oid) {
+    // SAFETY: the relation is open.
+    let indexes = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+        node::oids(pg_sys::RelationGetIndexList(opened))
+    });
+    indexes
+        .into_iter()
+        .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate unique index"));
+    table::validation::check_foreign_keys(table).or_raise();
+}
+
+/// The build of an index has seen the heap part only.
+pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
+    let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
+    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
+    else {
+        return;
+    };
+    let cold = catalog::cold_table(foreign_table).table;
+    let is_undrained = is_new(table) && session::with(|s| s.txn.drains().is_empty());
+    if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
+        return;
+    }
+    // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
+    locks::rows_xact(&cold.to_string(), true);
+    if let Some(key) = find_violation(table, &query) {
+        Error::Refused {
+            sqlstate: "23505",
+            message: format!("{problem} \"{}\"", catalog::schema_and_name(index).1),
+            detail: Some(format!("Key {key} is duplicated.")),
+            hint: None,
+        }
+        .raise();
+    }
+}
+
+/// Validates the CHECK constraints of widened columns, for which PostgreSQL has seen only the heap part.
+pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change]) {
+    let altered = changes.iter().filter_map(|change| match change {
+        Change::ColumnAltered(column, _) => Some(*column),
+        _ => None,
+    });
+    xact::see_last_command();
+    let query = call::<String>(table, "SELECT coldfront._check_columns($1, $2)", &[altered.collect::<Vec<_>>().into()]);
+    if let Some(name) = query.and_then(|query| find_violation(table, &query)) {
+        let relation = catalog::schema_and_name(table).1;
+        Error::value(
+            "23514",
+            format!("check constraint \"{name}\" of relation \"{relation}\" is violated by some row"),
+        )
+        .raise();
+    }
+}
+
+/// Runs a query that evaluates the owner's expressions on all rows of a table.
+fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
+    privilege::as_restricted_owner(catalog::owner(table), || {
+        privilege::without_forced_row_security(|| {
+            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| latest_value(query)))
+        })
+    })
+}
+
+/// Returns the text that a query finds with the latest snapshot.
+fn latest_value(query: &str) -> Option<String> {
+    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
+    Spi::connect(|_| unsafe {
+        let plan = pg_sys::SPI_prepare(node::c_string(query), 0, std::ptr::null_mut());
+        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
+        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
+        let rows = &*pg_sys::SPI_tuptable;
+        (rows.numvals > 0).then(|| catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
+    })
+}
