@@ -137,6 +137,19 @@ def test_toasted_rows_of_a_large_update_can_be_deleted_in_its_transaction(db, is
     assert db.execute("SELECT count(*), min(length(body)) FROM u").fetchone() == (399, 4800)
 
 
+def test_the_tables_of_a_dropped_schema_can_be_restored(db):
+    schema = value(db, "SELECT current_schema")
+    db.execute(f"""CREATE ROLE {schema}; INSERT INTO t VALUES (1001, 0);
+        CREATE TABLE p (id integer) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF p DEFAULT USING iceberg""")
+    fails(db, f"SET LOCAL ROLE {schema}; DROP SCHEMA {schema} CASCADE", "42501")
+    fails(db, f"DROP SCHEMA {schema}", "2BP01")
+    fails(db, f"ALTER TABLE t OWNER TO {schema}; DROP OWNED BY {schema}", "0A000", "2BP01")
+    db.execute(f"ALTER SCHEMA {schema} OWNER TO {schema}; SET LOCAL ROLE {schema}; DROP SCHEMA IF EXISTS missing, {schema} CASCADE")
+    assert db.execute("SELECT FROM coldfront.tiered_views WHERE schema_name = %s", [schema]).fetchall() == []
+    db.execute(f"CREATE SCHEMA {schema}; SELECT coldfront.undrop_table('{schema}', 't')")
+    assert value(db, "SELECT count(*) FROM t") == 1001
+
+
 def test_a_rollback_cannot_violate_a_key(db):
     first = value(db, "SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current")
     roll_back = f"SELECT coldfront.rollback_table('t', {first})"

@@ -168,7 +168,6 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
         "SELECT * FROM t TABLESAMPLE SYSTEM (50)",
         "SELECT * FROM t WHERE ctid >= '(0,0)' AND ctid < '(9,0)'",
         "CREATE TRIGGER repack_trigger AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
-        "DO $$ BEGIN EXECUTE format('DROP SCHEMA %I CASCADE', current_schema); END $$",
         "CREATE TEMPORARY TABLE u (id integer) USING iceberg",
         "CREATE TABLE u (id integer) USING heap; SET coldfront.real_tables = off; ALTER TABLE u SET ACCESS METHOD iceberg",
     ],

@@ -391,6 +391,17 @@ unsafe fn skip_truncate_of_restore(plan: &mut Plan) {
     }
 }
 
+/// Applies [`before_drop`] to the tables that DROP SCHEMA … CASCADE is about to drop.
+pub fn before_drop_of_schema(name: &std::ffi::CStr) {
+    // SAFETY: the lookup accepts any name.
+    let schema = unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) };
+    if schema != pg_sys::InvalidOid && registry::exists() {
+        let tables =
+            xact::with_snapshot(|| call::<Vec<_>>(schema, include_str!("../../sql/query/schema_tables.sql"), &[]));
+        tables.into_iter().flatten().for_each(before_drop);
+    }
+}
+
 /// Removes the Iceberg tables of the real tables among a relation and its partitions. DROP TABLE then drops the rest.
 pub fn before_drop(relation: pg_sys::Oid) {
     if !real_tables::is_real_table(relation) && catalog::relation_kind(relation) != b'p' {

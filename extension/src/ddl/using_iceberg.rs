@@ -170,9 +170,15 @@ unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_c
 /// # Safety
 /// The plan's statement is a PlannedStmt with a DropStmt.
 pub unsafe fn before_drop(plan: &mut Plan) {
-    // SAFETY: for tables, objects is a list of lists of names; the tree is only changed in a copy.
+    // SAFETY: `objects` has strings for schemas and lists of names for tables. The tree is only changed in a copy.
     unsafe {
         let original = (*plan.statement).utilityStmt.cast::<pg_sys::DropStmt>();
+        let cascade = (*original).behavior == pg_sys::DropBehavior::DROP_CASCADE;
+        if (*original).removeType == pg_sys::ObjectType::OBJECT_SCHEMA && cascade {
+            for name in node::members::<pg_sys::String>((*original).objects) {
+                real_statements::before_drop_of_schema(std::ffi::CStr::from_ptr((*name).sval));
+            }
+        }
         if (*original).removeType != pg_sys::ObjectType::OBJECT_TABLE {
             return;
         }
@@ -203,7 +209,7 @@ pub unsafe fn before_drop(plan: &mut Plan) {
             (*(*statement).utilityStmt.cast::<pg_sys::DropStmt>()).objects = node::list(others);
             plan.statement = statement;
         }
-        plan.drops = Drops { entries, cascade: (*original).behavior == pg_sys::DropBehavior::DROP_CASCADE };
+        plan.drops = Drops { entries, cascade };
     }
 }
 
