@@ -14,7 +14,7 @@ from dataclasses import replace
 import pytest
 from bare import Bare
 from conftest import SCRATCH
-from examples import Terminal, blocks, examples, matches
+from examples import Block, Terminal, blocks, examples, matches
 from mesh import Mesh
 from stack import REPO, wait_until
 
@@ -79,6 +79,12 @@ def test_page(terminal, page):
 
 def test_self_contained_examples(terminal):
     terminal.run([replace(example, output=example.output or "…") for example in SELF_CONTAINED])
+
+
+def test_the_manual_of_0_2_0():
+    script = (REPO / "tests/data/manual-0.2.0.sql").read_text()
+    with Bare(SCRATCH / f"documents-0.2.0-{os.getpid()}", fsync="off") as server:
+        Terminal(server.pg, server.pg.dbname).run([Block("manual-0.2.0.sql", "sql", script, None, "… 21.5 …")])
 
 
 def test_migrating(terminal, bare):

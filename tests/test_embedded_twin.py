@@ -1,4 +1,4 @@
-"""Runs the twin scripts on the embedded lake, which must behave like a REST catalog."""
+"""Runs the twin scripts on real tables in the embedded lake. `make twin` covers the other modes, on a REST catalog."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_scripts(bare: Bare, tmp_path: Path, part: int) -> None:
     for script in SCRIPTS[part::PARTS]:
         (tmp_path / script.name).symlink_to(script)
     dsn = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname={bare.pg.dbname}"
-    command = [sys.executable, REPO / "tests/twin/run.py", "--dir", tmp_path, "--mode", "decoupled"]
+    command = [sys.executable, REPO / "tests/twin/run.py", "--dir", tmp_path, "--mode", "real"]
     env = {**os.environ, "TWIN_DSN": dsn, "PG_BIN": str(PG_HOME / "bin")}
     done = subprocess.run(command, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

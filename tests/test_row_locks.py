@@ -20,16 +20,17 @@ def bare():
         yield made
 
 
-@pytest.fixture(params=["heap", "drained", "undrained"])
+@pytest.fixture(params=["heap", "drained", "undrained", "drained view", "undrained view"])
 def sessions(request, bare):
     """Three sessions whose search path has a table t."""
     schema = f"s{next(NUMBERS)}"
     with bare.connect() as a, bare.connect() as b, bare.connect() as c:
         for db in (a, b, c):
             db.execute(f"CREATE SCHEMA IF NOT EXISTS {schema}; SET search_path = {schema}; SET lock_timeout = '60s'")
+        a.execute(f"SET coldfront.real_tables = {'view' not in request.param}")
         a.execute(f"CREATE TABLE t (id int, v int) USING {'heap' if request.param == 'heap' else 'iceberg'}")
         a.execute("INSERT INTO t SELECT i, 0 FROM generate_series(1, 200) AS i")
-        if request.param == "drained":
+        if request.param.startswith("drained"):
             a.execute("SELECT coldfront.drain('t')")
         yield a, b, c
 
@@ -85,9 +86,8 @@ def test_many_locks_do_not_fill_the_lock_table(sessions):
     assert b.execute("UPDATE t SET v = 1 WHERE id IN (SELECT id FROM t FOR UPDATE)").rowcount == 200
 
 
-@pytest.mark.parametrize("sessions", ["undrained"], indirect=True)
+@pytest.mark.parametrize("sessions", ["undrained", "undrained view"], indirect=True)
 def test_a_drain_inside_a_statement_does_not_make_it_skip_rows(sessions):
     a, _, _ = sessions
     fails(a, "UPDATE t SET v = 1 + CASE id WHEN 100 THEN coldfront.drain('t') ELSE 0 END", "55006")
-    a.execute("BEGIN; DECLARE c CURSOR FOR TABLE t FOR UPDATE; SELECT coldfront.drain('t')")
-    fails(a, "FETCH ALL c", "55006")
+    fails(a, "DECLARE c CURSOR FOR TABLE t FOR UPDATE; SELECT coldfront.drain('t'); FETCH ALL c", "55006")
