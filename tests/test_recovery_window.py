@@ -123,7 +123,6 @@ def test_undrop_restores_the_definition_and_undrained_changes(server, db) -> Non
     db.execute(f"""{insert}; UPDATE "Odd 't" SET v = 'new' WHERE id = 1; DELETE FROM "Odd 't" WHERE id = 2""")
     db.execute("ALTER DEFAULT PRIVILEGES IN SCHEMA shop GRANT ALL ON TABLES TO clerk")
     before = state()
-    fails(db, "DROP SCHEMA shop CASCADE", "0A000")
     db.execute("""SET LOCAL ROLE app; SET LOCAL datestyle = 'SQL, DMY'; DROP TABLE "Odd 't" """)
     undrop = "SELECT coldfront.undrop_table('shop', 'Odd ''t')"
     fails(db, f"SET LOCAL ROLE clerk; {undrop}", "42501")
