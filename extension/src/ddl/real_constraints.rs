@@ -17,13 +17,15 @@ use crate::{
 
 pub(super) const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
 
+/// Returns the indexes of a table that the caller has locked.
+pub(super) fn indexes(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
+    // SAFETY: the relation is open.
+    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { node::oids(pg_sys::RelationGetIndexList(opened)) })
+}
+
 /// Validates all keys of a table whose cold rows were replaced.
 pub fn check_keys(table: pg_sys::Oid) {
-    // SAFETY: the relation is open.
-    let indexes = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        node::oids(pg_sys::RelationGetIndexList(opened))
-    });
-    indexes
+    indexes(table)
         .into_iter()
         .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate unique index"));
     table::validation::check_foreign_keys(table).or_raise();

@@ -161,15 +161,17 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
     true
 }
 
+/// Returns the real tables among a table and its descendants.
+fn real_parts(table: pg_sys::Oid, lock: u32) -> impl Iterator<Item = pg_sys::Oid> {
+    catalog::with_descendants(table, lock).into_iter().filter(|part| real_tables::is_real_table(*part))
+}
+
 /// A pending bulk write has neither index entries nor new columns.
 unsafe fn settle_bulk_writes(range: *mut pg_sys::RangeVar) {
     // SAFETY: `range` is a RangeVar.
     let table = if bulk::has_pending() { unsafe { catalog::resolve(range) } } else { return };
     if matches!(catalog::relation_kind(table), b'r' | b'p') {
-        let parts = catalog::with_descendants(table, pg_sys::NoLock).into_iter();
-        let foreign_tables =
-            parts.filter(|part| real_tables::is_real_table(*part)).filter_map(real_tables::foreign_table);
-        for delta in foreign_tables.filter_map(delta::of) {
+        for delta in real_parts(table, pg_sys::NoLock).filter_map(real_tables::foreign_table).filter_map(delta::of) {
             xact::with_snapshot(|| bulk::settle(delta)).or_raise();
         }
     }
@@ -235,7 +237,7 @@ unsafe fn force_rewrites(plan: &mut Plan) {
         let table = catalog::resolve(original.relation);
         if matches!(catalog::relation_kind(table), b'r' | b'p')
             && privilege::owns_relation(table, privilege::current_user())
-            && catalog::with_descendants(table, pg_sys::NoLock).into_iter().any(real_tables::is_real_table)
+            && real_parts(table, pg_sys::NoLock).next().is_some()
         {
             locks::relation_xact(table);
             let alter = edit::<pg_sys::AlterTableStmt>(plan);
@@ -252,9 +254,7 @@ unsafe fn force_rewrites(plan: &mut Plan) {
                 }
             };
             if node::members(alter.cmds).into_iter().map(is_widening).fold(true, |all, one| all & one) {
-                let parts = catalog::with_descendants(table, pg_sys::AccessExclusiveLock).into_iter();
-                parts
-                    .filter(|part| real_tables::is_real_table(*part))
+                real_parts(table, pg_sys::AccessExclusiveLock)
                     .for_each(|part| table_changes::note(part, Change::Widened));
             }
         }

@@ -8,7 +8,7 @@ use pgrx::{FromDatum, IntoDatum, JsonB, Spi, datum::DatumWithOid, pg_guard, pg_s
 use super::{
     dump, guard,
     layout::Layout,
-    real_constraints::{CHECK_INDEX, check_index, check_widened},
+    real_constraints::{self, CHECK_INDEX, check_index, check_widened},
     real_statements,
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     engine::{session, transaction::Amount},
     error::{Error, OrRaise},
     gucs, mesh,
-    pg::{catalog, compat, config, io, locks, node, privilege, xact},
+    pg::{catalog, compat, config, io, locks, privilege, xact},
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
@@ -205,10 +205,7 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
     let (schema, name) = catalog::schema_and_name(table);
     Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(&schema, &name);
     // SET ACCESS METHOD keeps the indexes, which have checked all rows.
-    // SAFETY: the statement has locked the table.
-    for index in unsafe {
-        catalog::with_relation(table, pg_sys::NoLock, |opened| node::oids(pg_sys::RelationGetIndexList(opened)))
-    } {
+    for index in real_constraints::indexes(table) {
         call::<String>(index, CHECK_INDEX, &[]);
     }
     count_heap_part(table)
