@@ -74,47 +74,25 @@ def test_an_empty_partition(db, schema, archiver):
 
 
 REFUSED = {
-    "a DEFAULT partition": ("CREATE TABLE {s}.rest PARTITION OF {t} DEFAULT", ["rest", "DEFAULT"]),
+    "a DEFAULT partition for NULL": ("ALTER TABLE {t} ALTER ts DROP NOT NULL; CREATE TABLE {s}.rest PARTITION OF {t} DEFAULT", ["rest", "NULL"]),
     "an unlogged partition": ("ALTER TABLE {s}.p99_t SET UNLOGGED", ["p99_t", "unlogged"]),
-    "a foreign key to it": (
+    "a foreign key to a partition": (
         "ALTER TABLE {t} ADD PRIMARY KEY (id, ts); CREATE TABLE {s}.child (id bigint, ts timestamptz,"
-        " CONSTRAINT child_fk FOREIGN KEY (id, ts) REFERENCES {t})",
+        " CONSTRAINT child_fk FOREIGN KEY (id, ts) REFERENCES {s}.p99_t)",
         ["child_fk"],
     ),
-    "a foreign key of it that is MATCH FULL": (
-        "CREATE TABLE {s}.parent (id bigint PRIMARY KEY); INSERT INTO {s}.parent SELECT DISTINCT id FROM {t};"
-        " ALTER TABLE {t} ADD CONSTRAINT its_fk FOREIGN KEY (id) REFERENCES {s}.parent MATCH FULL",
-        ["its_fk"],
-    ),
-    "a policy": ("CREATE POLICY only_mine ON {t} USING (true)", ["only_mine"]),
-    "row security": ("ALTER TABLE {t} ENABLE ROW LEVEL SECURITY", ["security"]),
-    "a rule": ("CREATE RULE no_way AS ON DELETE TO {t} DO INSTEAD NOTHING", ["no_way"]),
-    "a trigger": (
+    "forced row security of a partition": ("ALTER TABLE {s}.p99_t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY", ["security"]),
+    "a trigger on a partition": (
         "CREATE FUNCTION {s}.f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';"
-        " CREATE TRIGGER my_trigger BEFORE INSERT ON {t} FOR EACH ROW EXECUTE FUNCTION {s}.f()",
+        " CREATE TRIGGER my_trigger BEFORE INSERT ON {s}.p99_t FOR EACH ROW EXECUTE FUNCTION {s}.f()",
         ["my_trigger"],
     ),
-    "a materialized view": ("CREATE MATERIALIZED VIEW {s}.mv AS SELECT count(*) FROM {t}", ["mv"]),
-    "its row type in use": ("CREATE TABLE {s}.holder (r {t})", ["row type", "holder"]),
     "an unsupported type": ("ALTER TABLE {t} ADD COLUMN a money", ['"a"', "money"]),
     "a domain of one": ("CREATE DOMAIN {s}.dom AS xml; ALTER TABLE {t} ADD COLUMN a {s}.dom", ['"a"']),
     "a virtual column": ("ALTER TABLE {t} ADD COLUMN g bigint GENERATED ALWAYS AS (id + 1) VIRTUAL", ["g", "virtual"]),
     "a reserved column name": ("ALTER TABLE {t} ADD COLUMN filename text", ["filename"]),
     "columns that differ in case": ('ALTER TABLE {t} ADD COLUMN "V" text', ["case"]),
     "a unique index beside the key": ("CREATE UNIQUE INDEX only_id ON {s}.p99_t (id)", ["only_id", "ts"]),
-}
-
-
-# What would only be noticed when it is too late: told by name, with the table left as it is.
-REFUSED |= {
-    "a policy elsewhere that reads it": (
-        "CREATE TABLE {s}.other (id bigint); CREATE POLICY known ON {s}.other USING (id IN (SELECT id FROM {t}))",
-        ["known", "hot rows only"],
-    ),
-    "a rule elsewhere that reads it": (
-        "CREATE TABLE {s}.other (id bigint); CREATE RULE copies AS ON INSERT TO {s}.other DO ALSO SELECT count(*) FROM {t}",
-        ["copies", "hot rows only"],
-    ),
     "a view on a partition": ("CREATE VIEW {s}.one AS SELECT * FROM {s}.p99_t", ["one", "p99_t"]),
     "a function on a partition": (
         "CREATE FUNCTION {s}.f() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM {s}.p99_t; END",
@@ -189,19 +167,6 @@ def test_what_depends_on_the_table_comes_along(db, schema, archiver):
     db.execute("RESET ROLE")
     db.execute(f"INSERT INTO {name} (id, ts) VALUES (1000, now())")
     assert db.execute(f"SELECT v, s FROM {name} WHERE id = 1000").fetchone() == ("none", 41)
-
-
-def test_a_dependent_view_that_needs_the_key_is_refused_by_name(db, schema, archiver):
-    name = make(db, schema, "t", [-3], rows=3)
-    db.execute(f"ALTER TABLE {name} ADD PRIMARY KEY (id, ts)")
-    db.execute(f"CREATE VIEW {schema}.by_key AS SELECT id, ts, v FROM {name} GROUP BY id, ts")
-    register(archiver, name)
-    done = archiver.run(name, code=1)
-    assert "by_key" in done.stderr
-    assert db.execute("SELECT relkind FROM pg_class WHERE oid = %s::regclass", [name]).fetchone() == ("p",)
-    db.execute(f"DROP VIEW {schema}.by_key")
-    archiver.run(name)
-    assert len(content(db, name)) == 3
 
 
 def test_generated_and_identity_columns(db, schema, archiver):
@@ -491,8 +456,7 @@ def test_a_two_level_tree(db, schema, archiver):
     assert cutoff(db, schema, "t").startswith(bound(db, -2))
     assert db.execute(f"SELECT count(*) FROM {schema}._t").fetchone() == (100,)
     for region in ("eu", "nowhere"):
-        error = fails(db, f"INSERT INTO {name} (region, id, ts) VALUES ('{region}', 1, '2099-01-01')", "23514")
-        assert f"no hot partition of {name} takes the row" in error.diag.message_primary
+        fails(db, f"INSERT INTO {name} (region, id, ts) VALUES ('{region}', 1, '2099-01-01')", "23514")
     db.execute(f"INSERT INTO {schema}._t (region, id, ts) VALUES ('a, b', 1, now())")
     db.execute(f"CREATE TABLE {schema}_eu.eu_p{bound(db, -3)[:7].replace('-', '')} ()")  # the name is taken
     archiver.call("restore", "--table", name, "--from", bound(db, -3))
@@ -704,12 +668,6 @@ def test_rows_where_nobody_reads_them_are_kept_and_told(db, schema, archiver):
     db.execute(f"DELETE FROM {capture}")
     archiver.run(name)
     assert db.execute(f"SELECT to_regclass('{schema}.p99_t')").fetchone() == (None,)
-    # Below the cutoff, attached by hand.
-    db.execute(f"CREATE TABLE {schema}.late PARTITION OF {schema}._t FOR VALUES FROM ('{bound(db, -3)}') TO ('{bound(db, -2)}')")
-    db.execute(f"INSERT INTO {schema}._t (id, ts) VALUES (778, {month(-3)})")
-    done = archiver.run(name, code=1)
-    assert "late" in done.stderr and "below the cutoff" in done.stderr
-    assert db.execute(f"SELECT count(*) FROM {schema}.late").fetchone() == (1,)
 
 
 def test_detached_partitions_that_somebody_dropped_are_forgotten(db, schema, archiver):
@@ -885,27 +843,17 @@ def test_a_role_that_may_not_is_told_what_it_needs(db, schema, archiver):
 # --- what is done to a table while it is tiered
 
 
-def test_a_partition_across_the_cutoff_stops_archiving_by_name(db, schema, archiver):
-    """Its rows below the cutoff must not get into Iceberg: they would be seen, and once more after each pass."""
+def test_a_partition_across_the_cutoff_gets_only_hot_rows(db, schema, archiver):
     name = make(db, schema, "t", [-5, -4], rows=20)
     register(archiver, name, "--hot-period", "1 month", "--premake", "1")
     archiver.run(name)
-    at = cutoff(db, schema, "t")
-    db.execute(f"CREATE TABLE {schema}.big PARTITION OF {schema}._t FOR VALUES FROM ('{bound(db, -4)}') TO ('{bound(db, -2)}')")
-    db.execute(f"INSERT INTO {schema}._t (id, ts) VALUES (1000, {month(-4)}), (1001, {month(-3)})")
+    db.execute(f"CREATE TABLE {schema}.big PARTITION OF {name} FOR VALUES FROM ('{bound(db, -4)}') TO ('{bound(db, -2)}')")
+    for table in ("big", "_t"):
+        fails(db, f"INSERT INTO {schema}.{table} (id, ts) VALUES (1000, {month(-4)})", "23514")
+    db.execute(f"INSERT INTO {name} (id, ts) VALUES (1000, {month(-4)}), (1001, {month(-3)})")
     before = content(db, name)
-    assert len(before) == 41, "the one above the cutoff"
-    for _ in range(2):
-        done = archiver.run(name, code=1)
-        assert "big" in done.stderr and "across the cutoff" in done.stderr
-        assert content(db, name) == before
-        assert cutoff(db, schema, "t") == at
-    db.execute(f"ALTER TABLE {schema}._t DETACH PARTITION {schema}.big")
-    db.execute(f"INSERT INTO {schema}.t SELECT * FROM {schema}.big WHERE id = 1000")
-    db.execute(f"CREATE TABLE {schema}.right PARTITION OF {schema}._t FOR VALUES FROM ('{bound(db, -3)}') TO ('{bound(db, -2)}')")
-    db.execute(f"INSERT INTO {schema}.t SELECT * FROM {schema}.big WHERE id = 1001; DROP TABLE {schema}.big")
     archiver.run(name)
-    assert len(content(db, name)) == 42
+    assert content(db, name) == before and len(before) == 42
     assert cutoff(db, schema, "t").startswith(bound(db, -2))
 
 
@@ -935,14 +883,14 @@ def test_a_partition_made_across_the_bound_during_a_pass(db, stack, schema, arch
     assert db.execute(f"SELECT count(*) FROM {schema}._t").fetchone() == (0,)
 
 
-@pytest.mark.parametrize("what", ["DEFAULT partition", "foreign key", "unique index", "view on a partition"])
+@pytest.mark.parametrize("what", ["constraint of the cold tier", "foreign key", "unique index", "view on a partition"])
 def test_what_came_after_the_conversion_stops_archiving_by_name(db, schema, archiver, what):
     name = make(db, schema, "t", [-3, 0], rows=20)
     register(archiver, name)
     archiver.run(name)
     fill(db, name, -1, 0)
     sql, word, undo = {
-        "DEFAULT partition": (f"CREATE TABLE {schema}.rest PARTITION OF {schema}._t DEFAULT", "rest", f"DROP TABLE {schema}.rest"),
+        "constraint of the cold tier": (f"ALTER TABLE {schema}._t_cold ADD CONSTRAINT own CHECK (id > 0)", "own", f"ALTER TABLE {schema}._t_cold DROP CONSTRAINT own"),
         "foreign key": (
             f"ALTER TABLE {schema}._t ADD PRIMARY KEY (id, ts); CREATE TABLE {schema}.child (id bigint, ts timestamptz,"
             f" CONSTRAINT child_fk FOREIGN KEY (id, ts) REFERENCES {schema}._t)",

@@ -207,7 +207,6 @@ BROKEN: dict[str, tuple[Break, str]] = {
     # tables
     "a table that the lake has lost": (sql("""SELECT duckdb.raw_query('DROP TABLE ice.c.lost')"""), "is missing from the catalog"),
     "a view that reads nothing": (of_nothing("c.all_cold"), "the view c.all_cold does not read its table in the lake"),
-    "a tiered view that reads nothing": (of_nothing("c.events"), "the view c.events does not read its table in the lake"),
     "a copy of a database": (sql("UPDATE coldfront.lake_token SET tokens = '{other}'"), "belongs to another database"),
     "a failing archiver": (sql("SELECT coldfront._note_pass('c', 'events', 'the disk was full')"), "the disk was full"),
     "a failing compactor": (

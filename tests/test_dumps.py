@@ -161,7 +161,7 @@ def test_clean_returns_to_the_state_of_the_dump(source: Bare, expected: dict, wa
         db.execute("CREATE TABLE later USING iceberg AS SELECT 1 AS id")
         restore(source.pg, db, path, "--clean", option)
         assert sample.rows(db) == expected and db.execute("TABLE later").fetchall() == [(1,)]
-        fails(db, "DROP VIEW events CASCADE", "0A000")
+        fails(db, "DROP TABLE _events CASCADE", "0A000")
 
 
 @pytest.mark.parametrize("way", [None, OPTION, SETTING])

@@ -172,10 +172,6 @@ def test_privileges_on_a_view_do_not_reach_hidden_rows(bare, table):
         db.execute(f"CREATE VIEW big_{table} AS SELECT * FROM {table} WHERE v >= 20; GRANT ALL ON big_{table} TO outsider")
         db.execute("SET ROLE outsider")
         merge = f"MERGE INTO big_{table} AS b USING (VALUES (1)) AS s (id) ON b.id = s.id WHEN NOT MATCHED BY SOURCE THEN DELETE RETURNING b.id"
-        if table == "tiered":
-            for statement in (merge, "UPDATE big_tiered SET v = 0", "DELETE FROM big_tiered"):
-                fails(db, statement, "0A000")
-        else:
-            assert db.execute(merge).fetchall() == [(3,)]
+        assert db.execute(merge).fetchall() == [(3,)]
         db.execute("RESET ROLE")
         assert db.execute(f"SELECT id, v FROM {table} WHERE id < 3 ORDER BY id").fetchall() == [(1, 30), (2, 10)]

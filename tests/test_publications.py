@@ -42,31 +42,31 @@ def test_all_tables_are_published(db, schema, archiver, compactor, everything):
     assert len(content(db, name)) == 76
 
 
-def test_a_table_published_by_its_name_is_refused(db, schema, archiver):
-    """Its rows would arrive under the name of the table of hot rows. By the names of partitions they go on."""
+def test_a_table_stays_published_under_its_name(db, schema, archiver):
     name = make(db, schema, "events", [-2, 0], KEYED, rows=5)
     db.execute(f"CREATE PUBLICATION by_name FOR TABLE {name} WITH (publish_via_partition_root)")
     db.execute("SELECT pg_create_logical_replication_slot('by_name', 'pgoutput')")
     try:
-        refused = archiver.call("register", "--table", name, *LIFECYCLE, code=1).stderr
-        assert "publication by_name" in refused and "ALTER PUBLICATION by_name SET" in refused, refused
-        db.execute("ALTER PUBLICATION by_name SET (publish_via_partition_root = false)")
         archiver.call("register", "--table", name, *LIFECYCLE)
         archiver.run(name)
         db.execute(f"INSERT INTO {name} (id, ts, v) VALUES (77, {month(0)} + interval '1 day', 'sent after the pass')")
         changes = "SELECT data FROM pg_logical_slot_get_binary_changes('by_name', NULL, NULL, 'proto_version', '1', 'publication_names', 'by_name')"
-        sent = b"".join(row[0] for row in db.execute(changes).fetchall())
-        assert b"sent after the pass" in sent and b"\0_events\0" not in sent
+        db.execute(f"UPDATE {name} SET v = 'changed in the lake' WHERE id = 1 AND ts < {month(-1)}")
+        messages = [row[0] for row in db.execute(changes).fetchall()]
+        assert [message[:1] for message in messages if message[:1] in b"IUDT"] == [b"I", b"U"]
+        sent = b"".join(messages)
+        assert b"sent after the pass" in sent and b"changed in the lake" in sent and b"\0events\0" in sent
     finally:
         db.execute("SELECT pg_drop_replication_slot('by_name'); DROP PUBLICATION by_name")
 
 
-def test_a_table_that_a_subscription_writes_to_is_refused(stack, db, schema, archiver):
+def test_a_partition_that_a_subscription_writes_to_is_refused(stack, db, schema, archiver):
     name = make(db, schema, "events", [-2, 0], KEYED, rows=0)
+    (leaf,) = db.execute("SELECT min(relid::text) FROM pg_partition_tree(%s) WHERE isleaf", [name]).fetchone()
     db.execute("CREATE DATABASE publisher")
     try:
         with stack.connect(dbname="publisher") as there:
-            there.execute(f"CREATE SCHEMA {schema}; CREATE TABLE {name} ({KEYED}); CREATE PUBLICATION p FOR TABLE {name}")
+            there.execute(f"CREATE SCHEMA {schema}; CREATE TABLE {leaf} ({KEYED}); CREATE PUBLICATION p FOR TABLE {leaf}")
             there.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
         info = db.info
         from_there = f"host={info.host} port={info.port} user={info.user} dbname=publisher"

@@ -31,10 +31,6 @@ def events(stack, db, archiver):
             after.execute("SELECT coldfront.drop_iceberg_table(%s, 'events', true)", [schema])
 
 
-def triggers(db) -> int:
-    return db.execute("SELECT count(*) FROM pg_trigger WHERE tgrelid = 'parent'::regclass AND NOT tgisinternal").fetchone()[0]
-
-
 def test_rows_keep_their_parents_on_the_way_to_the_lake_and_back(db, archiver, events):
     db.execute("DELETE FROM parent WHERE id IN (3, 4)")
     assert db.execute(f"SELECT count(*) FROM {events}").fetchone() == (4 * 18,)
@@ -44,19 +40,15 @@ def test_rows_keep_their_parents_on_the_way_to_the_lake_and_back(db, archiver, e
     archiver.run(events)
     assert not [name for name in partitions(db, events.replace('."', '."_')) if name == "p98_events"]
     before = content(db, events)
-    with pytest.raises(psycopg.errors.ForeignKeyViolation, match='table "events" violates foreign key constraint'):
+    with pytest.raises(psycopg.errors.ForeignKeyViolation, match="events_id_fkey"):
         db.execute(f"INSERT INTO {events} (id, ts) VALUES (3, '{bound(db, -4)}')")
-    with pytest.raises(psycopg.errors.FeatureNotSupported, match="refer to it"):
-        db.execute("TRUNCATE parent CASCADE")
     db.execute("ALTER TABLE parent RENAME id TO number; ALTER TABLE parent RENAME TO ancestor")
     db.execute(f"INSERT INTO {events} (id, ts) VALUES (98, '{bound(db, -4)}'); DELETE FROM ancestor WHERE number = 98")
     assert content(db, events) == before
     db.execute("ALTER TABLE ancestor RENAME TO parent")
     archiver.call("set", "--table", events, "--enabled", "false")
     archiver.call("restore", "--table", events, "--from=-infinity")
-    assert triggers(db)
     db.execute("SELECT coldfront.drop_iceberg_table(current_schema(), 'events', false)")
-    assert not triggers(db)
     db.execute("DELETE FROM parent WHERE number < 20")
     assert db.execute(f"SELECT count(*) FROM {events}").fetchone() == (4,)
 

@@ -108,7 +108,7 @@ def test_where_decides(db, events, change):
     for where, tiers in WHERE.items():
         statement = f"{change} {where.format(**literal)}"
         shown = plan(db, statement.format(t="s.events"))
-        found = {"hot": "Seq Scan" in shown, "cold": "Foreign Scan" in shown}
+        found = {"hot": "Seq Scan" in shown, "cold": "Iceberg Table" in shown}
         if tiers in ("hot", "cold"):
             assert found == {"hot": tiers == "hot", "cold": tiers == "cold"}, f"{where}\n{shown}"
         elif tiers == "both":
@@ -137,25 +137,13 @@ def test_aggregates_read_the_cutoff_only_where_a_row_reaches_it(db, events):
 
     # The last one has a bound of its own, below the cutoff.
     assert taken() == ["yes"] * 3
-    cold = 'coldfront_cold."s.events"'
-    db.execute(f"ALTER FOREIGN TABLE {cold} ALTER ts DROP NOT NULL")
-    for ts in (f"{bound(db, 0)} 00:00+00", None):
-        db.execute(f"INSERT INTO {cold} (id, ts) VALUES (1, %s)", [ts])
+    cold = '"ice"."s"."events"'
+    for ts in (f"TIMESTAMPTZ '{bound(db, 0)} 00:00:00+00'", "NULL"):
+        db.execute("SELECT coldfront._exec_iceberg_with_claim(%s, %s)", [cold, f"INSERT INTO {cold} (id, ts) VALUES (777, {ts})"])
         assert taken() == ["no"] * 3
-        db.execute(f"DELETE FROM {cold} WHERE ts IS NOT DISTINCT FROM %s", [ts])
+        both(db, "UPDATE {t} SET v = 'all' WHERE id > 19")
+        db.execute("SELECT coldfront._exec_iceberg_with_claim(%s, %s)", [cold, f"DELETE FROM {cold} WHERE id = 777"])
         assert taken() == ["yes"] * 3
-
-
-def test_hot_rows_are_asked_for_the_cutoff_where_partitions_do_not_tell(db, events):
-    query = "SELECT count(*), max(v) FROM s.events"
-    assert "Filter" not in plan(db, query)
-    both(db, query.replace("s.events", "{t}"))
-    db.execute("PREPARE q AS " + query)
-    for _ in range(7):
-        assert db.execute("EXECUTE q").fetchone() == db.execute("SELECT count(*), max(v) FROM s.twin").fetchone()
-    db.execute("CREATE TABLE s.other PARTITION OF s._events DEFAULT")
-    assert "Filter: (ts >=" in plan(db, query)
-    assert "Filter: (ts >=" in plan(db, "EXECUTE q")
 
 
 def test_a_hot_statement_needs_no_lake(db, events, gates):
@@ -224,7 +212,7 @@ def test_before_the_first_cutover_nothing_needs_the_lake(db, archiver, gates, ki
     scheme = {"bigint": ("--id-scheme", "snowflake"), "uuid": ("--id-scheme", "uuidv7")}.get(kind, ())
     archiver.call("register", "--table", "s.t", "--hot-period", "1200 months", "--premake", "0", *scheme)
     archiver.run("s.t")
-    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 's.t'::regclass").fetchone() == ("v",)
+    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 's.t'::regclass").fetchone() == ("p",)
     gates.catalog.close()
     gates.store.close()
     assert db.execute(f"INSERT INTO s.t SELECT g, {key}, 'new' FROM generate_series(1, 3) AS g RETURNING id").fetchall() == [(1,), (2,), (3,)]
@@ -360,36 +348,23 @@ def test_the_latest_rows_need_no_lake_while_the_hot_tier_has_enough(db, events, 
 
 
 def test_moved_rows_are_returned_as_they_are_stored(db, events):
-    """Values of volatile functions are computed once; an expression over them cannot be returned."""
+    """Values of volatile functions are computed once."""
     move = f"UPDATE s.events SET ts = ts - interval '3 months', v = gen_random_uuid()::text, n = random() WHERE id = 7 AND ts >= '{cutoff(db)}'"
     rows = db.execute(f"{move} RETURNING v, id, n, v AS again").fetchall()
     assert len(rows) == 2 and all(again == v for v, _, _, again in rows)
     stored = db.execute("SELECT v, id, n, v FROM s.events WHERE id = 7 AND v NOT LIKE 'row%'").fetchall()
     assert sorted(stored) == sorted(rows)
-    error = fails(db, move.replace("= 7", "= 8") + " RETURNING length(v)", REFUSED)
-    assert "RETURNING" in error.diag.message_primary
-    assert db.execute("SELECT count(*) FROM s.events WHERE id = 8 AND v LIKE 'row%'").fetchone() == (5,)
 
 
-DEPENDENT = [
-    "UPDATE s.events SET n = 1 FROM (VALUES (1), (2)) AS u (k), LATERAL (SELECT u.k + random() AS r) AS l WHERE id = u.k",
-    "DELETE FROM s.events WHERE EXISTS (SELECT FROM (VALUES (1)) AS u (k) WHERE u.k = id AND u.k > (SELECT random() - 2))",
-    "DELETE FROM s.events AS e WHERE e.id = (SELECT o.id FROM s.other AS o WHERE o.id = e.id FOR UPDATE)",
-    "DELETE FROM s.events AS e USING s.other AS o WHERE o.id = e.id AND o.id + random() > 0",
-    "UPDATE s.events AS e SET n = 1 FROM s.other AS o JOIN s.other AS p ON p.id + random() > o.id WHERE o.id = e.id",
-    "UPDATE s.events AS e SET n = 1 FROM s.random AS r WHERE r.id = e.id RETURNING r", "DELETE FROM s.events USING s.random AS r WHERE EXISTS (SELECT r)",
-    "SELECT e.id FROM s.events AS e JOIN s.other AS o ON o.id = e.id WHERE ts > now() - interval '1 day' FOR UPDATE OF e SKIP LOCKED",
-    "SELECT id FROM s.events WHERE ts > now() - interval '1 day' AND id IN (SELECT id FROM s.other) LIMIT 1 FOR UPDATE NOWAIT",
-    "SELECT id FROM s.events WHERE ts > now() - interval '1 day' AND random() > 0.5 FOR UPDATE SKIP LOCKED",
-]  # fmt: skip
-
-
-@pytest.mark.parametrize("statement", DEPENDENT)
-def test_what_cannot_be_computed_once_is_refused(db, events, statement):
-    db.execute("CREATE TABLE s.other AS SELECT 100::bigint AS id; CREATE VIEW s.random AS SELECT id FROM s.other WHERE random() >= 0")
-    error = fails(db, statement, REFUSED)
-    assert "s.events" in error.diag.message_primary
-    same(db)
+def test_volatile_and_locking_sources_are_allowed(db, events):
+    db.execute("CREATE TABLE s.other AS SELECT 3::bigint AS id; CREATE VIEW s.random AS SELECT id FROM s.other WHERE random() >= 0")
+    for statement in (
+        "UPDATE {t} SET n = 1 FROM (VALUES (1), (2)) AS u (k), LATERAL (SELECT u.k + random() AS r) AS l WHERE id = u.k",
+        "UPDATE {t} AS e SET n = 1 FROM s.random AS r WHERE r.id = e.id RETURNING r",
+        "SELECT e.id FROM {t} AS e JOIN s.other AS o ON o.id = e.id FOR UPDATE OF e SKIP LOCKED",
+        "DELETE FROM {t} AS e WHERE e.id = (SELECT o.id FROM s.other AS o WHERE o.id = e.id FOR UPDATE)",
+    ):
+        both(db, statement)
 
 
 def test_views_in_from_need_their_privileges_also_where_they_are_computed_once(db, events, pg):
@@ -437,7 +412,7 @@ def test_the_latest_rows_reach_into_the_cold_tier(db, events):
 
 def test_a_cold_statement_leaves_the_heap_alone(db, events):
     for statement in ("SELECT * FROM s.events WHERE ts < %s", "UPDATE s.events SET v = '' WHERE ts < %s", "DELETE FROM s.events WHERE ts < %s"):
-        assert "_events" not in plan(db, statement, [cutoff(db)]).replace('"s.events"', "")
+        assert "Seq Scan" not in plan(db, statement, [cutoff(db)])
 
 
 def test_mixed_writes_may_be_refused(db, events):
@@ -480,6 +455,8 @@ def test_strict_mode_decides_for_each_execution(db, events):
     "UPDATE {t} SET ts = x.at, v = x.k::text FROM (VALUES (1, %(hot)s::timestamptz), (2, %(cold)s::timestamptz)) AS x (k, at) WHERE id = x.k RETURNING id, ts, v, x.k",
     "WITH x AS (SELECT 4 AS k, %(cold)s::timestamptz AS at) UPDATE {t} SET ts = x.at FROM x WHERE id = x.k",
     "WITH m AS (UPDATE {t} SET ts = ts - interval '40 days' WHERE id = 7 AND ts >= %(hot)s::date RETURNING id, ts) SELECT * FROM m",
+    "MERGE INTO {t} USING (VALUES (1)) AS x (k) ON id = x.k WHEN MATCHED THEN UPDATE SET ts = %(hot)s",
+    "UPDATE {t} SET (ts, v) = (SELECT %(cold)s::timestamptz, 'x') WHERE id = 2 RETURNING length(v)",
     "UPDATE {t} SET ts = ts WHERE id < 4", "UPDATE {t} SET n = (SELECT max(id) FROM {t} AS o WHERE o.ts < %(hot)s), ts = ts - interval '1 day' WHERE id = 2",
 ])  # fmt: skip
 def test_rows_move_across_the_cutoff(db, events, statement):
@@ -492,24 +469,8 @@ def test_rows_move_across_the_cutoff(db, events, statement):
 
 def test_a_row_without_a_partition(db, events):
     for statement in ("INSERT INTO s.events (id, ts) VALUES (1, '2099-01-01')", "UPDATE s.events SET ts = '2099-01-01' WHERE id = 1", "UPDATE s.events SET ts = NULL WHERE id = 1"):
-        error = fails(db, statement, "23514", "23502")
-        if error.sqlstate == "23514":
-            assert "s.events" in error.diag.message_primary and "premake" in error.diag.message_hint, describe(error)
+        fails(db, statement, "23514")
         same(db)
-
-
-@pytest.mark.parametrize("statement", [
-    "MERGE INTO s.events USING (VALUES (1)) AS x (k) ON id = x.k WHEN MATCHED THEN UPDATE SET ts = now()",
-    "UPDATE s.events SET ts = ts - random() * interval '90 days'",
-    "UPDATE s.events SET (ts, v) = (SELECT now(), 'x')",
-    "UPDATE s.events SET ts = ts - interval '90 days' RETURNING events",
-    "UPDATE s.above SET v = 'x'", "TRUNCATE s.events", "TRUNCATE s._events", "DROP TABLE s._events CASCADE", "DROP VIEW s.events CASCADE", "DROP SCHEMA s CASCADE",
-])  # fmt: skip
-def test_what_is_refused_writes_nothing(db, events, statement):
-    db.execute("CREATE VIEW s.above AS SELECT id, v FROM s.events")
-    error = fails(db, statement, REFUSED)
-    assert "s.events" in error.diag.message_primary and error.diag.message_hint, describe(error)
-    same(db)
 
 
 def test_copy_goes_to_both_tiers(db, events):
@@ -599,7 +560,7 @@ def test_a_cutover_waits_for_open_transactions(db, events, archiver, pg):
 # --- privileges and columns
 
 
-def test_the_privileges_of_the_view_count(db, events):
+def test_the_privileges_of_the_table_count(db, events):
     db.execute("DROP ROLE IF EXISTS tiered_app; CREATE ROLE tiered_app; GRANT USAGE ON SCHEMA s TO tiered_app")
     try:
         db.execute("SET ROLE tiered_app")
@@ -672,10 +633,10 @@ def test_an_owner_without_further_rights_changes_columns_and_constraints(db, own
         both(db, f"ALTER TABLE {{t}} {change}")
     db.execute("DELETE FROM s.events WHERE id = 1 AND ts >= date_trunc('month', now()) - interval '1 month'")
     error = fails(db, "ALTER TABLE s.events ADD CONSTRAINT c CHECK (id > 1)", "23514")
-    assert "cold row" in error.diag.message_primary, describe(error)
+    assert "_events_cold" in error.diag.message_primary, describe(error)
 
 
-def test_an_owner_gets_no_rights_by_the_cold_tier(stack, db, owner):
+def test_an_owner_gets_no_rights_by_the_cold_tier(stack, db, owner, archiver):
     """What the owner wrote runs with the owner's rights, and the server's files and programs stay out of reach."""
     db.execute("CREATE TABLE s.ran (by name); GRANT ALL ON s.ran TO PUBLIC")
     db.execute(f"SET ROLE {owner}")
@@ -690,11 +651,12 @@ def test_an_owner_gets_no_rights_by_the_cold_tier(stack, db, owner):
     for source in ("PROGRAM 'true'", f"'{stack.pg.data}/PG_VERSION'"):
         fails(db, f"COPY s.events FROM {source}", "42501")
     for expression in ("id + s.spy(1)", "s.wrapped(id)", "s.spy(id)", "id OPERATOR(s.+) id"):
-        fails(db, f"ALTER TABLE s.events ADD COLUMN g bigint GENERATED ALWAYS AS ({expression}) STORED", REFUSED)
-        fails(db, f"ALTER TABLE s.events ADD CHECK ({expression} IS NOT NULL)", REFUSED)
-    assert set(db.execute("SELECT by FROM s.ran").fetchall()) <= {(owner,)}
-    db.execute(f"RESET ROLE; ALTER FUNCTION s.plus OWNER TO CURRENT_USER; SET ROLE {owner}")
-    db.execute("ALTER TABLE s.events ADD COLUMN g bigint GENERATED ALWAYS AS (id OPERATOR(s.+) id) STORED")
+        db.execute(f"ALTER TABLE s.events ADD CHECK ({expression} IS NOT NULL)")
+    db.execute("ALTER TABLE s.events ADD COLUMN g bigint GENERATED ALWAYS AS (s.spy(id)) STORED")
+    db.execute("RESET ROLE; UPDATE coldfront.partition_config SET (hot_period, premake) = ('0', 3)")
+    archiver.run("s.events")
+    archiver.call("restore", "--table", "s.events", "--from", bound(db, -2))
+    assert set(db.execute("SELECT by FROM s.ran").fetchall()) == {(owner,)}
     assert db.execute("SELECT count(*) FROM s.events WHERE g = id").fetchone() == (100,)
 
 
@@ -774,30 +736,23 @@ def test_columns_that_become_what_they_were(db, events):
     both(db, "SELECT id, e, f FROM {t} WHERE f > 0")
 
 
-@pytest.mark.parametrize(("change", "states"), [
-    ("ADD COLUMN z int DEFAULT 1 CHECK (z > 1)", ["23514"]), ("ADD COLUMN z int GENERATED ALWAYS AS (1) STORED, ADD COLUMN y int DEFAULT 2", [REFUSED]), ("ADD COLUMN z bigint GENERATED ALWAYS AS (id * 2)", [REFUSED]), ("ADD COLUMN z int NOT NULL", ["23502"]), ("ADD COLUMN z money", [REFUSED]), ('ADD COLUMN "ID" int', ["42701"]),
-    ("ALTER COLUMN id TYPE int", [REFUSED]), ("DROP COLUMN ts", ["42P16"]), ("ADD CONSTRAINT c CHECK (id > 1)", ["23514"]), ("ALTER COLUMN d SET NOT NULL", ["23502"]),
-    ("ADD COLUMN filename text", ["42939"]), ("ADD FOREIGN KEY (id) REFERENCES s.parent MATCH FULL", [REFUSED]), ("ADD COLUMN z bigint DEFAULT 99 REFERENCES s.parent", ["23503"]), ("ENABLE ROW LEVEL SECURITY", [REFUSED]),
-    ("ALTER COLUMN g SET EXPRESSION AS (id * 3)", [REFUSED]),
-    # Types whose cold values would not be what the heap makes of them.
-    ("ALTER COLUMN id TYPE bigint USING id + 1", [REFUSED]), ("ALTER COLUMN v TYPE varchar(30)", [REFUSED]), ("ALTER COLUMN v TYPE char(30)", [REFUSED]),
-    ("ALTER COLUMN v TYPE text USING upper(v)", [REFUSED]), ("ALTER COLUMN v TYPE text COLLATE \"C\"", [REFUSED]), ("ALTER COLUMN i TYPE smallint", [REFUSED]),
-    ("ALTER COLUMN j TYPE text", [REFUSED]), ("ALTER COLUMN p TYPE timestamp(0)", [REFUSED]), ("ALTER COLUMN n TYPE numeric(12,2)", [REFUSED]),
-    ("ALTER COLUMN n TYPE numeric(10,3)", [REFUSED]), ("ALTER COLUMN d TYPE real", [REFUSED]),
-])  # fmt: skip
-def test_changes_that_cold_rows_would_not_follow(db, archiver, change, states):
-    columns = COLUMNS + ", g bigint GENERATED ALWAYS AS (id * 2) STORED, i int, j jsonb, p timestamp"
-    name = make(db, "s", "events", [-3, 0], columns, rows=5)
-    db.execute("CREATE TABLE s.parent (id bigint PRIMARY KEY); INSERT INTO s.parent SELECT generate_series(1, 5)")
-    db.execute("UPDATE s.events SET i = id, j = '{}', p = ts AT TIME ZONE 'UTC' + interval '1.7 seconds'")
-    archiver.call("register", "--table", name, "--hot-period", "1 month")
-    archiver.run(name)
-    rows = "SELECT id, v, g, i, j, p, n, d::text FROM s.events ORDER BY ts, id"
-    before = db.execute(rows).fetchall()
-    for table in ("s.events", "s._events"):
-        fails(db, f"ALTER TABLE {table} {change}", *states)
-    assert db.execute(rows).fetchall() == before
-    assert db.execute("UPDATE s.events SET v = 'still works' WHERE id = 1").rowcount == 2
+def test_changes_that_rewrite_cold_rows_or_fail(db, events):
+    db.execute("CREATE TABLE s.parent (id bigint PRIMARY KEY); INSERT INTO s.parent SELECT generate_series(1, 20)")
+    for change, state in [
+        ("ADD COLUMN z int DEFAULT 1 CHECK (z > 1)", "23514"), ("ADD COLUMN z int NOT NULL", "23502"), ("ADD COLUMN z money", REFUSED),
+        ("ADD COLUMN z bigint GENERATED ALWAYS AS (id * 2)", REFUSED), ('ADD COLUMN "ID" int', "42701"), ("DROP COLUMN ts", "42P16"),
+        ("ADD CONSTRAINT c CHECK (id > 1)", "23514"), ("ALTER COLUMN d SET NOT NULL", "23502"), ("ADD COLUMN filename text", "42939"),
+        ("ADD COLUMN z bigint DEFAULT 99 REFERENCES s.parent", "23503"), ("ALTER COLUMN v TYPE varchar(3)", "22001"),
+    ]:  # fmt: skip
+        for table in ("s.events", "s._events"):
+            fails(db, f"ALTER TABLE {table} {change}", state)
+    same(db)
+    for change in (
+        "ALTER id TYPE int USING id + 1", "ALTER v TYPE varchar(30) USING upper(v)", 'ALTER v TYPE text COLLATE "C"', "ALTER n TYPE numeric(12,2)",
+        "DROP COLUMN v, ADD COLUMN v text", "ADD g bigint GENERATED ALWAYS AS (id * 2) STORED", "ALTER g SET EXPRESSION AS (id * 3)",
+    ):  # fmt: skip
+        both(db, f"ALTER TABLE {{t}} {change}")
+    both(db, "SELECT id, g FROM {t}")
 
 
 def test_like_copies_what_the_table_has(db, events):
@@ -812,7 +767,6 @@ def test_a_change_of_type_may_be_written_as_a_cast(db, events):
     db.execute("UPDATE s.events SET a = id")
     db.execute("ALTER TABLE s.events ALTER COLUMN a TYPE bigint USING a::bigint")
     assert db.execute("SELECT count(*) FROM s.events WHERE a = id").fetchone() == (100,)
-    fails(db, "ALTER TABLE s.events ALTER COLUMN id TYPE bigint USING a::bigint", REFUSED)
 
 
 @pytest.mark.parametrize("table", ["s.events", "s._events"])
@@ -844,20 +798,17 @@ def test_the_owner_of_all_parts_changes(db, events, how):
         db.execute("RESET ROLE; ALTER TABLE s.events OWNER TO CURRENT_USER; REVOKE ALL ON SCHEMA s FROM tiered_old, tiered_new; DROP ROLE tiered_old, tiered_new")
 
 
-@pytest.mark.parametrize("table", ["s.events", "s._events"])
-@pytest.mark.parametrize("statement", [
-    "CREATE TRIGGER t INSTEAD OF INSERT ON {t} FOR EACH ROW EXECUTE FUNCTION s.f()", "CREATE TRIGGER t BEFORE INSERT ON {t} FOR EACH ROW EXECUTE FUNCTION s.f()",
-    "CREATE RULE r AS ON DELETE TO {t} DO INSTEAD NOTHING", "CREATE POLICY p ON {t} USING (true)",
-])  # fmt: skip
-def test_what_would_act_on_hot_rows_only(db, events, table, statement):
+def test_what_would_act_on_hot_rows_only(db, events):
     db.execute("CREATE FUNCTION s.f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
-    fails(db, statement.format(t=table), REFUSED)
+    for statement in ("TRIGGER t BEFORE INSERT ON {} FOR EACH ROW EXECUTE FUNCTION s.f()", "RULE r AS ON DELETE TO {} DO INSTEAD NOTHING", "POLICY p ON {} USING (true)"):
+        fails(db, "CREATE " + statement.format("s._events"), REFUSED)
+        db.execute("CREATE " + statement.format("s.events"))
 
 
-INDEXES = "SELECT indexname FROM pg_indexes WHERE schemaname = 's' AND tablename = '_events'"
+INDEXES = "SELECT indexname FROM pg_indexes WHERE schemaname = 's' AND tablename = 'events'"
 
 
-def test_what_is_for_tables_goes_to_the_hot_table(db, events):
+def test_what_is_for_tables_works(db, events):
     """As programs say it, which know the relation as a table."""
     db.execute("CREATE INDEX by_v ON s.events (v)")
     db.execute("CREATE INDEX IF NOT EXISTS by_v ON s.events (v)")
@@ -866,7 +817,7 @@ def test_what_is_for_tables_goes_to_the_hot_table(db, events):
     db.execute("CREATE STATISTICS s.both (dependencies) ON id, v FROM s.events")
     db.execute("ALTER TABLE s.events ALTER v SET STATISTICS 7")
     db.execute("VACUUM (ANALYZE) s.events (id, v)")
-    assert db.execute("SELECT count(*) FROM pg_stats WHERE schemaname = 's' AND tablename = '_events'").fetchone() == (2,)
+    assert db.execute("SELECT count(*) FROM pg_stats WHERE schemaname = 's' AND tablename = 'events'").fetchone() == (2,)
     assert db.execute("SELECT attstattarget FROM pg_attribute WHERE attrelid = 's._events'::regclass AND attname = 'v'").fetchone() == (7,)
     db.execute("COMMENT ON TABLE s.events IS 'all of them'")
     assert db.execute("SELECT obj_description('s.events'::regclass, 'pg_class')").fetchone() == ("all of them",)
@@ -877,19 +828,6 @@ def test_only_stays_only(db, events):
     """The first step of building a large index without blocking writers."""
     db.execute("CREATE INDEX of_none ON ONLY s.events (v)")
     assert db.execute("SELECT indisvalid FROM pg_index WHERE indexrelid = 's.of_none'::regclass").fetchone() == (False,)
-
-
-def test_statistics_on_something_else_are_postgresql_s_error(db):
-    for item in ("s.a NATURAL JOIN s.b", "(SELECT 1) AS x", "generate_series(1, 2) AS x"):
-        fails(db, f"CREATE STATISTICS s.x ON a, b FROM {item}", "0A000", "42809")
-
-
-def test_nothing_of_the_owner_runs_with_the_rights_of_others(db, events):
-    """A literal of a type that is made of a domain runs the domain's CHECK as it is read."""
-    db.execute("CREATE DOMAIN s.d AS bigint CHECK (VALUE > 0)")
-    for change in ("ADD CONSTRAINT c CHECK (ARRAY[id] <> ('{77}'::s.d[])::bigint[])", "ALTER id SET DEFAULT (('{1}'::s.d[])[1])::bigint"):
-        assert "s.d" in fails(db, f"ALTER TABLE s.events {change}", REFUSED).diag.message_primary
-    same(db)
 
 
 def test_a_schema_that_needs_quotes(db, archiver):
@@ -971,20 +909,6 @@ def test_aggregates_and_limits_do_not_pull_cold_rows(db, events):
 # --- what is computed, or decided, once
 
 
-@pytest.mark.parametrize("statement", [
-    "UPDATE s.events SET ts = (SELECT ts FROM s.other LIMIT 1) WHERE id = 20",
-    "UPDATE s.events SET v = 'x' WHERE id IN (SELECT id FROM s.other ORDER BY n LIMIT 5)",
-    "UPDATE s.events SET v = o.v FROM (SELECT DISTINCT ON (n) * FROM s.other) AS o WHERE o.id = events.id",
-    "DELETE FROM s.events WHERE id = (SELECT id FROM s.other OFFSET 3 LIMIT 1)",
-    "UPDATE s.events SET v = (SELECT string_agg(v, ',') FROM s.other)",
-])  # fmt: skip
-def test_a_choice_among_equals_is_made_once(db, events, statement):
-    """Made anew for each tier, it could be another one each time."""
-    db.execute("CREATE TABLE s.other AS SELECT id, ts, v, 1 AS n FROM s.events WHERE id < 9")
-    shown = plan(db, statement)
-    assert shown.count("Scan on other") == 1 and "CTE" in shown, shown
-
-
 def test_a_choice_by_row_is_made_where_the_row_is(db, events):
     db.execute("CREATE TABLE s.other AS SELECT id, v || 'x' AS v FROM s.events")
     both(db, "UPDATE {t} AS t SET v = (SELECT o.v FROM s.other AS o WHERE o.id = t.id LIMIT 1) WHERE id < 7")
@@ -1003,19 +927,7 @@ def test_a_name_may_be_used_again(db, archiver):
         db.execute("SELECT coldfront.drop_iceberg_table('s', 'events', true); DROP TABLE s.events")
 
 
-def test_nothing_is_replaced_under_its_name_in_one_statement(db, events):
-    """The cold tier follows by names, so it would keep the old column's values and the old condition."""
-    db.execute("ALTER TABLE s.events ADD CONSTRAINT small CHECK (id < 1000)")
-    for change in ("DROP COLUMN v, ADD COLUMN v text", "DROP CONSTRAINT small, ADD CONSTRAINT small CHECK (id < 2000)", "ADD COLUMN x int DEFAULT 1, ALTER COLUMN x SET DEFAULT 2"):
-        for relation in ("s.events", "s._events"):
-            fails(db, f"ALTER TABLE {relation} {change}", REFUSED)
-    for statement in ("DROP CONSTRAINT small", "ADD CONSTRAINT small CHECK (id < 2000)", "DROP COLUMN v", "ADD COLUMN v text"):
-        db.execute(f"ALTER TABLE s.events {statement}")
-    db.execute(f"INSERT INTO s.events (id, ts) VALUES (1500, '{bound(db, -3)}')")
-    assert db.execute("SELECT count(v), max(id) FROM s.events").fetchone() == (0, 1500)
-
-
-def test_privileges_are_those_of_the_table_and_then_of_the_view(db, archiver):
+def test_privileges_stay_those_of_the_table(db, archiver):
     """Neither what default privileges would add, nor what the hot table had before, counts."""
     db.execute("DROP ROLE IF EXISTS tiered_reader; CREATE ROLE tiered_reader; GRANT USAGE ON SCHEMA s TO tiered_reader")
     db.execute("ALTER DEFAULT PRIVILEGES IN SCHEMA s GRANT SELECT ON TABLES TO tiered_reader")
@@ -1028,7 +940,7 @@ def test_privileges_are_those_of_the_table_and_then_of_the_view(db, archiver):
     try:
         archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "0")
         archiver.run(name)
-        assert not may_read("s.events") and not may_read("s._events")
+        assert not any(map(may_read, ("s.events", "s._events", "s._events_cold")))
         assert db.execute("SELECT has_table_privilege('tiered_reader', 's.events', 'DELETE')").fetchone()[0]
         db.execute("ALTER TABLE s.events DROP COLUMN d")
         assert not may_read("s.events")
@@ -1039,13 +951,6 @@ def test_privileges_are_those_of_the_table_and_then_of_the_view(db, archiver):
         assert not may_read("s.events")
     finally:
         db.execute("ALTER DEFAULT PRIVILEGES IN SCHEMA s REVOKE ALL ON TABLES FROM tiered_reader; DROP OWNED BY tiered_reader; DROP ROLE tiered_reader")
-
-
-@pytest.mark.parametrize("statement", ["ALTER TABLE s.events DROP COLUMN v", "ALTER TABLE s.events ALTER id TYPE numeric(20,0)", "SELECT coldfront.drop_iceberg_table('s', 'events', true)"])
-def test_who_uses_the_row_type_is_named(db, events, statement):
-    db.execute("CREATE FUNCTION s.latest() RETURNS SETOF s.events LANGUAGE sql AS 'SELECT * FROM s.events LIMIT 3'")
-    assert "function s.latest()" in describe(fails(db, statement, "2BP01"))
-    db.execute("DROP FUNCTION s.latest()")
 
 
 def test_a_constraint_that_old_rows_may_break_stops_archiving(db, archiver):

@@ -102,8 +102,6 @@ def test_partitions_are_archived_beside_waiting_changes(db, archiver, events):
 
 def test_columns_follow(db, events):
     both(db, "UPDATE {t} SET v = 'changed' WHERE id = 3")
-    fails(db, "ALTER TABLE s.events ADD COLUMN w int DEFAULT 7", "55000")
-    db.execute("SELECT coldfront.drain('s.events')")
     for name in ("s.events", "s.twin"):
         db.execute(f"ALTER TABLE {name} ADD COLUMN w int DEFAULT 7")
         db.execute(f"ALTER TABLE {name} RENAME COLUMN w TO x")

@@ -65,16 +65,7 @@ def test_on_conflict_with_the_hot_table_s_key(db):
     db.execute("DEALLOCATE upsert")
 
 
-def test_on_conflict_for_cold_rows_is_refused(db):
-    cold, hot = (f"'{bound(db, month)} 00:03+00'" for month in (-2, 0))
-    for values in (f"VALUES (3, {cold})", f"SELECT 3, x::timestamptz FROM unnest(ARRAY[{hot}, {cold}]) AS x"):
-        error = fails(db, f"INSERT INTO events (id, ts) {values} ON CONFLICT (id, ts) DO NOTHING", "0A000", "23514")
-        assert "statements.events" in error.diag.message_primary and "WHERE NOT EXISTS" in error.diag.message_hint
-        db.rollback()
-    assert db.execute("SELECT count(*) FROM events").fetchone() == (40,)
-
-
-def test_on_conflict_asks_for_the_view_s_privileges(db):
+def test_on_conflict_asks_for_the_table_s_privileges(db):
     now = f"'{bound(db, 0)} 00:03+00'"
     db.execute("CREATE ROLE upserts; GRANT USAGE ON SCHEMA statements TO upserts; GRANT INSERT, UPDATE ON events TO upserts; SET ROLE upserts")
     db.execute(f"INSERT INTO events (id, ts) VALUES (99, {now})")

@@ -42,7 +42,7 @@ def before_the_update(server, db: psycopg.Connection, release: str, archiver: Ar
     for statement in HEAP_STATEMENTS:
         db.execute(statement)
     (hot,) = db.execute("SELECT format('%I >= %L', partition_column, cutoff) FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()
-    change(db, "kept.events", f"UPDATE {{}} SET v = 'hot' WHERE {hot}", f"SELECT * FROM {{}} WHERE {hot}")
+    change(db, "kept.events", f"SELECT * FROM {{}} WHERE {hot}")
     for relation in RELATIONS[release][:-1]:
         for statement in ("TABLE {}", "DELETE FROM {}"):
             assert UPDATE in fails(db, statement.format(relation), "55000").diag.message_hint
@@ -78,6 +78,8 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
                 server.bring_up_to_date(other)  # `make up` calls this.
             else:
                 other.execute(UPDATE)
+        assert db.execute("SELECT relkind FROM pg_class WHERE oid = 'kept.events'::regclass").fetchone() == ("p",)
+        assert "COPY kept._events_cold" in server.pg.tool("pg_dump", "-d", db.info.dsn).stdout
         if release != "0.1.0":
             kinds = "SELECT relkind FROM pg_class WHERE relname IN ('direct', 'undrained') ORDER BY relname"
             assert db.execute(kinds).fetchall() == [("v",), ("r",)]

@@ -75,8 +75,9 @@ impl Rows {
             )
             .bind(attempt),
             Self::Expired => sqlx::query_as(
-                "SELECT NULL::bigint, coldfront._key_number(coldfront._cold_expiry($1, $2), \
-                 (coldfront._range_key(coldfront._hot_table($1, $2))).key_type)",
+                // Rows that a foreign key may refer to have to be deleted individually.
+                "SELECT NULL::bigint, CASE WHEN NOT coldfront._is_referenced($1, $2) THEN coldfront._key_number(\
+                 coldfront._cold_expiry($1, $2), (coldfront._range_key(coldfront._hot_table($1, $2))).key_type) END",
             )
             .bind(&table.schema)
             .bind(&table.name),

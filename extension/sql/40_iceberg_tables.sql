@@ -349,7 +349,7 @@ BEGIN
         EXECUTE format('DROP %s %I.%I %s', CASE WHEN v_is_view THEN 'VIEW' ELSE 'TABLE' END, p_schema, p_table, v_behavior);
     END IF;
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I %s', v_entry.foreign_table, v_behavior);
-    PERFORM coldfront._drop_delta(v_entry.foreign_table, p_purge IS NOT FALSE), coldfront._forget_drains(v_entry.iceberg_table);
+    PERFORM coldfront._drop_delta(v_entry.foreign_table, p_purge IS NOT FALSE OR NOT v_is_view), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept', p_schema, p_table, v_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(v_entry.iceberg_table, v_purge) THEN

@@ -11,6 +11,10 @@ CREATE OR REPLACE FUNCTION coldfront._drain(p_foreign_table oid) RETURNS bigint
 CREATE OR REPLACE FUNCTION coldfront._has_rows(p_delta oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_rows_wrapper';
 
+-- Like _has_rows, without the stubs of rows that were only locked.
+CREATE OR REPLACE FUNCTION coldfront._has_changes(p_delta oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_changes_wrapper';
+
 -- Whether a watermark token needs the next drain to commit its mark, even if the delta is empty.
 CREATE OR REPLACE FUNCTION coldfront._owes_mark(p_delta oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_owes_mark_wrapper';
@@ -166,22 +170,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._refuse_undrained(p_foreign_table name, p_relation text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF coldfront._has_rows(coldfront._delta(p_foreign_table)) THEN
+    IF coldfront._has_changes(coldfront._delta(p_foreign_table)) THEN
         RAISE EXCEPTION 'coldfront: % has cold rows that have not been drained to the lake', p_relation
             USING ERRCODE = '55000', HINT = format('Run SELECT coldfront.drain(%L) first.', p_relation);
-    END IF;
-END
-$$;
-
--- Re-creates the delta after the columns of a tiered table have changed. The caller has locked the table.
-CREATE OR REPLACE FUNCTION coldfront._renew_delta(p_foreign_table name, p_ref text, p_relation text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF coldfront._delta(p_foreign_table) IS NOT NULL THEN
-        PERFORM coldfront._refuse_undrained(p_foreign_table, p_relation);
-        PERFORM coldfront._note_cutover(p_ref, pg_current_xact_id()::xid::text::bigint);
-        PERFORM coldfront._drop_delta(p_foreign_table, false);
-        PERFORM coldfront._create_delta(p_foreign_table);
     END IF;
 END
 $$;
@@ -321,8 +312,8 @@ CREATE OR REPLACE FUNCTION coldfront._heap_part_has_pages(p_delta oid) RETURNS b
 CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- The worker calls this function regularly, so it also applies pending replicated definitions.
-    PERFORM coldfront._merge_relations();
+    -- The worker calls this function regularly, so it also applies pending replicated definitions and conversions.
+    PERFORM coldfront._merge_relations(), coldfront._convert_restored_views();
     RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
                   WHERE (pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta))
                     AND coldfront._write_path(foreign_table) = 'wal';

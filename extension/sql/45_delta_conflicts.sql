@@ -46,6 +46,7 @@ DECLARE
     v_conflicts bigint[];
     v_aside     text;
     v_unknown   bigint;
+    v_table     regclass;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v
@@ -56,7 +57,8 @@ BEGIN
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so it has no undrained changes', p_relation USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._lock_relation(coldfront._heap_part(v_entry.foreign_table)), coldfront._lock_relation(v_foreign);
+    v_table := coldfront._heap_part(v_entry.foreign_table);
+    PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(v_foreign);
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
     v_conflicts := coldfront._conflicts(v_foreign);
 
@@ -69,8 +71,8 @@ BEGIN
     END IF;
 
     IF cardinality(v_conflicts) > 0 THEN
-        IF coldfront._is_real(p_relation) THEN
-            v_delta := coldfront._take_undrained(p_relation, v_conflicts, NULL);
+        IF v_table IS NOT NULL THEN
+            v_delta := coldfront._take_undrained(v_table, v_conflicts, NULL);
         END IF;
         v_aside := format('%I.%I', v_entry.schema_name,
                           left(v_entry.table_name, CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
@@ -85,7 +87,7 @@ BEGIN
               FROM moved AS m LEFT JOIN found USING (filename, file_row_number)$q$,
             v_aside, v_delta, (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position") FROM coldfront._delta_columns(v_delta, 3)))
             USING v_conflicts, v_entry.iceberg_table;
-        IF coldfront._is_real(p_relation) THEN
+        IF v_table IS NOT NULL THEN
             EXECUTE format('DROP TABLE %s', v_delta);
         END IF;
         EXECUTE format('SELECT count(*) FROM %s WHERE coldfront_old_row IS NULL', v_aside) INTO v_unknown;

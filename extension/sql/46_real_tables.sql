@@ -11,14 +11,18 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._heap_part(p_foreign_table name) RETURNS regclass
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN (SELECT t FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(t));
+    RETURN (SELECT part FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
+                   LATERAL (SELECT t UNION ALL SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
+             WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part));
 END
 $$;
 
+-- Returns the registry entry of a relation, which for a cold partition is that of its tiered table.
 CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
-     WHERE c.oid = p_relation AND n.oid = c.relnamespace AND (v.schema_name, v.table_name) = (n.nspname, c.relname);
+     WHERE c.oid IN (p_relation, (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
+       AND n.oid = c.relnamespace AND (v.schema_name, v.table_name) = (n.nspname, c.relname) AND (c.oid = p_relation OR NOT v.is_iceberg_only);
 $$;
 
 -- Returns the columns that the lake has for a real table.
@@ -117,6 +121,7 @@ BEGIN
            LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
     v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
+    PERFORM coldfront._attempts_void(v_entry.schema_name, v_entry.table_name) WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;
@@ -141,7 +146,7 @@ BEGIN
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
             (SELECT string_agg(format('%I %s', name, declared) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position")
                FROM coldfront._stored_columns(p_table)));
-        PERFORM coldfront._mirror_lake(v_ref, p_table::text, v_shape::regclass, v_cold);
+        PERFORM coldfront._mirror_lake(v_ref, coldfront._view_of(v_entry)::text, v_shape::regclass, v_cold);
         EXECUTE format('DROP TABLE %s', v_shape);
         PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     END IF;
@@ -159,7 +164,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._awaits_registry(p_table regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_foreign_table, pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-                    WHERE c.oid = p_table AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions));
+                    WHERE c.oid IN (p_table, pg_partition_root(p_table)) AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions));
 $$;
 
 -- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom filter.
@@ -194,25 +199,29 @@ DECLARE
     v_index pg_index := (SELECT i FROM pg_index AS i WHERE indexrelid = p_index);
     v_what  text;
 BEGIN
+    -- A tiered table may have an exclusion constraint, which covers its hot rows.
+    IF v_index.indisexclusion AND NOT (coldfront._entry_of(v_index.indrelid)).is_iceberg_only THEN
+        RETURN NULL;
+    END IF;
     v_what := CASE WHEN v_index.indisexclusion THEN 'an exclusion constraint'
                    WHEN NOT v_index.indisunique THEN NULL
-                   WHEN v_index.indexprs IS NOT NULL THEN 'a unique index on an expression'
-                   WHEN v_index.indpred::text ~ ':varattno (0|-\d+) ' THEN 'a unique index whose predicate refers to the whole row'
+                   WHEN concat(v_index.indpred, v_index.indexprs) ~ ':varattno (0|-\d+) ' THEN 'a unique index that refers to the whole row'
                    WHEN EXISTS (SELECT FROM pg_opclass AS o JOIN pg_am AS m ON m.oid = o.opcmethod
-                                 WHERE o.oid = ANY (v_index.indclass) AND NOT (o.opcdefault AND m.amname = 'btree'))
-                   THEN 'a unique index with an operator class other than the default one of a B-tree' END;
+                                 WHERE o.oid = ANY (v_index.indclass) AND NOT (m.amname = 'btree' AND EXISTS (
+                                     SELECT FROM pg_amop AS own JOIN pg_amop AS usual USING (amopopr, amopstrategy, amopmethod) JOIN pg_opclass AS d ON d.opcfamily = usual.amopfamily
+                                      WHERE (own.amopfamily, own.amoplefttype, own.amoprighttype, amopstrategy) = (o.opcfamily, o.opcintype, o.opcintype, 3) AND d.opcdefault)))
+                   THEN 'a unique index whose operator class has an equality of its own' END;
     IF v_what IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg', v_index.indrelid::regclass, v_what
-            USING ERRCODE = '0A000', HINT = 'A key can consist of any columns, including stored generated ones.';
+            USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
     END IF;
     RETURN (SELECT format($q$SELECT %L || ROW(%s)::text FROM ONLY %s WHERE %s GROUP BY %2$s HAVING count(*) > 1 LIMIT 1$q$,
-                          format('(%s)=', string_agg(quote_ident(attname), ', ' ORDER BY n)),
-                          string_agg(quote_ident(attname) || CASE WHEN collation_id <> attcollation THEN ' COLLATE ' || collation_id::regcollation ELSE '' END, ', ' ORDER BY n),
+                          format('(%s)=', string_agg(item, ', ' ORDER BY n)),
+                          string_agg(format('(%s)', item) || CASE WHEN collation_id <> 0 THEN ' COLLATE ' || collation_id::regcollation ELSE '' END, ', ' ORDER BY n),
                           v_index.indrelid::regclass,
                           concat_ws(' AND ', 'true', pg_get_expr(v_index.indpred, v_index.indrelid),
-                                    string_agg(format('num_nulls(%I) = 0', attname), ' AND ') FILTER (WHERE NOT v_index.indnullsnotdistinct)))
-              FROM unnest(v_index.indkey::smallint[], v_index.indcollation::oid[]) WITH ORDINALITY AS k (number, collation_id, n)
-              JOIN pg_attribute ON (attrelid, attnum) = (v_index.indrelid, number)
+                                    string_agg(format('num_nulls(%s) = 0', item), ' AND ') FILTER (WHERE NOT v_index.indnullsnotdistinct)))
+              FROM unnest(v_index.indcollation::oid[]) WITH ORDINALITY AS k (collation_id, n), pg_get_indexdef(p_index, n::integer, false) AS item
              WHERE n <= v_index.indnkeyatts HAVING v_index.indisunique AND v_index.indisready);
 END
 $$;

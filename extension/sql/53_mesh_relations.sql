@@ -39,8 +39,11 @@ DECLARE
 BEGIN
     RETURN (SELECT jsonb_build_object('schema', p_entry.schema_name, 'table', p_entry.table_name, 'foreign_table', p_entry.foreign_table,
                'table_uuid', p_entry.table_uuid, 'is_writable', false, 'home', coldfront._node(), 'owner', pg_get_userbyid(c.relowner), 'maintenance', '{"enabled": false}'::jsonb,
-               'grants', (SELECT coalesce(jsonb_agg(g), '[]') FROM jsonb_array_elements(coldfront._grants(v_view)) AS g WHERE g ->> 'privilege' = 'SELECT'),
-               'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o),
+               'grants', (SELECT coalesce(jsonb_agg(g), '[]') FROM jsonb_array_elements(coldfront._grants(v_view)) AS g
+                           -- The other servers do not get the table's policies.
+                           WHERE g ->> 'privilege' = 'SELECT' AND NOT c.relrowsecurity),
+               'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o
+                            WHERE o.option_name <> 'write_path'),
                'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
                                       || coalesce((SELECT format(' OPTIONS (%s)', string_agg(format('%I %L', o.option_name, o.option_value), ', '))
                                                      FROM pg_options_to_table(a.attfdwoptions) AS o HAVING count(*) > 0), '')

@@ -75,7 +75,7 @@ GRANT SELECT, INSERT, UPDATE, DELETE
 
 -- Dumped tables use triggers instead of foreign keys, because pg_restore may load them in any order and in parallel.
 
--- Updates the configuration when a relation is renamed. The schema name is empty while a cutover replaces the view.
+-- Updates the configuration when a relation is renamed.
 CREATE OR REPLACE FUNCTION coldfront._follow_rename() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -23,11 +23,10 @@ BEGIN
 END
 $$;
 
--- Returns a partitioned table, its partitions and, if it is tiered, its view.
+-- Returns a partitioned table and all of its partitions.
 CREATE OR REPLACE FUNCTION coldfront._relations_of(p_schema text, p_table text) RETURNS oid[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT array_agg(relid::oid) || to_regclass(format('%I.%I', p_schema, p_table))::oid
-      FROM pg_partition_tree(coldfront._hot_table(p_schema, p_table));
+    SELECT array_agg(relid::oid) FROM pg_partition_tree(to_regclass(format('%I.%I', p_schema, p_table)));
 $$;
 
 -- Returns the range partition key of the root or, for a LIST root, the key that all its children share.

@@ -70,7 +70,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: %.% holds the hot rows of %.%', quote_ident(p_schema), quote_ident(p_table), quote_ident(p_schema),
             quote_ident(v_found.table_name) USING ERRCODE = '42710', HINT = 'Register the tiered table, or change its lifecycle, instead.';
     END IF;
-    IF (SELECT relispartition FROM pg_class WHERE oid = p_root) THEN
+    IF (SELECT relispartition FROM pg_class WHERE oid = format('%I.%I', p_schema, p_table)::regclass) THEN
         RAISE EXCEPTION 'coldfront: % is itself a partition', p_root USING ERRCODE = '0A000', HINT = 'Register the root of the partition tree.';
     END IF;
     v_key := coldfront._range_key(p_root);
@@ -81,12 +81,6 @@ BEGIN
         RAISE EXCEPTION 'coldfront: % is %', v_found.relation, CASE WHEN v_found.relpersistence = 'u' THEN 'unlogged'
             WHEN v_found.relpersistence = 't' THEN 'temporary' ELSE 'not a table' END
             USING ERRCODE = '0A000', HINT = 'Only ordinary, logged tables can be managed.';
-    END IF;
-    SELECT t.relid AS relation INTO v_found FROM pg_partition_tree(p_root) t JOIN pg_class c ON c.oid = t.relid
-     WHERE pg_get_expr(c.relpartbound, c.oid) = 'DEFAULT' LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % is a DEFAULT partition, whose rows belong to no period', v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Move its rows to range partitions, then drop it.';
     END IF;
     SELECT t.relid AS relation INTO v_found
       FROM pg_partition_tree(p_root) t, (SELECT CASE WHEN v_key.list_column IS NULL THEN 1 ELSE 2 END AS depth) AS d
@@ -106,8 +100,8 @@ CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
      WHERE d.refclassid = 'pg_type'::regclass AND c.oid = p_rel AND d.deptype = 'n' AND d.classid <> 'pg_type'::regclass LIMIT 1;
 $$;
 
--- The archiver or the server itself copies defaults and constraints to the cold tier and writes rows to it. Neither may
--- execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type containing the
+-- The server copies the defaults and constraints of a view to its foreign table, and the archiver attaches partitions. Neither
+-- may execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type containing the
 -- domain is parsed. Functions in generated columns and constraints run for each row, or during planning if their
 -- arguments are constant.
 CREATE OR REPLACE FUNCTION coldfront._refuse_running_code(p_rel regclass, p_name text) RETURNS void
@@ -124,7 +118,7 @@ BEGIN
       LEFT JOIN pg_type AS item ON item.oid = t.typelem
      WHERE t.typtype IN ('c', 'd', 'm', 'r') OR item.typtype IN ('c', 'd', 'm', 'r') LIMIT 1;
     IF v_type IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, whose checks would run with another role''s privileges in the cold tier',
+        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, whose checks would run with another role''s privileges',
             p_name, v_type USING ERRCODE = '0A000', HINT = 'Use a built-in type for the column, or remove the default or constraint.';
     END IF;
     SELECT f.oid INTO v_function
@@ -137,43 +131,22 @@ BEGIN
       JOIN pg_language AS l ON l.oid = f.prolang AND l.lanname NOT IN ('internal', 'c')
       JOIN pg_roles AS r ON r.oid = f.proowner AND NOT r.rolsuper LIMIT 1;
     IF v_function IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges in the cold tier', p_name, v_function
+        RAISE EXCEPTION 'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges', p_name, v_function
             USING ERRCODE = '0A000', HINT = 'Have a superuser review the function and take ownership of it with ALTER FUNCTION … OWNER TO.';
     END IF;
 END
 $$;
 
--- Rejects foreign keys that cannot be enforced for archived rows. 72_tier_references.sql enforces the others.
-CREATE OR REPLACE FUNCTION coldfront._check_references(p_root regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_tree  oid[] := ARRAY(SELECT relid::oid FROM pg_partition_tree(p_root));
-    v_found record;
-BEGIN
-    SELECT k.conname, k.conrelid::regclass AS relation, k.confrelid::regclass AS target, w.why INTO v_found FROM pg_constraint AS k
-     CROSS JOIN LATERAL (SELECT CASE
-            WHEN k.confrelid = ANY (v_tree) THEN 'archived rows have no unique key to reference'
-            WHEN k.conrelid <> p_root AND k.conparentid = 0 THEN 'it is defined on a single partition'
-            WHEN k.confmatchtype = 'f' THEN 'it is MATCH FULL'
-            WHEN (SELECT relkind FROM pg_class WHERE oid = k.confrelid) <> 'r' OR EXISTS (SELECT FROM pg_inherits WHERE inhparent = k.confrelid)
-                THEN 'the referenced table has partitions or inheritance children' END) AS w (why)
-     WHERE k.contype = 'f' AND (k.conrelid = ANY (v_tree) OR k.confrelid = ANY (v_tree)) AND w.why IS NOT NULL
-     ORDER BY k.conparentid, k.conname LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: foreign key % of % references % and cannot be enforced for archived rows: %',
-            quote_ident(v_found.conname), v_found.relation, v_found.target, v_found.why USING ERRCODE = '0A000', HINT = 'Drop the foreign key.';
-    END IF;
-END
-$$;
-
--- Rejects tables with features that would silently apply to hot rows only.
+-- Rejects tables with features that the lake lacks, or that would silently apply to some of their rows only.
 CREATE OR REPLACE FUNCTION coldfront._check_tierable(p_schema text, p_table text, p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name  text := format('%I.%I', p_schema, p_table);
     v_key   record := coldfront._range_key(p_root);
-    v_tree  oid[] := ARRAY(SELECT relid::oid FROM pg_partition_tree(p_root));
-    v_tiered boolean := EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
+    -- The hot table is the whole tree while a restored table is still a view.
+    v_table regclass := pg_partition_root(p_root);
+    v_tree  oid[] := ARRAY(SELECT relid::oid FROM pg_partition_tree(v_table));
+    v_cold  regclass := coldfront._heap_part((coldfront._entry_of(v_table)).foreign_table);
     v_found record;
 BEGIN
     SELECT name INTO v_found FROM coldfront._columns(p_root)
@@ -187,7 +160,6 @@ BEGIN
         RAISE EXCEPTION 'coldfront: % has two columns whose names differ from % only in case', v_name, quote_ident(v_found.name)
             USING ERRCODE = '42701', HINT = 'The lake does not distinguish such names. Rename one of the columns.';
     END IF;
-    PERFORM coldfront._refuse_running_code(p_root, v_name);
     SELECT name INTO v_found FROM coldfront._columns(p_root) WHERE is_virtual LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: column % of % is a virtual generated column', quote_ident(v_found.name), v_name
@@ -210,7 +182,26 @@ BEGIN
         RAISE EXCEPTION 'coldfront: unique index % does not include partition column %', v_found.relation, quote_ident(v_key.key_column)
             USING ERRCODE = '0A000', HINT = 'Add the partition column to the index. Without it, uniqueness cannot be enforced across hot and cold rows.';
     END IF;
-    PERFORM coldfront._check_references(p_root);
+    SELECT l.leaf AS relation INTO v_found FROM coldfront._leaves(p_root) AS l, coldfront._columns(p_root) AS c
+     WHERE l.is_default AND c.name = v_key.key_column AND NOT c.not_null LIMIT 1;
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: DEFAULT partition % accepts rows whose column % is NULL, which belong to no tier', v_found.relation, quote_ident(v_key.key_column)
+            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s ALTER %I SET NOT NULL.', v_name, v_key.key_column);
+    END IF;
+    SELECT conname, conrelid::regclass AS relation, confrelid::regclass AS target INTO v_found FROM pg_constraint
+     WHERE contype = 'f' AND conparentid = 0 AND ARRAY[conrelid, confrelid] && array_remove(v_tree, v_table::oid) ORDER BY conname LIMIT 1;
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: foreign key % of % references % and cannot be enforced for archived rows: it is defined on a single partition',
+            quote_ident(v_found.conname), v_found.relation, v_found.target USING ERRCODE = '0A000', HINT = format('Drop it, or define it for %s.', v_name);
+    END IF;
+    SELECT name INTO v_found FROM (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND coninhcount = 0 AND contype <> 't'
+                                   UNION ALL SELECT relname FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid = v_cold AND indisunique AND NOT relispartition
+                                   UNION ALL SELECT c.name FROM coldfront._columns(v_cold) AS c JOIN coldfront._columns(p_root) AS h USING (name)
+                                              WHERE c.not_null AND NOT h.not_null) AS c (name) LIMIT 1;
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: constraint % exists only on %, but would be assumed to hold for archived rows', quote_ident(v_found.name), v_cold
+            USING ERRCODE = '0A000', HINT = format('Drop it, or define it for %s.', v_name);
+    END IF;
     SELECT conname, conrelid::regclass AS relation INTO v_found FROM pg_constraint AS c
      WHERE contype IN ('c', 'n', 'f') AND conrelid = ANY (v_tree) AND NOT convalidated
        -- PostgreSQL 18 also has NOT ENFORCED constraints, which are never validated.
@@ -220,62 +211,27 @@ BEGIN
         RAISE EXCEPTION 'coldfront: constraint % of % is NOT VALID, but would be assumed to hold for archived rows', quote_ident(v_found.conname), v_found.relation
             USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s VALIDATE CONSTRAINT %I, or drop the constraint.', v_found.relation, v_found.conname);
     END IF;
-    SELECT p.polname AS name, p.polrelid::regclass AS relation INTO v_found FROM pg_policy p WHERE p.polrelid = ANY (v_tree) LIMIT 1;
+    SELECT oid::regclass AS relation INTO v_found FROM pg_class WHERE oid = ANY (v_tree) AND oid <> v_table AND relrowsecurity AND relforcerowsecurity LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: policy % of % would not protect archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Drop the policy, or do not tier this table.';
-    END IF;
-    SELECT c.oid::regclass AS relation INTO v_found FROM pg_class c WHERE c.oid = ANY (v_tree) AND c.relrowsecurity LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: row security of % would not protect archived rows', v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Disable row-level security, or do not tier this table.';
+        RAISE EXCEPTION 'coldfront: forced row security of partition % would hide rows from the archiver', v_found.relation
+            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s NO FORCE ROW LEVEL SECURITY.', v_found.relation);
     END IF;
     SELECT t.tgname AS name, t.tgrelid::regclass AS relation INTO v_found FROM pg_trigger t
-     WHERE t.tgrelid = ANY (v_tree) AND NOT t.tgisinternal AND t.tgname NOT LIKE 'coldfront\_capture\_%' ORDER BY t.tgparentid LIMIT 1;
+     WHERE t.tgrelid = ANY (v_tree) AND t.tgrelid NOT IN (v_table, coalesce(v_cold, v_table)) AND t.tgparentid = 0
+       AND NOT t.tgisinternal AND t.tgname NOT LIKE 'coldfront\_capture\_%' LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: trigger % of % would not fire for archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Drop the trigger.';
-    END IF;
-    SELECT r.rulename AS name, r.ev_class::regclass AS relation INTO v_found FROM pg_rewrite r WHERE r.ev_class = ANY (v_tree) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: rule % of % would not apply to archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Drop the rule.';
-    END IF;
-    SELECT pubname AS name INTO v_found FROM pg_publication_tables
-     WHERE (schemaname, tablename) = (p_schema, p_table) AND NOT v_tiered LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: publication % publishes %, which would become a view', quote_ident(v_found.name), v_name
-            USING ERRCODE = '0A000', HINT = format('To publish hot rows under their partition names, run ALTER PUBLICATION %I SET (publish_via_partition_root = false).', v_found.name);
+            USING ERRCODE = '0A000', HINT = format('Drop it, or create it on %s.', v_name);
     END IF;
     SELECT s.subname AS name, r.srrelid::regclass AS relation INTO v_found
-      FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid WHERE r.srrelid = ANY (v_tree) LIMIT 1;
+      FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid WHERE r.srrelid = ANY (v_tree) AND r.srrelid <> v_table LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: subscription % writes to % and would be unable to modify archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = 'Replicate into a different table, or drop the subscription.';
-    END IF;
-    SELECT coldfront._row_type_user(p_root) AS name INTO v_found;
-    IF v_found.name IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: % uses the row type of %', v_found.name, v_name USING ERRCODE = '0A000', HINT = 'Drop it first.';
-    END IF;
-    SELECT c.oid::regclass AS relation INTO v_found
-      FROM pg_depend d JOIN pg_rewrite r ON d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid JOIN pg_class c ON c.oid = r.ev_class
-     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = p_root AND c.relkind = 'm'
-       AND NOT v_tiered LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: materialized view % reads %', v_found.relation, v_name USING ERRCODE = '0A000',
-            HINT = 'Drop it, and create it again after the first archive run.';
-    END IF;
-    -- Once the table is tiered, a reference to the hot table is deliberate.
-    SELECT pg_describe_object(d.classid, d.objid, 0) AS name INTO v_found FROM pg_depend d
-     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = p_root AND NOT v_tiered
-       AND (d.classid = 'pg_policy'::regclass
-            OR d.classid = 'pg_rewrite'::regclass AND EXISTS (SELECT FROM pg_rewrite r WHERE r.oid = d.objid AND r.rulename <> '_RETURN')) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % reads %, and would see its hot rows only', v_found.name, v_name USING ERRCODE = '0A000',
-            HINT = 'Drop it, and create it again after the first archive run.';
+            USING ERRCODE = '0A000', HINT = format('Replicate into %s, for example with publish_via_partition_root.', v_name);
     END IF;
     SELECT pg_describe_object(d.classid, d.objid, 0) AS name, d.refobjid::regclass AS relation INTO v_found FROM pg_depend d
-     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (v_tree) AND d.refobjid <> p_root
+     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (v_tree) AND d.refobjid NOT IN (v_table, p_root, coalesce(v_cold, v_table))
+       AND NOT EXISTS (SELECT FROM pg_policy AS o WHERE (o.tableoid, o.oid, o.polrelid) = (d.classid, d.objid, d.refobjid))
        AND d.classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass, 'pg_proc'::regclass) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % depends on partition %, which is dropped when its rows are archived', v_found.name, v_found.relation

@@ -26,8 +26,8 @@ BEGIN
 END
 $$;
 
--- Creates an empty table in the schema of p_parent that can be attached for the period starting at p_begin.
-CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base text, p_begin timestamptz, p_period text) RETURNS regclass
+-- Creates an empty table in the schema of p_parent that can be attached to it. p_clause sets its access method or its key.
+CREATE OR REPLACE FUNCTION coldfront._create_like(p_parent regclass, p_name name, p_clause text) RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_parent record;
@@ -36,12 +36,24 @@ BEGIN
     SELECT n.nspname, pg_get_userbyid(c.relowner) AS owner, s.spcname INTO v_parent
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_tablespace s ON s.oid = c.reltablespace
      WHERE c.oid = p_parent;
-    v_new := format('%I.%I', v_parent.nspname, coldfront._partition_name(v_parent.nspname, p_base, p_begin, p_period));
+    v_new := format('%I.%I', v_parent.nspname, p_name);
     EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE '
-        'INCLUDING COMPRESSION INCLUDING COMMENTS) USING heap%s', v_new, p_parent, CASE WHEN v_parent.spcname IS NULL THEN '' ELSE format(' TABLESPACE %I', v_parent.spcname) END);
+        'INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s', v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname));
     EXECUTE format('ALTER TABLE %s OWNER TO %I', v_new, v_parent.owner);
     RETURN v_new::regclass;
 END
+$$;
+
+-- Creates a table that can be attached for the period starting at p_begin.
+CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base text, p_begin timestamptz, p_period text) RETURNS regclass
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._create_like(p_parent, coldfront._partition_name(nspname, p_base, p_begin, p_period), 'USING heap')
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_parent;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new regclass, p_from text, p_to text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._alter_as_owner(p_parent, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)', p_parent, p_new, p_from, p_to));
 $$;
 
 -- Creates partitions for the parts of [p_from, p_to) that p_parent does not cover yet, and returns their names.
@@ -54,7 +66,7 @@ DECLARE
 BEGIN
     -- A gap begins at p_from or where a partition ends, and ends at p_to or where the next one begins.
     FOR v_gap IN EXECUTE format($q$
-        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1) WHERE parent = $2),
+        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1) WHERE parent = $2 AND NOT is_default),
              start AS (SELECT $3::%1$s AS at UNION SELECT hi FROM leaf WHERE hi > $3::%1$s AND hi < $4::%1$s)
         SELECT s.at::text AS lo, coalesce((SELECT lo FROM leaf WHERE lo > s.at AND lo < $4::%1$s ORDER BY lo LIMIT 1), $4::%1$s)::text AS hi
           FROM start s
@@ -62,10 +74,22 @@ BEGIN
          ORDER BY s.at $q$, p_type) USING p_root, p_parent, p_from, p_to
     LOOP
         v_new := coldfront._new_partition(p_parent, p_base, p_begin, p_period);
-        EXECUTE format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)', p_parent, v_new, v_gap.lo, v_gap.hi);
+        PERFORM coldfront._attach_partition(p_parent, v_new, v_gap.lo, v_gap.hi);
         RETURN NEXT v_new::text;
     END LOOP;
 END
+$$;
+
+-- Returns the condition on the key column p_column of the rows that belong in a list partition. Unlike PostgreSQL's partition
+-- constraint, it does not include the bounds of the hot table.
+CREATE OR REPLACE FUNCTION coldfront._list_values(p_partition oid, p_column name) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH siblings AS (
+        SELECT c.oid, format('(%1$I IN %2$s OR %1$I IS NULL AND %3$s) IS TRUE', p_column, substr(b, length('FOR VALUES IN ')),
+                             (c.relpartbound::text LIKE '%:constisnull true%')::text) AS condition
+          FROM pg_inherits AS own JOIN pg_inherits AS i USING (inhparent) JOIN pg_class AS c ON c.oid = i.inhrelid, pg_get_expr(c.relpartbound, c.oid) AS b
+         WHERE own.inhrelid = p_partition AND b <> 'DEFAULT')
+    SELECT coalesce((SELECT condition FROM siblings WHERE oid = p_partition), (SELECT 'NOT (' || string_agg(condition, ' OR ') || ')' FROM siblings), 'true');
 $$;
 
 -- Creates list partitions for the key values that have none yet.
@@ -79,8 +103,8 @@ DECLARE
     v_value  text;
     v_name   name;
 BEGIN
-    -- A value already has a partition if it satisfies any partition's constraint.
-    SELECT coalesce(string_agg(pg_get_partition_constraintdef(inhrelid), ' OR '), 'false') INTO v_taken
+    -- A value already has a partition if it belongs in any of them.
+    SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
     SELECT format_type(atttypid, atttypmod) INTO v_type FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
     FOR v_value IN EXECUTE format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v'

@@ -1,19 +1,27 @@
 -- The steps that move a range to Iceberg, up to the cutover. All of them can be repeated safely: cold rows at or above
 -- the cutoff are invisible, and an interrupted attempt restarts by removing the rows that it wrote.
 
--- Raises an error if a partition straddles a bound. Its invisible rows below the cutoff would otherwise be archived and
--- then appear twice.
-CREATE OR REPLACE FUNCTION coldfront._refuse_straddling(p_root regclass, p_type text, p_bound text, p_name text) RETURNS void
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+-- Raises an error if a partition that is not archived with a range has, or could get, rows below its upper bound.
+CREATE OR REPLACE FUNCTION coldfront._refuse_rows_left_behind(p_root regclass, p_bound text, p_name text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET row_security = off AS $$
 DECLARE
-    v_leaf regclass;
+    v_key   record := coldfront._range_key(p_root);
+    v_leaf  regclass;
+    v_found boolean;
 BEGIN
-    EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE ($2 <> $3 AND lower_bound IS NULL OR lower_bound::%1$s < $2::%1$s)'
-        ' AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1', p_type) INTO v_leaf USING p_root, p_bound, coldfront._key_min(p_type);
+    EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE NOT is_default AND coalesce(lower_bound::%1$s < $2::%1$s, true)'
+        ' AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1', v_key.key_type) INTO v_leaf USING p_root, p_bound;
     IF v_leaf IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: partition % of % extends across the cutoff %', v_leaf, p_name, p_bound USING ERRCODE = '55000',
-            HINT = format('Archiving cannot continue while it is attached. Detach it and insert its rows through %s.', p_name);
+        RAISE EXCEPTION 'coldfront: partition % of % extends across the new cutoff %', v_leaf, p_name, p_bound USING ERRCODE = 'XX001',
+            HINT = 'It was attached during archiving. The range will be chosen again.';
     END IF;
+    FOR v_leaf IN SELECT leaf FROM coldfront._leaves(p_root) WHERE is_default LOOP
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I < $1::%s)', v_leaf, v_key.key_column, v_key.key_type) INTO v_found USING p_bound;
+        IF v_found THEN
+            RAISE EXCEPTION 'coldfront: DEFAULT partition % of % has rows below the new cutoff %', v_leaf, p_name, p_bound USING ERRCODE = '55000',
+                HINT = 'Archiving cannot continue until they have been moved to range partitions.';
+        END IF;
+    END LOOP;
 END
 $$;
 
@@ -30,9 +38,8 @@ DECLARE
     v_next   text;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
-    PERFORM coldfront._refuse_straddling(v_root, v_key.key_type, v_cutoff, format('%I.%I', p_schema, p_table));
     EXECUTE format($q$
-        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1))
+        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1) WHERE NOT is_default)
         SELECT c.hi::text FROM leaf c
          WHERE c.hi > $2::%1$s AND c.hi <= $3::%1$s
            AND NOT EXISTS (SELECT FROM leaf x WHERE coalesce(x.lo < c.hi, true) AND coalesce(x.hi > c.hi, true))
@@ -43,7 +50,7 @@ BEGIN
 END
 $$;
 
--- Returns the attached partitions that lie entirely between two bounds. _refuse_straddling rules out partial overlaps.
+-- Returns the attached partitions that end between two bounds. The hot table admits no rows below the cutoff.
 CREATE OR REPLACE FUNCTION coldfront._leaves_between(p_root regclass, p_type text, p_lower text, p_upper text) RETURNS oid[]
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -55,30 +62,9 @@ BEGIN
 END
 $$;
 
--- Returns the partitions that contain rows below the cutoff. Such rows are invisible to queries.
-CREATE OR REPLACE FUNCTION coldfront._stranded(p_schema text, p_table text) RETURNS TABLE (leaf text, row_count bigint)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
-DECLARE
-    v_root   regclass := coldfront._hot_table(p_schema, p_table);
-    v_key    record := coldfront._range_key(v_root);
-    v_cutoff text := (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table);
-    v_leaf   regclass;
-BEGIN
-    FOR v_leaf IN EXECUTE format('SELECT l.leaf FROM coldfront._leaves($1) AS l WHERE lower_bound::%1$s < $2::%1$s OR (lower_bound IS NULL AND $2 <> $3)',
-        v_key.key_type) USING v_root, v_cutoff, coldfront._key_min(v_key.key_type)
-    LOOP
-        EXECUTE format('SELECT $1, count(*) FROM %s WHERE %I < $2::%s', v_leaf, v_key.key_column, v_key.key_type)
-           INTO leaf, row_count USING v_leaf::text, v_cutoff;
-        IF row_count > 0 THEN
-            RETURN NEXT;
-        END IF;
-    END LOOP;
-END
-$$;
-
 -- Returns the details of an attempt that all its steps need.
 CREATE OR REPLACE FUNCTION coldfront._attempt(p_attempt bigint, OUT a coldfront.archive_attempt, OUT root regclass, OUT key_column name, OUT key_type text,
-        OUT cold text, OUT iceberg_table text, OUT capture text, OUT columns text, OUT insertable text, OUT capture_columns text, OUT content text, OUT hot text, OUT range text)
+        OUT cold text, OUT iceberg_table text, OUT capture text, OUT columns text, OUT capture_columns text, OUT content text, OUT hot text, OUT range text)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -94,9 +80,9 @@ BEGIN
     cold := format('coldfront_cold.%I', v_entry.foreign_table);
     iceberg_table := v_entry.iceberg_table;
     capture := format('coldfront_archive.capture_%s', p_attempt);
-    SELECT string_agg(quote_ident(name), ', ' ORDER BY "position"), string_agg(quote_ident(name), ', ' ORDER BY "position") FILTER (WHERE NOT generated),
+    SELECT string_agg(quote_ident(name), ', ' ORDER BY "position"),
            string_agg('c' || "position" || ' AS ' || quote_ident(name), ', ' ORDER BY "position")
-      INTO columns, insertable, capture_columns FROM coldfront._columns(root);
+      INTO columns, capture_columns FROM coldfront._columns(root);
     content := coldfront._row_content(root);
     -- The heap rows of the range, as a table expression.
     SELECT '(' || coalesce(string_agg(format('SELECT %s FROM %s', columns, l::regclass), ' UNION ALL '),
@@ -123,6 +109,7 @@ BEGIN
     PERFORM coldfront._reject_on_standby();
     PERFORM coldfront._note_token(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     SELECT cutoff INTO STRICT v_lower FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
+    PERFORM coldfront._refuse_rows_left_behind(v_root, p_upper, format('%I.%I', p_schema, p_table));
     v_leaves := coldfront._leaves_between(v_root, v_key.key_type, v_lower, p_upper);
     FOR v_old IN SELECT * FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' LOOP
         IF (v_old.lower_bound, v_old.upper_bound, v_old.leaves, v_old.columns_hash) = (v_lower, p_upper, v_leaves, v_hash) THEN
@@ -208,26 +195,25 @@ BEGIN
 END
 $$;
 
--- Stops capturing for attempts that started before the table's columns changed. The capture function names the old
--- columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the capture table
--- is kept until then, because the archiver may be reading it. ALTER TABLE has already locked the partitions.
+-- Stops capturing after a statement has changed the table's columns or emptied its Iceberg table. The capture function names
+-- the old columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the capture table
+-- is kept until then, because the archiver may be reading it.
 CREATE OR REPLACE FUNCTION coldfront._attempts_void(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_hash    text := coldfront._columns_hash(coldfront._hot_table(p_schema, p_table));
     v_trigger record;
 BEGIN
     FOR v_trigger IN
         SELECT t.tgname, t.tgrelid::regclass AS leaf
           FROM coldfront.archive_attempt AS a
           JOIN pg_trigger AS t ON t.tgrelid = ANY (a.leaves) AND t.tgname IN ('coldfront_capture_' || a.attempt_id, 'coldfront_capture_' || a.attempt_id || '_truncate')
-         WHERE a.schema_name = p_schema AND a.table_name = p_table AND a.phase <> 'cut_over' AND a.columns_hash <> v_hash
+         WHERE a.schema_name = p_schema AND a.table_name = p_table AND a.phase <> 'cut_over'
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', v_trigger.tgname, v_trigger.leaf);
     END LOOP;
     -- An empty hash never matches, so the attempt remains stale even if the column change is reverted.
     UPDATE coldfront.archive_attempt SET columns_hash = ''
-     WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' AND columns_hash <> v_hash;
+     WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over';
 END
 $$;
 

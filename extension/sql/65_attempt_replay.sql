@@ -1,11 +1,11 @@
 -- Replaying captured changes on the exported copy of a range, and verifying the copy against the heap.
 
--- Raises an error if the table's columns have changed since the attempt started.
+-- Raises an error if the table was altered or truncated since the attempt started.
 CREATE OR REPLACE FUNCTION coldfront._refuse_other_columns(p_attempt coldfront.archive_attempt, p_root regclass) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_attempt.columns_hash <> coldfront._columns_hash(p_root) THEN
-        RAISE EXCEPTION 'coldfront: columns of %.% changed during archiving', quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
+        RAISE EXCEPTION 'coldfront: %.% was altered or truncated during archiving', quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
 END
@@ -18,7 +18,7 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_replay(p_attempt bigint, p_verify 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
     SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex'
     -- A nested loop would query the engine once for each changed row.
-    SET enable_nestloop = off AS $$
+    SET enable_nestloop = off SET row_security = off AS $$
 DECLARE
     v          record;
     v_expected bigint;
@@ -72,7 +72,7 @@ BEGIN
         END IF;
         IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
             EXECUTE format('INSERT INTO %s (%s) SELECT %s FROM coldfront_net CROSS JOIN generate_series(1, "coldfront net") WHERE "coldfront net" > 0 ORDER BY %I',
-                v.cold, v.insertable, v.insertable, v.key_column);
+                v.cold, v.columns, v.columns, v.key_column);
         END IF;
         DROP TABLE coldfront_net;
     END IF;

@@ -1,20 +1,20 @@
 -- The cutover, which atomically moves a range from the hot tier to the cold tier, and the cleanup after it.
 
--- Locks the relation exclusively and returns the number of captured changes that remain to be applied. The caller sets
--- a short lock_timeout. LOCK TABLE on the view also locks the hot table and its partitions, but not the foreign table,
--- so another session can still apply the last changes. The write lock is not taken: only that session writes to Iceberg
--- now, and a writer may hold the relation while it waits for the write lock. Statements lock the view first during
--- parse analysis, but the hot table first if they are prepared, so under contention the caller alternates between the
--- two orders.
+-- Locks the table and its hot tier exclusively, and returns the number of captured changes that remain to be applied. The
+-- caller sets a short lock_timeout. The cold partition is not locked yet, so another session can still apply the last
+-- changes. The write lock is not taken: only that session writes to Iceberg now, and a writer may hold the relation while it
+-- waits for the write lock. A statement that names the hot table locks that first, so under contention the caller
+-- alternates between the two orders.
 CREATE OR REPLACE FUNCTION coldfront._attempt_lock(p_attempt bigint, p_hot_first boolean DEFAULT false) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v         record := coldfront._attempt(p_attempt);
-    v_view    regclass := format('%I.%I', (v.a).schema_name, (v.a).table_name);
+    v_table   regclass := format('%I.%I', (v.a).schema_name, (v.a).table_name);
     v_waiting bigint;
 BEGIN
-    PERFORM coldfront._interrupt_autovacuum(v.root);
-    PERFORM coldfront._lock_out(v_view, CASE WHEN p_hot_first THEN v.root ELSE v_view END);
+    PERFORM coldfront._interrupt_autovacuum(v_table);
+    PERFORM coldfront._lock_out(v.root, CASE WHEN p_hot_first THEN v.root ELSE v_table END);
+    PERFORM coldfront._lock_relation(v_table);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;
 END
@@ -29,6 +29,9 @@ DECLARE
     v_leaf    oid;
     v_key     name;
 BEGIN
+    -- TRUNCATE of the cold partition alone also removes the copy of the range.
+    PERFORM coldfront._lock_relation(coldfront._heap_part((parse_ident(v.cold))[2]::name));
+    v := coldfront._attempt(p_attempt);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     IF (v.a).phase <> 'exported' OR v_waiting > 0 THEN
         RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting USING ERRCODE = '55000';
@@ -39,8 +42,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: partitions of %.% changed during archiving', quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
-    PERFORM coldfront._refuse_straddling(v.root, v.key_type, b, format('%I.%I', (v.a).schema_name, (v.a).table_name))
-       FROM unnest(ARRAY[(v.a).lower_bound, (v.a).upper_bound]) AS b;
+    PERFORM coldfront._refuse_rows_left_behind(v.root, (v.a).upper_bound, format('%I.%I', (v.a).schema_name, (v.a).table_name));
     SELECT min(leaf) INTO v_leaf FROM unnest((v.a).leaves) AS leaf
      WHERE (SELECT count(*) FROM pg_trigger WHERE tgrelid = leaf AND tgenabled = 'A'
                AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate')) <> 2;
@@ -49,6 +51,7 @@ BEGIN
             USING ERRCODE = 'XX001', HINT = 'Keep the partition''s triggers enabled. The range will be exported again.';
     END IF;
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
+        PERFORM coldfront._for_owner(v_leaf, '_release_references');
         EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
         -- Drop the foreign keys, or referential actions would keep modifying the detached rows.
         FOR v_key IN SELECT conname FROM pg_constraint WHERE conrelid = v_leaf AND contype = 'f' LOOP
@@ -98,7 +101,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, and are kept: %',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).upper_bound, v_waiting,
             (SELECT string_agg(l::regclass::text, ', ') FROM unnest((v.a).leaves) AS l)
-            USING ERRCODE = '55000', HINT = format('The changes are recorded in %s. Apply them through the view, delete them from that table, and run the archiver again.', v.capture);
+            USING ERRCODE = '55000', HINT = format('The changes are recorded in %s. Apply them to the tiered table, delete them from that table, and run the archiver again.', v.capture);
     END IF;
     FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;

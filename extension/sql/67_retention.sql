@@ -29,6 +29,25 @@ BEGIN
 END
 $$;
 
+-- Whether a foreign key refers to a table, so that its rows cannot be removed without PostgreSQL's checks and actions.
+CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid = format('%I.%I', p_schema, p_table)::regclass);
+$$;
+
+-- Deletes the expired cold rows as a superuser, who can keep triggers from firing, as they do not when whole files are removed.
+CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
+DECLARE
+    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_key   record := coldfront._range_key(coldfront._hot_table(v_entry.schema_name, v_entry.table_name));
+BEGIN
+    PERFORM set_config('session_replication_role', 'origin', true) WHERE coldfront._is_referenced(v_entry.schema_name, v_entry.table_name);
+    RETURN coldfront._as_owner(p_table, format('DELETE FROM %s WHERE %I < %L::%s', coldfront._heap_part(v_entry.foreign_table), v_key.key_column,
+                                               coldfront._cold_expiry(v_entry.schema_name, v_entry.table_name), v_key.key_type));
+END
+$$;
+
 -- Returns a key in Iceberg's representation: days, microseconds or the integer itself. Returns NULL for infinity and
 -- for uuid.
 CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
@@ -48,7 +67,6 @@ DECLARE
     v_expiry text;
     v_where  text;
     v_found  bigint;
-    v_rows   bigint;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     -- Usually nothing has expired, so check first without the write lock. Check again once it is held, because the
@@ -63,12 +81,10 @@ BEGIN
         IF v_found = 0 THEN
             RETURN 0;
         END IF;
-        PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
+        PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table)), coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     END LOOP;
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
-    EXECUTE format('DELETE FROM coldfront_cold.%I WHERE %s', v_entry.foreign_table, v_where);
-    GET DIAGNOSTICS v_rows = ROW_COUNT;
-    RETURN v_rows;
+    RETURN coldfront._for_owner(coldfront._view_of(v_entry), '_delete_expired');
 END
 $$;
 

@@ -1,4 +1,4 @@
--- Restoring cold ranges to heap partitions, and converting a tiered table back to an ordinary table.
+-- Restoring cold ranges to heap partitions.
 
 -- Restores [p_from, cutoff) to the heap. New partitions are filled while writes are blocked but reads continue. They
 -- are then verified against Iceberg and attached in the transaction that moves the cutoff. Writers are blocked by a
@@ -28,6 +28,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: an archive attempt for %.% is in progress', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000', HINT = 'Finish it with coldfront-archiver run, or abandon it with coldfront-archiver set --enabled false.';
     END IF;
+    PERFORM coldfront._convert_if_view(v_entry);
     v_begin := coldfront._next_cold_period(v_entry, v_config, p_from);
     IF v_begin IS NULL AND p_from = '-infinity' THEN
         -- Restoring everything succeeds even if there are no cold rows.
@@ -75,7 +76,6 @@ DECLARE
     v_parts  jsonb := '[]';
     v_period jsonb;
     v_moved  bigint;
-    v_rows   bigint;
     v_list   text;
     v_columns text;
     v_sum    text;
@@ -104,16 +104,15 @@ BEGIN
         EXIT WHEN NOT v_part.more;
         v_period := '[]';
         v_moved := 0;
-        FOR v_new, v_list IN SELECT p, pg_get_partition_constraintdef(p) FROM coldfront._range_parents(v_root) AS p LOOP
+        FOR v_new, v_list IN SELECT p, CASE WHEN p <> v_root THEN coldfront._list_values(p, v_key.list_column) END FROM coldfront._range_parents(v_root) AS p LOOP
             v_period := v_period || jsonb_build_object('parent', v_new::text, 'lo', v_part.lo::text);
             v_new := coldfront._new_partition(v_new,
                 CASE WHEN v_new = v_root THEN p_entry.table_name ELSE (SELECT relname::text FROM pg_class WHERE oid = v_new) END, v_begin, p_config.period);
             v_period := jsonb_set(v_period, ARRAY['-1', 'new'], to_jsonb(v_new::text));
             v_sources := v_sources || format('SELECT %s FROM %s', v_columns, v_new);
-            EXECUTE format('INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM coldfront_cold.%3$I WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
-                v_new, v_columns, p_entry.foreign_table, v_key.key_column, v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true'));
-            GET DIAGNOSTICS v_rows = ROW_COUNT;
-            v_moved := v_moved + v_rows;
+            v_moved := v_moved + coldfront._as_owner(v_root, format(
+                'INSERT INTO %1$s (%2$s) SELECT %2$s FROM %3$s WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
+                v_new, v_columns, coldfront._heap_part(p_entry.foreign_table), v_key.key_column, v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true')));
             PERFORM coldfront._give_way(v_name);
         END LOOP;
         v_begin := v_begin + v_step;
@@ -135,11 +134,11 @@ BEGIN
     END IF;
     row_count := v_heap.rows;
     PERFORM coldfront._lock_briefly(v_name, 'ACCESS EXCLUSIVE');
+    PERFORM coldfront._set_cutoff(p_entry.schema_name, p_entry.table_name, v_lower);
     FOR v_part IN SELECT e ->> 'parent' AS parent, e ->> 'new' AS new, e ->> 'lo' AS lo, e ->> 'hi' AS hi FROM jsonb_array_elements(v_parts) AS e LOOP
-        EXECUTE format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)', v_part.parent, v_part.new, v_part.lo, v_part.hi);
+        PERFORM coldfront._attach_partition(v_part.parent::regclass, v_part.new::regclass, v_part.lo, v_part.hi);
         partitions := partitions || v_part.new;
     END LOOP;
-    PERFORM coldfront._set_cutoff(p_entry.schema_name, p_entry.table_name, v_lower);
 END
 $$;
 
@@ -220,87 +219,5 @@ BEGIN
         GET DIAGNOSTICS v_rows = ROW_COUNT;
     END IF;
     RETURN v_rows;
-END
-$$;
-
--- Raises an error if ending tiering would discard cold rows. Even after a restore, an archiver pass may have archived
--- rows again.
-CREATE OR REPLACE FUNCTION coldfront._refuse_to_lose_rows(p_entry coldfront.tiered_views) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_name   text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
-    v_key    record := coldfront._range_key(coldfront._hot_table(p_entry.schema_name, p_entry.table_name));
-    v_cutoff text;
-    v_rows   bigint;
-BEGIN
-    SELECT cutoff INTO v_cutoff FROM coldfront.archive_watermark
-     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %I < %L::%s', p_entry.foreign_table, v_key.key_column, v_cutoff, v_key.key_type)
-       INTO v_rows;
-    IF v_rows > 0 THEN
-        RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows USING ERRCODE = '55000',
-            HINT = format('To keep them, run coldfront-archiver set --table %1$s --enabled false, then coldfront-archiver restore --table %1$s --from=-infinity. '
-                          'To discard them, pass p_purge = true.', quote_literal(v_name));
-    END IF;
-EXCEPTION WHEN undefined_table THEN
-    -- The Iceberg table no longer exists.
-    RETURN;
-END
-$$;
-
--- Ends tiering. The cold tier is dropped with its rows, and the hot table takes over the view's name, privileges and
--- comments.
-CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_name         text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
-    v_hot          text := format('%I.%I', p_entry.schema_name, p_entry.hot_table);
-    v_lock_timeout text := current_setting('lock_timeout');
-    v_objects      text[];
-    v_attempt      bigint;
-    v_spared       boolean;
-BEGIN
-    -- Waiting for an exclusive lock while holding the write lock would stall every writer, so limit the wait.
-    IF v_lock_timeout = '0' THEN
-        PERFORM set_config('lock_timeout', '100ms', true);
-    END IF;
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
-    PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
-    v_spared := coldfront._drop_spares(p_entry.iceberg_table, p_purge);
-    IF NOT (p_purge OR v_spared OR coldfront._is_lost(p_entry.iceberg_table)) THEN
-        PERFORM coldfront._refuse_to_lose_rows(p_entry);
-        PERFORM coldfront._keep_table(p_entry, i.uuid, coldfront._lake_token(p_entry.iceberg_table), false,
-                    'It was the cold tier of a tiered table, and had no visible rows.')
-           FROM coldfront._identify(p_entry.iceberg_table) AS i;
-    END IF;
-    FOR v_attempt IN SELECT attempt_id FROM coldfront.archive_attempt
-                      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name LOOP
-        PERFORM coldfront._attempt_abandon(v_attempt);
-    END LOOP;
-    IF coldfront._row_type_user(v_name::regclass) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot end tiering of % because % uses its row type', v_name, coldfront._row_type_user(v_name::regclass)
-            USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
-    END IF;
-    SELECT coalesce(array_agg(ARRAY[object, statement] ORDER BY object), '{}') INTO v_objects FROM coldfront._dependents(v_name::regclass);
-    PERFORM coldfront._copy_properties(v_name::regclass, v_hot::regclass);
-    -- The DDL guard allows the view to be dropped once its registry row is gone.
-    DELETE FROM coldfront.tiered_views WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    DELETE FROM coldfront.partition_config WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    -- The view cannot be dropped until its dependent objects have been redirected to the table.
-    EXECUTE format('ALTER VIEW %s RENAME TO %I', v_name, 'coldfront_' || left(md5(v_name), 16));
-    EXECUTE format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name);
-    PERFORM coldfront._redefine(v_name, v_objects);
-    EXECUTE format('DROP VIEW %I.%I', p_entry.schema_name, 'coldfront_' || left(md5(v_name), 16));
-    PERFORM coldfront._drop_delta(p_entry.foreign_table, p_purge OR NOT v_spared);
-    EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', p_entry.foreign_table);
-    PERFORM coldfront._unguard_parents();
-    PERFORM set_config('lock_timeout', v_lock_timeout, true);
-    IF v_spared THEN
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept', v_name, p_entry.iceberg_table;
-    ELSIF coldfront._drop_lake_table(p_entry.iceberg_table, p_purge) THEN
-        RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
-    ELSE
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog', v_name, p_entry.iceberg_table;
-    END IF;
 END
 $$;

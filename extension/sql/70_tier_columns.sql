@@ -1,4 +1,4 @@
--- Column changes on a tiered table. Changes to the hot table are applied to the cold tier and the view, in the same
+-- Applies the column changes of a table, or of the shape of a view, to the lake and the foreign table. That happens in the same
 -- transaction and under the write lock. The extension calls these functions with the DDL guards disabled.
 
 -- Returns the storage type of each column of a relation.
@@ -147,6 +147,8 @@ BEGIN
     IF v_delta IS NOT NULL AND coldfront._heap_part(p_entry.foreign_table) IS NULL THEN
         EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, p_old, p_new);
     END IF;
+    UPDATE coldfront.archive_watermark SET partition_column = p_new
+     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name AND partition_column = p_old;
     UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, p_old::text, p_new::text)
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name AND p_old::text = ANY (sort_by);
 END
@@ -227,42 +229,11 @@ BEGIN
     END LOOP;
     IF v_changed OR added THEN
         PERFORM coldfront._alter_foreign_columns(p_hot, p_cold, v_widened);
-        PERFORM coldfront._renew_delta((SELECT relname FROM pg_class WHERE oid = p_cold), p_ref, p_name);
     END IF;
     IF filled <> '{}' THEN
         -- Older snapshots would miss the values.
         PERFORM coldfront._note_cutover(p_ref, pg_current_xact_id()::text::bigint);
     END IF;
-END
-$$;
-
--- Propagates column and default changes after ALTER TABLE on the hot table. Returns the SQL that fills new columns in
--- cold rows, or NULL. The caller runs it as the role that filled the hot rows.
-CREATE OR REPLACE FUNCTION coldfront._mirror_columns(p_schema text, p_table text) RETURNS text
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry   coldfront.tiered_views;
-    v_hot     regclass;
-    v_cold    regclass;
-    v_name    text := format('%I.%I', p_schema, p_table);
-    v_query   text;
-    v_new     record;
-BEGIN
-    SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    v_hot := format('%I.%I', p_schema, v_entry.hot_table)::regclass;
-    v_cold := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
-    PERFORM coldfront._refuse_running_code(v_hot, v_name);
-    v_new := coldfront._mirror_lake(v_entry.iceberg_table, v_name, v_hot, v_cold);
-    SELECT coldfront._tier_query(p_schema, p_table, cutoff) INTO STRICT v_query
-      FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
-    IF to_regclass(format('%I.%I', p_schema, coldfront._aside_name(p_schema, p_table))) IS NOT NULL THEN
-        PERFORM coldfront._tier_view_return(p_schema, p_table, v_query);
-    ELSIF v_new.added THEN
-        EXECUTE format('CREATE OR REPLACE VIEW %s AS %s', v_name, v_query);
-    END IF;
-    PERFORM coldfront._mirror_defaults(v_hot, v_cold, v_name::regclass);
-    PERFORM coldfront._attempts_void(p_schema, p_table);
-    RETURN nullif(concat(v_new.null_checks, coldfront._fill_cold_columns(v_name::regclass, v_hot, v_new.filled)), '');
 END
 $$;
 
@@ -350,7 +321,7 @@ CREATE OR REPLACE FUNCTION coldfront._constraint_changes(p_hot regclass, p_cold 
        AND NOT EXISTS (SELECT FROM pg_constraint AS c WHERE c.conrelid = p_cold AND c.contype = 'c' AND c.conname = h.conname);
 $$;
 
--- Returns a predicate that selects the cold rows of a view. It is "true" for a decoupled table.
+-- Returns a predicate that selects the cold rows of a relation. It is "true" for a decoupled table.
 CREATE OR REPLACE FUNCTION coldfront._is_cold_row(p_view regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce((SELECT format('%I < %L::%s', w.partition_column, w.cutoff, k.type)
@@ -364,8 +335,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._fill_cold_columns(p_view regclass, p_hot regclass, p_columns name[]) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     -- A generated column is recomputed when one of its inputs is set.
-    SELECT format('UPDATE %s SET %s WHERE %s', p_view,
-                  string_agg(format(CASE WHEN name = ANY (p_columns) THEN '%I = DEFAULT' ELSE '%I = %1$I' END, name), ', '), coldfront._is_cold_row(p_view))
+    SELECT format('UPDATE %s SET %s', p_view,
+                  string_agg(format(CASE WHEN name = ANY (p_columns) THEN '%I = DEFAULT' ELSE '%I = %1$I' END, name), ', '))
       FROM coldfront._columns(p_hot)
      WHERE NOT generated AND (name = ANY (p_columns) OR name IN (SELECT m FROM unnest(p_columns) AS c, coldfront._made_of(p_hot, c) AS m))
     HAVING count(*) > 0;
@@ -380,8 +351,8 @@ DECLARE
     v_bad    boolean;
 BEGIN
     FOR v_change IN SELECT * FROM coldfront._constraint_changes(p_hot, p_cold) WHERE violated_by IS NOT NULL LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS %I WHERE %s AND %s)', p_view, (SELECT relname FROM pg_class WHERE oid = p_cold),
-            coldfront._is_cold_row(p_view), v_change.violated_by) INTO v_bad;
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS %I WHERE %s)', p_view, (SELECT relname FROM pg_class WHERE oid = p_cold),
+            v_change.violated_by) INTO v_bad;
         IF v_bad AND v_change.is_check THEN
             RAISE EXCEPTION 'check constraint "%" of % is violated by some cold row', v_change.name, p_view USING ERRCODE = '23514';
         ELSIF v_bad THEN
@@ -400,26 +371,10 @@ BEGIN
         EXECUTE format('ALTER FOREIGN TABLE %s %s', p_cold, v_action);
     END LOOP;
     PERFORM coldfront._copy_not_null_names(p_hot, p_cold);
-    PERFORM coldfront._guard_references(p_hot);
 END
 $$;
 
--- Propagates RENAME COLUMN from the hot table.
-CREATE OR REPLACE FUNCTION coldfront._mirror_rename(p_schema text, p_table text, p_old name, p_new name) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry coldfront.tiered_views;
-BEGIN
-    SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    PERFORM coldfront._rename_cold_column(v_entry, p_old, p_new);
-    UPDATE coldfront.archive_watermark SET partition_column = p_new
-     WHERE schema_name = p_schema AND table_name = p_table AND partition_column = p_old;
-    EXECUTE format('ALTER VIEW %I.%I RENAME COLUMN %I TO %I', p_schema, p_table, p_old, p_new);
-    PERFORM coldfront._attempts_void(p_schema, p_table);
-END
-$$;
-
--- Propagates OWNER TO between the view and its underlying tables, because the view reads them as its owner.
+-- Propagates OWNER TO between the parts of a relation.
 CREATE OR REPLACE FUNCTION coldfront._mirror_owner(p_schema text, p_table text, p_changed regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -429,7 +384,7 @@ BEGIN
                          pg_get_userbyid(o.relowner) AS owner
                     FROM coldfront.tiered_views AS e
                     CROSS JOIN unnest(ARRAY[format('%I.%I', e.schema_name, e.table_name), CASE WHEN e.hot_table IS NOT NULL THEN format('%I.%I', e.schema_name, e.hot_table) END,
-                                            format('coldfront_cold.%I', e.foreign_table), coldfront._delta(e.foreign_table)::text]) AS n
+                                            format('coldfront_cold.%I', e.foreign_table), coldfront._delta(e.foreign_table)::text, coldfront._heap_part(e.foreign_table)::text]) AS n
                     JOIN pg_class AS c ON c.oid = to_regclass(n)
                     JOIN pg_class AS o ON o.oid = p_changed AND o.relowner <> c.relowner
                    WHERE e.schema_name = p_schema AND e.table_name = p_table LOOP

@@ -39,7 +39,7 @@ BEGIN
     END LOOP;
     EXECUTE format('GRANT coldfront_admin, pg_read_all_settings TO %I WITH INHERIT TRUE', p_role);
     EXECUTE format('GRANT SELECT ON coldfront.storage_secret TO %I', p_role);
-    -- The archiver renames tables, replaces them with views and creates partitions on behalf of their owners.
+    -- The archiver creates and drops partitions on behalf of their owners.
     FOR v_owner IN SELECT DISTINCT schema_name, owner FROM coldfront._managed_relations(p_tables) LOOP
         IF NOT pg_has_role(p_role, v_owner.owner, 'USAGE') OR NOT pg_has_role(p_role, v_owner.owner, 'SET') THEN
             EXECUTE format('GRANT %I TO %I WITH INHERIT TRUE, SET TRUE', v_owner.owner, p_role);

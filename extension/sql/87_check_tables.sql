@@ -79,7 +79,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
            format('CREATE OR REPLACE VIEW %I.%I AS %s;', e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
       FROM coldfront.tiered_views AS e
      WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
-       AND coldfront._heap_part(e.foreign_table) IS NULL
+       AND coldfront._heap_part(e.foreign_table) IS NULL AND e.is_iceberg_only
        AND NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
                         WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass AND d.refobjid = format('coldfront_cold.%I', e.foreign_table)::regclass)
      ORDER BY e.schema_name, e.table_name;
@@ -93,6 +93,8 @@ DECLARE
     v_next   timestamptz;
 BEGIN
     RETURN QUERY SELECT * FROM coldfront._check_views();
+    RETURN QUERY SELECT 'error', format('tiered table %s is still a view of an earlier release, so it cannot be changed', t), format('ALTER TABLE %s SET ACCESS METHOD iceberg;', t)
+                   FROM coldfront._tiered_views_left() AS v, coldfront._view_of(v) AS t;
     IF p_wait IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._check_lake_tables(p_wait);
     END IF;

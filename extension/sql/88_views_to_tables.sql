@@ -1,4 +1,5 @@
--- Turns the view of a decoupled table into a real table. The relation keeps its OID, and with it its privileges, comments,
+-- Turns the view of a decoupled table into a real table, and that of a tiered table into a partitioned one.
+-- The relation keeps its OID, and with it its privileges, comments,
 -- row type and dependent objects. PostgreSQL has no statement for that, so this changes its catalogs directly, and must be
 -- checked against every new major version. Neither the lake nor the engine is needed.
 
@@ -9,7 +10,7 @@ CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oi
 CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH parts (view, cold) AS (SELECT coldfront._view_of(p_entry), format('coldfront_cold.%I', p_entry.foreign_table)::regclass)
-    SELECT CASE WHEN NOT p_entry.is_iceberg_only THEN 'it is tiered'
+    SELECT CASE WHEN NOT p_entry.is_iceberg_only THEN NULL
                 WHEN NOT p_entry.is_writable OR EXISTS (SELECT FROM pg_foreign_table WHERE ftrelid = cold AND 'padded=true' = ANY (ftoptions))
                 THEN 'another program or server has created its Iceberg table'
                 WHEN EXISTS (SELECT FROM coldfront._column_renames(view, cold)) THEN 'its columns have other names in the lake'
@@ -58,7 +59,7 @@ BEGIN
     PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name), false) FROM coldfront._columns(p_cold) WHERE not_null;
     PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)', p_cold, p_table), false);
     PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname, coldfront._check_definition(oid, p_table)), true)
-       FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c';
+       FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c' AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
     FOR v_item IN SELECT i.*, a.attnum FROM coldfront._identities(p_table, p_cold) AS i JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (p_table, i."column") LOOP
         PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I DROP DEFAULT; COMMENT ON SEQUENCE %s IS NULL; REVOKE USAGE ON SEQUENCE %3$s FROM PUBLIC',
                                                         p_table, v_item."column", v_item.sequence), false);
@@ -80,6 +81,16 @@ BEGIN
 END
 $$;
 
+-- An update of the extension would make a new table one of its members, which dumps leave out.
+CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM pg_depend WHERE (classid, deptype) = ('pg_class'::regclass, 'e')
+       AND (objid = p_table OR objid IN (SELECT objid FROM pg_depend WHERE (classid, refobjid, deptype) = ('pg_class'::regclass, p_table, 'i')));
+    DELETE FROM pg_depend USING pg_type AS t WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = p_table;
+    DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_class'::regclass, p_table);
+$$;
+
+-- The DDL guards must be suspended.
 CREATE OR REPLACE FUNCTION coldfront._convert_view(p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
 DECLARE
@@ -87,6 +98,7 @@ DECLARE
     v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
     v_scratch  name := 'coldfront_' || p_view::oid;
     v_model    regclass;
+    v_table    regclass := p_view;
     v_former   regclass;
     v_obstacle text;
 BEGIN
@@ -96,29 +108,29 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle USING ERRCODE = '0A000';
     END IF;
     v_former := coldfront._delta(v_entry.foreign_table);
-    PERFORM coldfront._unguarded(format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_cold));
-    v_model := format('coldfront_cold.%I', v_scratch);
-    PERFORM coldfront._view_to_heap(p_view, v_model);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model));
-    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_view;
-    PERFORM coldfront._move_definition(v_cold, p_view);
+    IF v_entry.is_iceberg_only THEN
+        EXECUTE format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_cold);
+        v_model := format('coldfront_cold.%I', v_scratch);
+        PERFORM coldfront._view_to_heap(p_view, v_model);
+        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model);
+        UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_view;
+    ELSE
+        v_table := coldfront._view_to_tiers(p_view, v_scratch);
+    END IF;
+    PERFORM coldfront._move_definition(v_cold, v_table);
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, v_scratch)) WHERE v_former IS NOT NULL;
-    PERFORM coldfront._create_stubs(p_view);
+    PERFORM coldfront._create_stubs(v_table);
     IF v_former IS NULL THEN
         PERFORM coldfront._mark_write_path(v_entry.foreign_table, 'lake');
     ELSE
-        PERFORM coldfront._adopt_delta(p_view, v_former);
+        PERFORM coldfront._adopt_delta(v_table, v_former);
         PERFORM setval(pg_get_serial_sequence(coldfront._delta(v_entry.foreign_table)::text, 'rowid'), last)
            FROM pg_sequence_last_value(pg_get_serial_sequence(v_former::text, 'rowid')) AS last WHERE last IS NOT NULL;
         PERFORM coldfront._unguarded(format('DROP TABLE %s', v_former));
         -- An older snapshot would not see the undrained rows.
         PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
     END IF;
-    -- An update of the extension would make the new delta one of its members, which dumps leave out.
-    DELETE FROM pg_depend USING coldfront._delta(v_entry.foreign_table) AS delta
-     WHERE classid = 'pg_class'::regclass AND deptype = 'e' AND objid IN (delta, pg_get_serial_sequence(delta::text, 'rowid')::regclass);
-    DELETE FROM pg_depend USING pg_type AS t
-     WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = coldfront._delta(v_entry.foreign_table);
+    PERFORM coldfront._leave_extension(coldfront._delta(v_entry.foreign_table)), coldfront._leave_extension(v_table);
     PERFORM coldfront._forget_plans(v_cold);
     -- This publishes the change in a mesh.
     UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;

@@ -21,7 +21,8 @@ GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._refuse_for_iceberg(regclass, text), coldfront._refuse_part(text, text), coldfront._check_definition(oid, regclass),
     coldfront._check_cold_rows(regclass, regclass, regclass), coldfront._constraint_changes(regclass, regclass),
-    coldfront._columns(regclass), coldfront._column_expression, coldfront._is_cold_row(regclass) TO PUBLIC;
+    coldfront._columns(regclass), coldfront._column_expression, coldfront._is_cold_row(regclass),
+    coldfront._hot_index, coldfront._index_statement TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

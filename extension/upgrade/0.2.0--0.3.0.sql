@@ -5,6 +5,10 @@ DROP FUNCTION IF EXISTS coldfront._new_lake_name(text, text), coldfront._refuse_
 DROP FUNCTION IF EXISTS coldfront._become_iceberg(regclass, text[]), coldfront._add_lake_column(text, text, text);
 DROP FUNCTION IF EXISTS coldfront._is_behind(text), coldfront._catch_up(text), coldfront._put_aside(text, text, text);
 DROP FUNCTION IF EXISTS coldfront._leave_wal(name, text), coldfront._forget_relation(text);
+DROP FUNCTION IF EXISTS coldfront._tier_query, coldfront._defaults, coldfront._redefine, coldfront._check_references, coldfront._refuse_straddling,
+    coldfront._stranded, coldfront._attempt, coldfront._mirror_columns, coldfront._mirror_rename, coldfront._renew_delta, coldfront._references,
+    coldfront._as_owner, coldfront._parents_of, coldfront._settle_children, coldfront._is_of_this_database, coldfront._guard_references,
+    coldfront._unguard_parents;
 
 -- Earlier releases accepted statement triggers on decoupled tables. Bit 1 of tgtype is FOR EACH ROW, and 28 are the events.
 DO $$

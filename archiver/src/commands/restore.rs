@@ -33,7 +33,7 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     cold::check_owner(&mut connection, &table).await?;
     sqlx::query(
         "SELECT coldfront.drain(pg_catalog.format('%I.%I', schema_name, table_name)) FROM coldfront.tiered_views \
-         WHERE schema_name = $1 AND table_name = $2 AND coldfront._delta(foreign_table) IS NOT NULL",
+         WHERE schema_name = $1 AND table_name = $2 AND coldfront._write_path(foreign_table) = 'wal'",
     )
     .bind(&table.schema)
     .bind(&table.name)

@@ -1,5 +1,5 @@
 //! The cutover. Under a brief lock, and with no changes left to replay, one transaction advances the watermark,
-//! replaces the view and detaches the partitions.
+//! moves the bound between the tiers and detaches the partitions.
 
 use coldfront_program::progress::Progress;
 use std::time::{Duration, Instant};

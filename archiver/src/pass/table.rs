@@ -56,7 +56,6 @@ async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> 
         work.partitions("archived", archived.partitions);
         errors.extend(archived.kept);
     };
-    errors.extend(stranded(work).await?);
     purge_invisible(work).await?;
     if lifecycle.retention_period.is_some() {
         expire::cold_rows(work).await?;
@@ -85,7 +84,7 @@ async fn premake(work: &mut Work<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the table with the tiered view, unless that has already been done.
+/// Gives the table its tiers, unless that has already been done.
 async fn convert(work: &mut Work<'_>) -> Result<()> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
     sqlx::query("SELECT coldfront._tier_prepare($1, $2)")
@@ -113,13 +112,13 @@ async fn convert(work: &mut Work<'_>) -> Result<()> {
         })
         .await?;
     if converted {
-        tracing::info!(table = %work.table, "converted to a view over hot and cold rows");
+        tracing::info!(table = %work.table, "converted to a tiered table");
         work.record_phase("convert", began);
     }
     Ok(())
 }
 
-/// Whether the table has been replaced with the tiered view.
+/// Whether the table has been converted.
 pub async fn is_tiered(work: &mut Work<'_>) -> Result<bool> {
     let tiered = sqlx::query_scalar(
         "SELECT EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = $1 AND table_name = $2)",
@@ -156,23 +155,6 @@ async fn report_lag(work: &mut Work<'_>) -> Result<()> {
     .during("reading the lag")?;
     ::metrics::gauge!(metrics::LAG_SECONDS, "table" => work.table.to_string()).set(lag.unwrap_or(0.0));
     Ok(())
-}
-
-/// Reports heap rows below the cutoff, which the view does not read. They are never deleted.
-async fn stranded(work: &mut Work<'_>) -> Result<Vec<String>> {
-    let rows: Vec<(String, i64)> = sqlx::query_as("SELECT leaf, row_count FROM coldfront._stranded($1, $2)")
-        .bind(&work.table.schema)
-        .bind(&work.table.name)
-        .fetch_all(&mut work.connection)
-        .await
-        .during("looking for stranded rows")?;
-    let describe = |(leaf, count): (String, i64)| {
-        format!(
-            "partition {leaf} holds {count} rows below the cutoff, which queries do not see: insert them through {} and drop it",
-            work.table
-        )
-    };
-    Ok(rows.into_iter().map(describe).collect())
 }
 
 async fn purge_invisible(work: &mut Work<'_>) -> Result<()> {

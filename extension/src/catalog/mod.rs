@@ -12,4 +12,5 @@ pub mod relocation;
 pub mod server_identity;
 pub mod table_changes;
 pub mod table_uuid;
+pub mod tiers;
 pub mod vectors;

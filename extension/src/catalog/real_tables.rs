@@ -1,6 +1,6 @@
 //! Recognizes real tables, which use the access method `iceberg`, and pairs each with its foreign table.
 //!
-//! The registry pairs them by name. A pair lasts until one of the two is dropped, so it is cached by OID.
+//! The registry pairs them by name, which for a cold partition is that of its tiered table. A pair lasts until one of the two is dropped, so it is cached by OID.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,7 +10,7 @@ use std::{
 use pgrx::pg_sys;
 
 use super::registry;
-use crate::pg::catalog;
+use crate::pg::{catalog, partition};
 
 thread_local! {
     /// The routine of the access method, or null until this process has opened a real table.
@@ -21,7 +21,7 @@ thread_local! {
 }
 
 /// Attribute numbers of the registry.
-const NAME_COLUMNS: [i32; 3] = [1, 2, 4];
+const NAME_COLUMNS: [i32; 4] = [1, 2, 4, 5];
 
 /// Returns the routine of the access method, which `create` builds once.
 pub fn routine(create: fn() -> pg_sys::TableAmRoutine) -> *const pg_sys::TableAmRoutine {
@@ -63,8 +63,10 @@ pub fn is_real_table(relation: pg_sys::Oid) -> bool {
 /// Returns the foreign table of a real table, unless the registry lacks it.
 pub fn foreign_table(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     cached(&FOREIGN_TABLES, table, || {
-        let (schema, name) = catalog::schema_and_name(table);
-        let [_, _, foreign] = registered(|names| names[0] == schema && names[1] == name)?;
+        let owners: Vec<_> =
+            [table].into_iter().chain(partition::parent(table)).map(catalog::schema_and_name).collect();
+        let [_, _, foreign, _] =
+            registered(|names| owners.iter().any(|(schema, name)| names[0] == *schema && names[1] == *name))?;
         Some(catalog::relation_oid("coldfront_cold", &foreign).into())
     })
 }
@@ -73,10 +75,24 @@ pub fn foreign_table(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
 pub fn of_foreign_table(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let relation = cached(&RELATIONS, foreign_table, || {
         let (_, foreign) = catalog::schema_and_name(foreign_table);
-        let [schema, name, _] = registered(|names| names[2] == foreign)?;
+        let [schema, name, ..] = registered(|names| names[2] == foreign)?;
         Some(catalog::relation_oid(&schema, &name).into())
     });
+    if let Some(tiered) = relation.filter(|relation| catalog::relation_kind(*relation) == b'p') {
+        let cold = partition::children(tiered).into_iter().find(|child| is_real_table(*child))?;
+        RELATIONS.with_borrow_mut(|cache| cache.insert(foreign_table, cold));
+        return Some(cold);
+    }
     relation.filter(|relation| is_real_table(*relation))
+}
+
+/// Whether a relation is the real table that holds the cold rows of a tiered table.
+pub fn is_cold_partition(table: pg_sys::Oid) -> bool {
+    is_real_table(table)
+        && partition::parent(table).and_then(|_| foreign_table(table)).is_some_and(|foreign_table| {
+            let (_, foreign) = catalog::schema_and_name(foreign_table);
+            registered(|names| names[2] == foreign && !names[3].is_empty()).is_some()
+        })
 }
 
 /// Returns the registry entry of a real table.
@@ -102,11 +118,11 @@ fn cached(
     })
 }
 
-/// Returns the schema, the relation and the foreign table of the first matching entry, whatever the transaction's snapshot
-/// is. It uses no index, because pg_upgrade creates those last.
-fn registered(matches: impl Fn(&[String; 3]) -> bool) -> Option<[String; 3]> {
+/// Returns the schema, the relation, the foreign table and the hot table of the first matching entry, whatever the
+/// transaction's snapshot is. It uses no index, because pg_upgrade creates those last.
+fn registered(matches: impl Fn(&[String; 4]) -> bool) -> Option<[String; 4]> {
     let registry = registry::oid()?;
-    // SAFETY: the registry is open during the scan, and the three columns are names that cannot be NULL.
+    // SAFETY: the registry is open during the scan, and its columns are names. A NULL is read as an empty one.
     unsafe {
         let registry = pg_sys::table_open(registry, pg_sys::AccessShareLock as i32);
         let (no_index, latest) = (pg_sys::InvalidOid, std::ptr::null_mut());

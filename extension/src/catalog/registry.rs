@@ -22,9 +22,14 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Returns the view that users query.
+    /// Returns the relation that users query.
     pub fn view(&self) -> pg_sys::Oid {
         catalog::relation_oid(&self.schema, &self.table).into()
+    }
+
+    /// Returns the partitioned table with the hot rows of a tiered table.
+    pub fn hot(&self) -> Option<pg_sys::Oid> {
+        self.hot_table.as_ref().map(|name| catalog::relation_oid(&self.schema, name).into())
     }
 
     /// The foreign table.
@@ -47,7 +52,7 @@ pub fn exists() -> bool {
     oid().is_some()
 }
 
-/// Finds the entry for a view, a cold foreign table or a hot table. Other kinds of relation return `None` without a
+/// Finds the entry for a view, a cold foreign table, a tiered table or its hot table. Other kinds of relation return `None` without a
 /// query.
 pub fn find(relation: pg_sys::Oid) -> Option<Entry> {
     let kind = catalog::relation_kind(relation);

@@ -24,11 +24,11 @@ pub unsafe fn handle(plan: &mut Plan) {
         }
         let (mut cold, mut others) = (Vec::new(), Vec::new());
         for item in node::members::<pg_sys::VacuumRelation>(node::copy((*original).rels)) {
-            let real = real_tables::entry(catalog::resolve((*item).relation));
+            let real = real_tables::entry(catalog::resolve((*item).relation)).filter(|entry| entry.hot_table.is_none());
             // The heap part has statistics of its own.
             others.extend(real.as_ref().filter(|entry| may_analyze(entry.view())).map(|_| node::copy(item)));
-            match registered((*item).relation).or(real.map(|entry| (entry, false))) {
-                Some((entry, _)) if entry.hot_table.is_none() && may_analyze(entry.view()) => {
+            match registered((*item).relation).or(real) {
+                Some(entry) if entry.hot_table.is_none() && may_analyze(entry.view()) => {
                     // DROP TABLE locks the view first too. SKIP_LOCKED would have to skip it instead of waiting.
                     if !has_option((*original).options, "skip_locked") {
                         locks::relation_to_read(entry.view());

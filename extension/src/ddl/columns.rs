@@ -1,56 +1,32 @@
-//! ALTER TABLE on a tiered table. Whether the statement names the view or the hot table, it runs on the hot table and
-//! is then propagated to the cold tier and the view. Changes that cannot be propagated are rejected.
+//! Classifies ALTER TABLE on a registered relation. Changes that cannot be applied to the Iceberg table of a view are
+//! rejected here, and [`super::decoupled`] applies the others.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
-use super::{constraint_names, decoupled, dispatch::Plan, dump, guard, table_only};
+use super::{decoupled, dispatch::Plan, guard, table_only, tiers};
 use crate::{
     catalog::{extension_version, registry},
     delta::stale_snapshot,
-    engine::session,
     error::{Error, OrRaise, Result},
-    mesh,
     pg::{catalog, compat, locks, node, privilege},
     txn,
 };
 
-/// A change to propagate after the statement has run.
-pub struct Mirror {
+/// A part of a registered relation that is getting a new owner.
+pub struct NewOwner {
     entry: registry::Entry,
-    change: Change,
+    relation: pg_sys::Oid,
 }
 
-enum Change {
-    /// Columns, types, defaults or constraints have changed.
-    Columns,
-    /// A restore has added constraints to the hot table.
-    Restored,
-    /// A column was renamed from the first name to the second.
-    Name(String, String),
-    /// This relation has a new owner.
-    Owner(pg_sys::Oid),
-}
-
-/// Resolves a name to its registry entry. The flag is true if the name is that of the view.
+/// Returns the registry entry of the view that a statement names.
 ///
 /// # Safety
 /// `range` is null or a valid RangeVar.
-pub(super) unsafe fn registered(range: *mut pg_sys::RangeVar) -> Option<(registry::Entry, bool)> {
+pub(super) unsafe fn registered(range: *mut pg_sys::RangeVar) -> Option<registry::Entry> {
     // SAFETY: `range` is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
-    let kind = catalog::relation_kind(relation);
-    let entry = registry::find(relation).filter(|_| kind != b'f')?;
-    Some((entry, kind == b'v'))
-}
-
-/// Like [`registered`], but only for tiered tables.
-///
-/// # Safety
-/// As for [`registered`].
-pub(super) unsafe fn tiered(range: *mut pg_sys::RangeVar) -> Option<(registry::Entry, bool)> {
-    // SAFETY: `range` is null or a valid RangeVar.
-    unsafe { registered(range) }.filter(|(entry, _)| entry.hot_table.is_some())
+    (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation))?
 }
 
 /// # Safety
@@ -86,20 +62,22 @@ pub unsafe fn before_alter(plan: &mut Plan) {
                 table_only::is_storage(*command) || (**command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint
             };
             if commands.iter().all(needs_table)
-                && let Some((entry, _)) = registered((*original).relation)
+                && let Some(entry) = registered((*original).relation)
                 && entry.hot_table.is_none()
             {
                 decoupled::before_alter(plan, entry);
             }
             return;
         }
-        if commands.iter().all(owner) {
-            // This applies to decoupled tables too.
-            let relation = catalog::resolve((*original).relation);
-            plan.mirror = registry::find(relation).map(|entry| Mirror { entry, change: Change::Owner(relation) });
+        let relation = catalog::resolve((*original).relation);
+        if commands.iter().all(owner) || (catalog::relation_kind(relation) == b'p' && commands.iter().any(owner)) {
+            plan.owner = registry::find(relation).map(|entry| NewOwner { entry, relation });
             return;
         }
-        let Some((entry, by_view)) = registered((*original).relation) else { return };
+        let Some(entry) = registered((*original).relation) else { return };
+        if entry.hot_table.is_some() {
+            tiers::refuse_view(&entry);
+        }
         let replacement = replaces(&commands).then_some(Refusal {
             what: "change a column or constraint twice in one statement on",
             because: "because only the end result is applied to its cold rows",
@@ -121,42 +99,7 @@ pub unsafe fn before_alter(plan: &mut Plan) {
             )
             .raise();
         }
-        if entry.hot_table.is_none() {
-            decoupled::before_alter(plan, entry);
-            return;
-        }
-        if by_view {
-            let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-            let alter = (*statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
-            constraint_names::choose(alter, &entry);
-            (*alter).relation = hot_name(&entry, (*alter).relation);
-            (*alter).objtype = pg_sys::ObjectType::OBJECT_TABLE;
-            plan.statement = statement;
-        }
-        // A dump adds the foreign table's constraints itself. The write lock is not taken, because that would publish
-        // a commit which the dump recorded as pending, and a restore may lack the credentials.
-        if !by_view
-            && commands.iter().all(|command| (**command).subtype == pg_sys::AlterTableType::AT_AddConstraint)
-            && dump::is_restoring()
-            && !mesh::is_enabled().or_raise()
-        {
-            plan.mirror = lock_relations(&entry).or_raise().then_some(Mirror { entry, change: Change::Restored });
-            return;
-        }
-        if !lock_for_ddl(&entry).or_raise() {
-            return;
-        }
-        let conflicts_with_view = commands.iter().any(|command| {
-            matches!(
-                (**command).subtype,
-                pg_sys::AlterTableType::AT_DropColumn | pg_sys::AlterTableType::AT_AlterColumnType
-            )
-        });
-        let mirror = Mirror { entry, change: Change::Columns };
-        if conflicts_with_view {
-            mirror.set_view_aside();
-        }
-        plan.mirror = Some(mirror);
+        decoupled::before_alter(plan, entry);
     }
 }
 
@@ -252,125 +195,34 @@ unsafe fn is_cast_of(column: *mut pg_sys::ColumnDef, name: String) -> bool {
     }
 }
 
-/// Handles RENAME COLUMN on a tiered table. Returns false for any other rename.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a RenameStmt.
-pub unsafe fn before_rename(plan: &mut Plan) -> bool {
-    // SAFETY: the statement is a RenameStmt. Only a copy is modified, because the original may be cached.
-    unsafe {
-        let original = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
-        if (*original).renameType != pg_sys::ObjectType::OBJECT_COLUMN {
-            return false;
-        }
-        let Some((entry, by_view)) = tiered((*original).relation) else { return false };
-        if by_view {
-            let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-            let rename = (*statement).utilityStmt.cast::<pg_sys::RenameStmt>();
-            (*rename).relation = hot_name(&entry, (*rename).relation);
-            (*rename).relationType = pg_sys::ObjectType::OBJECT_TABLE;
-            plan.statement = statement;
-        }
-        if !lock_for_ddl(&entry).or_raise() {
-            return true;
-        }
-        let change = Change::Name(catalog::text((*original).subname), catalog::text((*original).newname));
-        plan.mirror = Some(Mirror { entry, change });
-        true
-    }
-}
-
-/// Returns a copy of `view` that names the hot table instead.
-///
-/// # Safety
-/// `view` is a valid RangeVar.
-pub(super) unsafe fn hot_name(entry: &registry::Entry, view: *mut pg_sys::RangeVar) -> *mut pg_sys::RangeVar {
-    // SAFETY: a copy is changed; its names are palloc'd C strings.
-    unsafe {
-        let hot = node::copy(view);
-        (*hot).schemaname = node::c_string(&entry.schema);
-        (*hot).relname = node::c_string(entry.hot_table.as_deref().unwrap_or_default());
-        hot
-    }
-}
-
 /// Locks the table for DDL. Returns false, without locking, if the user is not the owner and PostgreSQL is about to
 /// reject the statement. Relation locks are taken before the write lock, in the same order as writers take them, so
 /// that transactions that have already written to the table can finish.
 pub(super) fn lock_for_ddl(entry: &registry::Entry) -> Result<bool> {
-    if !lock_relations(entry)? {
+    if !privilege::owns_relation(entry.view(), privilege::current_user()) {
         return Ok(false);
     }
+    extension_version::check()?;
+    locks::relation_xact(entry.view());
+    locks::relation_xact(entry.cold());
     let table = TableRef::parse(&entry.iceberg_table).map_err(|e| Error::value("XX000", format!("coldfront: {e}")))?;
     txn::lock_to_change(&table, &entry.relation())?;
     Ok(true)
 }
 
-/// Like [`lock_for_ddl`], without the write lock.
-fn lock_relations(entry: &registry::Entry) -> Result<bool> {
-    let relation = |schema, name| pg_sys::Oid::from(catalog::relation_oid(schema, name));
-    let view = relation(&entry.schema, &entry.table);
-    let hot = entry.hot_table.as_deref().map(|name| relation(&entry.schema, name));
-    if !privilege::owns_relation(hot.unwrap_or(view), privilege::current_user()) {
-        return Ok(false);
-    }
-    extension_version::check()?;
-    locks::relation_xact(view);
-    hot.into_iter().for_each(locks::relation_xact);
-    locks::relation_xact(relation("coldfront_cold", &entry.foreign_table));
-    Ok(true)
-}
-
-impl Mirror {
-    /// Removes the view's dependency on the columns, because PostgreSQL cannot drop or retype a column that a view
-    /// uses.
-    fn set_view_aside(&self) {
-        let names = [self.entry.schema.as_str().into(), self.entry.table.as_str().into()];
-        let query = include_str!("../../sql/query/tier_view_aside.sql");
-        guard::while_suspended(|| privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)))
-            .map_err(|e| self.failed(&e))
-            .or_raise();
-    }
-
-    fn failed(&self, error: &pgrx::spi::Error) -> Error {
-        Error::value("XX000", format!("coldfront: could not alter the cold tier of {}: {error}", self.entry.relation()))
-    }
-
-    /// Updates the cold tier and the view to match the hot table.
+impl NewOwner {
+    /// Gives the other parts the same owner.
     pub fn propagate(&self) {
-        let Self { entry, change } = self;
-        let (schema, table) = (entry.schema.as_str(), entry.table.as_str());
-        let mirror = || match change {
-            Change::Columns => {
-                let query = include_str!("../../sql/query/mirror_columns.sql");
-                Spi::get_one_with_args::<String>(query, &[schema.into(), table.into()])
-            }
-            Change::Restored => {
-                let hot = catalog::relation_oid(schema, entry.hot_table.as_deref().unwrap_or_default());
-                let query = include_str!("../../sql/query/guard_references.sql");
-                Spi::run_with_args(query, &[pg_sys::Oid::from(hot).into()]).map(|()| None)
-            }
-            Change::Name(old, new) => {
-                let arguments = [schema.into(), table.into(), old.as_str().into(), new.as_str().into()];
-                Spi::run_with_args(include_str!("../../sql/query/mirror_rename.sql"), &arguments).map(|()| None)
-            }
-            Change::Owner(relation) => {
-                let arguments = [schema.into(), table.into(), (*relation).into()];
-                Spi::run_with_args(include_str!("../../sql/query/mirror_owner.sql"), &arguments).map(|()| None)
-            }
-        };
-        let outcome = guard::while_suspended(|| privilege::as_bootstrap_superuser(mirror));
-        if let Some(fill) = outcome.map_err(|e| self.failed(&e)).or_raise() {
-            stale_snapshot::refuse_stale_snapshot(entry.cold()).or_raise();
-            // This evaluates user expressions, so it runs with the guards enabled, as the user who filled the hot rows.
-            session::with(|s| s.txn.bypass_delta(TableRef::parse(&entry.iceberg_table).ok()));
-            Spi::run(&fill).map_err(|e| self.failed(&e)).or_raise();
-            session::with(|s| s.txn.bypass_delta(None));
-        }
-        if matches!(change, Change::Columns) {
-            let hot = catalog::relation_oid(schema, entry.hot_table.as_deref().unwrap_or_default());
-            propagate_constraints(entry, hot.into()).map_err(|e| self.failed(&e)).or_raise();
-        }
+        let arguments = [self.entry.schema.as_str().into(), self.entry.table.as_str().into(), self.relation.into()];
+        let run = || Spi::run_with_args(include_str!("../../sql/query/mirror_owner.sql"), &arguments);
+        guard::while_suspended(|| privilege::as_bootstrap_superuser(run))
+            .map_err(|e| {
+                Error::value(
+                    "XX000",
+                    format!("coldfront: could not change the owner of {}: {e}", self.entry.relation()),
+                )
+            })
+            .or_raise();
     }
 }
 

@@ -1,19 +1,18 @@
-//! COPY on a registered view. COPY FROM is redirected to the underlying tables, and COPY TO is rewritten to use a
-//! query.
+//! COPY on a registered view or a tiered table. COPY TO is rewritten to use a query, and COPY FROM on a view is redirected to
+//! its foreign table.
 //!
-//! PostgreSQL does not support either on a plain view. Privileges are checked on the view, as for INSERT and SELECT.
+//! PostgreSQL supports none of these itself. Privileges are checked on the view, as for INSERT and SELECT.
 
 use std::ffi::{CString, c_char};
 
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::CopyCold, copy_rows::CopyRows, dispatch::Plan};
+use super::{copy_cold::CopyCold, dispatch::Plan};
 use crate::{
     catalog::registry,
-    error::{Error, OrRaise},
+    error::Error,
     pg::{catalog, node::c_string, privilege},
-    tier::Tiered,
 };
 
 /// # Safety
@@ -26,32 +25,26 @@ pub unsafe fn handle(plan: &mut Plan) {
             return;
         }
         let mut view = catalog::resolve((*original).relation);
-        if catalog::relation_kind(view) != b'v' {
+        if !matches!((catalog::relation_kind(view), (*original).is_from), (b'v', _) | (b'p', false)) {
             return;
         }
         if (*original).is_from {
             // Lock the view before its tables, and resolve its name again, because concurrent DDL may have replaced it.
             view = catalog::resolve_to_write((*original).relation);
         }
-        let tiered = Tiered::of_view(view);
-        if let (true, Some(tiered)) = ((*original).is_from, &tiered) {
-            require_insert(original, view, || default_columns(view, Some(tiered), None));
-            plan.rows = Some(CopyRows::new(original, tiered.clone()).or_raise());
-            return;
-        }
-        let entry = registry::find(view);
-        if entry.is_none() && tiered.is_none() {
-            return;
-        }
+        let Some(entry) = registry::find(view).filter(|entry| entry.view() == view) else { return };
         let statement = pg_sys::copyObjectImpl(plan.statement.cast()).cast::<pg_sys::PlannedStmt>();
         let copy = (*statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        if let (true, Some(entry)) = ((*copy).is_from, &entry) {
-            require_insert(copy, view, || default_columns(view, None, Some(entry)));
+        if (*copy).is_from {
+            if entry.hot_table.is_some() {
+                super::tiers::refuse_view(&entry);
+            }
+            require_insert(copy, view, || default_columns(&entry));
             (*copy).attlist = to_foreign_names((*copy).attlist, view, &entry.foreign_table);
             plan.copy_cold = Some(CopyCold { statement: copy, view, foreign_table: entry.cold() });
         } else {
             let columns = match names((*copy).attlist) {
-                listed if listed.is_empty() => default_columns(view, tiered.as_ref(), entry.as_ref()),
+                listed if listed.is_empty() => default_columns(&entry),
                 listed => listed,
             };
             let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
@@ -66,17 +59,12 @@ pub unsafe fn handle(plan: &mut Plan) {
 }
 
 /// Returns the columns of a COPY without a column list, which are all except generated columns.
-fn default_columns(view: pg_sys::Oid, tiered: Option<&Tiered>, entry: Option<&registry::Entry>) -> Vec<String> {
-    let shown = catalog::column_names(view);
-    let (relation, attributes) = match (tiered, entry) {
-        (Some(tiered), _) => (tiered.hot.relation, tiered.hot.attributes.clone()),
-        (None, Some(entry)) => {
-            // Dropped columns leave gaps in the numbers.
-            let number = |name: String| catalog::column_number(entry.cold(), &CString::new(name).ok()?);
-            (entry.cold(), catalog::column_names(entry.cold()).into_iter().filter_map(number).collect())
-        }
-        (None, None) => return shown,
-    };
+fn default_columns(entry: &registry::Entry) -> Vec<String> {
+    let shown = catalog::column_names(entry.view());
+    let relation = if catalog::relation_kind(entry.view()) == b'p' { entry.view() } else { entry.cold() };
+    // Dropped columns leave gaps in the numbers.
+    let number = |name: String| catalog::column_number(relation, &CString::new(name).ok()?);
+    let attributes = catalog::column_names(relation).into_iter().filter_map(number);
     let is_copied = |attribute| !catalog::is_generated(relation, attribute);
     shown.into_iter().zip(attributes).filter_map(|(name, attribute)| is_copied(attribute).then_some(name)).collect()
 }
@@ -99,26 +87,6 @@ unsafe fn require_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid, all_col
         if !(*copy).filename.is_null() && !pg_sys::has_privs_of_role(user, pg_sys::Oid::from(role)) {
             Error::value("42501", "permission denied to COPY from a file or a program").raise();
         }
-    }
-}
-
-/// Returns the view's owner if inserting into a tiered table requires switching to that user.
-pub(super) unsafe fn user_for_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    // SAFETY: catalog lookups; `copy` is a CopyStmt.
-    unsafe {
-        let (owner, (_, name)) = (catalog::owner(view), catalog::schema_and_name(view));
-        if owner == privilege::current_user() || pg_sys::superuser() {
-            return None;
-        }
-        if !(*copy).whereClause.is_null() {
-            Error::refused(
-                "0A000",
-                format!("coldfront: must be owner of table {name} to use COPY FROM with WHERE"),
-                "Copy into a temporary table and use INSERT … SELECT … WHERE.",
-            )
-            .raise();
-        }
-        Some(owner)
     }
 }
 

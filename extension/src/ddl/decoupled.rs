@@ -103,7 +103,7 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
     unsafe {
         let rename = (*plan.statement).utilityStmt.cast::<pg_sys::RenameStmt>();
         if (*rename).renameType == pg_sys::ObjectType::OBJECT_TABCONSTRAINT
-            && let Some((entry, _)) = registered((*rename).relation)
+            && let Some(entry) = registered((*rename).relation)
             && entry.hot_table.is_none()
             && lock_for_ddl(&entry).or_raise()
         {
@@ -115,7 +115,7 @@ pub unsafe fn before_rename(plan: &mut Plan) -> bool {
         if (*rename).renameType != pg_sys::ObjectType::OBJECT_COLUMN {
             return false;
         }
-        let Some((entry, _)) = registered((*rename).relation) else { return false };
+        let Some(entry) = registered((*rename).relation) else { return false };
         if lock_for_ddl(&entry).or_raise() {
             plan.shape = Some(Pending::Names(entry));
         }
@@ -134,7 +134,7 @@ pub unsafe fn before_truncate(plan: &mut Plan) {
         let (mut entries, mut others) = (Vec::new(), Vec::new());
         for range in node::members::<pg_sys::RangeVar>((*original).relations) {
             let relation = catalog::resolve(range);
-            let Some(entry) = registry::find(relation) else {
+            let Some(entry) = registry::find(relation).filter(|_| catalog::relation_kind(relation) != b'p') else {
                 others.push(node::copy(range));
                 continue;
             };

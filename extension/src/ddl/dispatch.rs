@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, columns, copy, copy_cold::CopyCold, copy_rows::CopyRows, decoupled, dump, former_names, guard, late_locks,
-    layout::Layout, like, real_statements, rename, table_only, triggers, types, using_iceberg,
+    analyze, columns, copy, copy_cold::CopyCold, decoupled, dump, former_names, guard, late_locks, layout::Layout,
+    like, real_statements, rename, table_only, tiers, triggers, types, using_iceberg,
 };
 use crate::{
     engine::session,
@@ -27,10 +27,8 @@ pub struct Plan {
     domain: Option<types::AlteredDomain>,
     /// A COPY into a decoupled table that is run in place of the statement.
     pub copy_cold: Option<CopyCold>,
-    /// A COPY into a tiered table that is run here, in place of the statement.
-    pub rows: Option<CopyRows>,
-    /// Changes to propagate to the cold tier afterwards.
-    pub mirror: Option<columns::Mirror>,
+    /// A new owner to give to the other parts of a relation afterwards.
+    pub owner: Option<columns::NewOwner>,
     /// Changes to apply to a decoupled table afterwards.
     pub shape: Option<decoupled::Pending>,
     /// The new partitioning and sort order of that table.
@@ -59,8 +57,7 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
-        && plan.rows.is_none()
-        && plan.mirror.is_none()
+        && plan.owner.is_none()
         && plan.shape.is_none()
         && plan.renamed.is_none()
         && plan.drops.entries.is_empty()
@@ -71,13 +68,6 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
         return std::ptr::null_mut();
     }
     PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(plan)
-}
-
-/// Runs a COPY in place of the statement.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn run_rows(plan: *mut Plan, query_string: *const std::ffi::c_char) -> u64 {
-    // SAFETY: `before` allocated the plan in a context that outlives the statement.
-    unsafe { (*plan).rows.as_ref().map_or(0, |rows| rows.run(query_string)) }
 }
 
 /// Completes a statement that has run. Note that COMMIT or ROLLBACK inside a DO or CALL may have freed its plan.
@@ -95,8 +85,8 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
             domain.validate();
         }
         like::drop_sources(&(*plan).like_sources);
-        if let Some(mirror) = &(*plan).mirror {
-            mirror.propagate();
+        if let Some(owner) = &(*plan).owner {
+            owner.propagate();
         }
         if let Some(shape) = &(*plan).shape {
             shape.propagate();
@@ -129,8 +119,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         like_sources: Vec::new(),
         domain: None,
         copy_cold: None,
-        rows: None,
-        mirror: None,
+        owner: None,
         shape: None,
         layout: Layout::default(),
         is_done: false,
@@ -150,6 +139,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             return plan;
         }
         former_names::redirect(&mut plan);
+        tiers::redirect(&mut plan);
         let node = (*plan.statement).utilityStmt;
         real_statements::handle(&mut plan);
         if plan.is_done {
@@ -179,7 +169,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             like::handle(&mut plan);
             using_iceberg::handle(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
-            guard::refuse_drop_of_hot_table(node.cast());
+            guard::refuse_drop_of_tier(node.cast());
             using_iceberg::before_drop(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_AlterEnumStmt) {
             types::refuse_renamed_value(node.cast());
@@ -193,20 +183,12 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             if plan.shape.is_some() {
                 plan.layout.take_from_alter((*plan.statement).utilityStmt.cast());
             }
-            table_only::redirect(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_IndexStmt)
-            || is_a(node, pg_sys::NodeTag::T_CreateStatsStmt)
-            || is_a(node, pg_sys::NodeTag::T_VacuumStmt)
-            || is_a(node, pg_sys::NodeTag::T_ReindexStmt)
-        {
-            table_only::redirect(&mut plan);
-            if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
-                analyze::handle(&mut plan);
-            }
+        } else if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
+            analyze::handle(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_CommentStmt) {
             table_only::comment(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_RenameStmt) {
-            if !columns::before_rename(&mut plan) && !decoupled::before_rename(&mut plan) {
+            if !decoupled::before_rename(&mut plan) {
                 plan.renamed = rename::before_rename(node.cast());
             }
         } else if is_a(node, pg_sys::NodeTag::T_AlterObjectSchemaStmt) {

@@ -1,4 +1,5 @@
-//! Keeps the statements working that were written for a view over a foreign table, now that the relation is a real table.
+//! Keeps the statements working that were written for a view over a foreign table, now that the relation is a real or a
+//! tiered table.
 //!
 //! ALTER VIEW and COMMENT ON VIEW apply to the table. So do the statements that write to its foreign table, or that give
 //! that table triggers, defaults or constraints.
@@ -8,7 +9,7 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::dispatch::Plan;
+use super::{dispatch::Plan, tiers};
 use crate::{
     catalog::real_tables,
     delta,
@@ -54,7 +55,8 @@ unsafe fn rewrite(statement: *mut pg_sys::Node, applies: bool) -> Option<()> {
     // SAFETY: each cast follows a check of the tag, and the object type tells how an object is named.
     unsafe {
         let as_table = |kind: &mut ObjectType::Type, range: &dyn Fn() -> *mut RangeVar| {
-            let is_real = *kind == ObjectType::OBJECT_VIEW && real_tables::is_real_table(catalog::resolve(range()));
+            let was_view = |table| real_tables::is_real_table(table) || tiers::role(table).is_some();
+            let is_real = *kind == ObjectType::OBJECT_VIEW && was_view(catalog::resolve(range()));
             is_real.then(|| *kind = if applies { ObjectType::OBJECT_TABLE } else { *kind })
         };
         let replace =

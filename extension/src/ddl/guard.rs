@@ -5,6 +5,7 @@ use std::cell::Cell;
 use coldfront_core::sqlstate;
 use pgrx::{PgList, Spi, pg_guard, pg_sys};
 
+use super::tiers::{self, Role};
 use crate::{
     catalog::{real_tables, registry},
     delta,
@@ -61,7 +62,7 @@ fn is_internal(argument: *mut std::ffi::c_void) -> bool {
 }
 
 fn refuse_drop(relation: pg_sys::Oid) {
-    if let Some(entry) = real_tables::entry(relation) {
+    if let Some(entry) = real_tables::entry(relation).or_else(|| tiers::role(relation).map(|(entry, _)| entry)) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {} implicitly, because its rows are stored in Iceberg", entry.relation()),
@@ -82,11 +83,11 @@ fn refuse_drop(relation: pg_sys::Oid) {
     }
 }
 
-/// Rejects DROP TABLE on a hot table. Otherwise PostgreSQL would report the dependent view and recommend CASCADE.
+/// Rejects DROP TABLE on one of the two partitions of a tiered table.
 ///
 /// # Safety
 /// `statement` is a DropStmt.
-pub unsafe fn refuse_drop_of_hot_table(statement: *mut pg_sys::DropStmt) {
+pub unsafe fn refuse_drop_of_tier(statement: *mut pg_sys::DropStmt) {
     // SAFETY: for tables, objects is a list of lists of names.
     unsafe {
         if (*statement).removeType != pg_sys::ObjectType::OBJECT_TABLE {
@@ -94,9 +95,10 @@ pub unsafe fn refuse_drop_of_hot_table(statement: *mut pg_sys::DropStmt) {
         }
         for name in PgList::<pg_sys::List>::from_pg((*statement).objects).iter_ptr() {
             let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            if catalog::relation_kind(relation) == b'p' && privilege::owns_relation(relation, privilege::current_user())
+            if let Some((entry, Role::Hot | Role::Cold)) = tiers::role(relation)
+                && privilege::owns_relation(relation, privilege::current_user())
             {
-                refuse_drop(relation);
+                tiers::refuse_for_part("drop", relation, &entry);
             }
         }
     }
@@ -188,8 +190,7 @@ unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &registry::Ent
     }
 }
 
-/// Rejects triggers, policies and rules on a tiered table. They would apply only to hot rows, or override the routing
-/// of statements to the tiers.
+/// Rejects triggers, policies and rules on a hot table, which would not apply to archived rows.
 ///
 /// # Safety
 /// `range` is null or a RangeVar.
@@ -205,15 +206,14 @@ pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
             format!("coldfront: must be superuser to create a {what} on {}", catalog::qualified_name(relation));
         Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
     }
-    let entry = registry::find(relation).filter(|e| e.hot_table.is_some() && catalog::relation_kind(relation) != b'f');
-    if let Some(entry) = entry {
+    if let Some((entry, Role::Hot)) = tiers::role(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
                 "coldfront: cannot create a {what} on {}, because it would not apply to archived rows",
-                entry.relation()
+                catalog::qualified_name(relation)
             ),
-            "Implement this logic in the application, or do not tier the table.",
+            format!("Create it on {} instead.", entry.relation()),
         )
         .raise();
     }

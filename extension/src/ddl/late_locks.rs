@@ -5,12 +5,13 @@
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::tiers::Parts,
     pg::{catalog, locks, node, xact},
-    tier::Tiered,
+    tier,
 };
 
-/// Locks the tiered tables that the statement will read, then pushes a new active snapshot. Returns whether it did, in
-/// which case the caller must pop the snapshot after the statement.
+/// Locks the partitioned tables that the statement will read, and pushes a new active snapshot if one is tiered. Returns
+/// whether it did, in which case the caller must pop the snapshot after the statement.
 ///
 /// # Safety
 /// `statement` is a utility statement that is about to run, with the snapshot it was given active.
@@ -19,23 +20,14 @@ pub unsafe fn lock_first(statement: *mut pg_sys::Node) -> bool {
         return false;
     }
     // SAFETY: `statement` is a valid utility statement.
-    let tiered: Vec<_> = unsafe { read_by(statement) }.into_iter().filter_map(tiered).collect();
-    for relation in &tiered {
-        locks::relation_to_read(*relation);
-    }
-    if !tiered.is_empty() {
+    let tables: Vec<_> = unsafe { read_by(statement) }.into_iter().flat_map(tier::tables_beneath).collect();
+    tables.iter().copied().for_each(locks::relation_to_read);
+    let has_tiers = tables.into_iter().any(|table| Parts::of_shape(table).is_some());
+    if has_tiers {
         // SAFETY: a transaction is in progress, and `PushActiveSnapshot` copies a static snapshot.
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
     }
-    !tiered.is_empty()
-}
-
-/// Returns the relation itself if it is tiered, or the tiered table that it is a view on.
-fn tiered(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    if catalog::relation_kind(relation) != b'v' {
-        return None;
-    }
-    Tiered::of_view(relation).or_else(|| Tiered::beneath_view(relation)).map(|tiered| tiered.view)
+    has_tiers
 }
 
 /// Lists the relations that an EXECUTE or COPY reads, even inside EXPLAIN or CREATE TABLE AS. The list is empty for

@@ -1,15 +1,11 @@
 //! CREATE TABLE … (LIKE t) of a cold table. Its view has no constraints, generated columns or indexes, so the clause is pointed
-//! at the hot table or at a temporary copy of the full definition. So is a clause that names a real table with unchecked
+//! at a temporary copy of the full definition. So is a clause that names a real table with unchecked
 //! keys, which are stored as CHECK constraints.
 
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{
-    columns::{hot_name, registered},
-    dispatch::Plan,
-    guard,
-};
+use super::{columns::registered, dispatch::Plan, guard};
 use crate::{
     catalog::{extension_version, real_tables, registry::Entry},
     error::{Error, OrRaise},
@@ -35,10 +31,6 @@ pub unsafe fn handle(plan: &mut Plan) {
         for (like, entry) in cold_clauses(plan.statement) {
             locks::relation_to_read(entry.view());
             privilege::require(entry.view(), pg_sys::ACL_SELECT);
-            if entry.hot_table.is_some() && privilege::owns_relation(entry.view(), privilege::current_user()) {
-                (*like).relation = hot_name(&entry, (*like).relation);
-                continue;
-            }
             let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
             create_source(&entry, &name, (*like).options).map_err(failed).or_raise();
             (*like).relation = pg_sys::makeRangeVar(node::c_string("pg_temp"), node::c_string(&name), -1);
@@ -50,19 +42,20 @@ pub unsafe fn handle(plan: &mut Plan) {
 /// Returns the entry of a relation whose own definition is not the one to copy.
 unsafe fn source(range: *mut pg_sys::RangeVar) -> Option<Entry> {
     // SAFETY: `range` is a RangeVar.
-    let (view, relation) = unsafe { (registered(range).filter(|(_, by_view)| *by_view), catalog::resolve(range)) };
+    let (view, relation) = unsafe { (registered(range), catalog::resolve(range)) };
     let has_unchecked_keys =
         || Spi::get_one_with_args(include_str!("../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
-    view.map(|(entry, _)| entry)
-        .or_else(|| real_tables::entry(relation).filter(|_| has_unchecked_keys() == Ok(Some(true))))
+    view.or_else(|| {
+        real_tables::entry(relation).filter(|entry| entry.hot_table.is_none() && has_unchecked_keys() == Ok(Some(true)))
+    })
 }
 
 fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
     use pg_sys::TableLikeOption::{CREATE_TABLE_LIKE_INDEXES, CREATE_TABLE_LIKE_STATISTICS};
-    if let Some(hot) = entry.hot_table.as_ref().or(real_tables::is_real_table(entry.view()).then_some(&entry.table)) {
-        let hot = format!("{}.{}", quote::ident(&entry.schema), quote::ident(hot));
+    if real_tables::is_real_table(entry.view()) {
+        let table = format!("{}.{}", quote::ident(&entry.schema), quote::ident(&entry.table));
         let create = |except: &str| {
-            Spi::run(&format!("CREATE TEMPORARY TABLE {name} (LIKE {hot} INCLUDING ALL {except}) USING heap"))
+            Spi::run(&format!("CREATE TEMPORARY TABLE {name} (LIKE {table} INCLUDING ALL {except}) USING heap"))
         };
         if options & (CREATE_TABLE_LIKE_INDEXES | CREATE_TABLE_LIKE_STATISTICS) == 0 {
             as_superuser(|| create("EXCLUDING INDEXES EXCLUDING STATISTICS"))?;

@@ -4,10 +4,8 @@
 
 mod analyze;
 mod columns;
-mod constraint_names;
 mod copy;
 pub mod copy_cold;
-mod copy_rows;
 mod decoupled;
 pub mod dispatch;
 pub mod dump;
@@ -22,6 +20,7 @@ pub mod real_statements;
 pub mod real_tables;
 mod rename;
 mod table_only;
+mod tiers;
 mod triggers;
 pub mod types;
 mod using_iceberg;

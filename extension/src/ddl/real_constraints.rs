@@ -1,6 +1,6 @@
 //! Validates keys and constraints of real tables in the cases where PostgreSQL has seen only the heap part.
 
-use pgrx::{Spi, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     real_statements,
@@ -78,19 +78,7 @@ pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change]) {
 fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
     privilege::as_restricted_owner(catalog::owner(table), || {
         privilege::without_forced_row_security(|| {
-            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| latest_value(query)))
+            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
         })
-    })
-}
-
-/// Returns the text that a query finds with the latest snapshot.
-fn latest_value(query: &str) -> Option<String> {
-    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
-    Spi::connect(|_| unsafe {
-        let plan = pg_sys::SPI_prepare(node::c_string(query), 0, std::ptr::null_mut());
-        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
-        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
-        let rows = &*pg_sys::SPI_tuptable;
-        (rows.numvals > 0).then(|| catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
     })
 }

@@ -77,7 +77,7 @@ unsafe fn owned(range: *mut pg_sys::RangeVar) -> Option<pg_sys::Oid> {
 }
 
 /// Replaces the plan's statement with a copy, because the original may be cached, and returns its utility statement.
-unsafe fn edit<'a, T>(plan: &mut Plan) -> &'a mut T {
+pub(super) unsafe fn edit<'a, T>(plan: &mut Plan) -> &'a mut T {
     // SAFETY: the caller has checked the tag of the utility statement.
     unsafe {
         plan.statement = node::copy(plan.statement);
@@ -125,7 +125,7 @@ pub unsafe fn handle(plan: &mut Plan) {
     }
 }
 
-/// Runs SET ACCESS METHOD iceberg on the view of a decoupled table. Returns false for any other statement.
+/// Runs SET ACCESS METHOD iceberg on the view of a registered relation. Returns false for any other statement.
 unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
     // SAFETY: `cmds` is a list of AlterTableCmds, whose names are null or C strings.
     let view = unsafe {
@@ -136,7 +136,7 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
     let Some(entry) = registry::find(view).filter(|_| catalog::relation_kind(view) == b'v') else { return false };
     extension_version::check().or_raise();
     privilege::require_owner(view);
-    if using_iceberg::has_older_members() {
+    if entry.hot_table.is_none() && using_iceberg::has_older_members() {
         let message = format!(
             "coldfront: cannot convert {}, because a member of the mesh has an older release",
             entry.relation()
@@ -157,7 +157,7 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
         xact::with_snapshot(|| bulk::settle(delta)).or_raise();
     }
     call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
-    count_heap_part(view);
+    real_tables::of_foreign_table(entry.cold()).and_then(count_heap_part);
     true
 }
 
@@ -183,7 +183,7 @@ unsafe fn before_alter(plan: &mut Plan) {
         let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
         let table = owned(original.relation);
         if dump::is_restoring() {
-            skip_validation(plan, table);
+            skip_validation(plan, catalog::resolve(original.relation));
         }
         OPTIONS.take();
         force_rewrites(plan);
@@ -322,7 +322,7 @@ pub fn is_being_restored(table: pg_sys::Oid) -> bool {
             || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
 }
 
-unsafe fn skip_validation(plan: &mut Plan, table: Option<pg_sys::Oid>) {
+unsafe fn skip_validation(plan: &mut Plan, table: pg_sys::Oid) {
     // SAFETY: the statement is an AlterTableStmt, and the definition of ADD CONSTRAINT is a Constraint.
     unsafe {
         let foreign_keys = |statement: *mut pg_sys::Node| {
@@ -330,10 +330,10 @@ unsafe fn skip_validation(plan: &mut Plan, table: Option<pg_sys::Oid>) {
             let added = commands.into_iter().filter(|command| (**command).subtype == At::AT_AddConstraint);
             added.map(|command| (*command).def.cast::<pg_sys::Constraint>()).filter(|constraint| {
                 (**constraint).contype == pg_sys::ConstrType::CONSTR_FOREIGN
-                    && table
+                    && [table, catalog::resolve((**constraint).pktable)]
                         .into_iter()
-                        .chain([catalog::resolve((**constraint).pktable)])
-                        .any(|side| real_tables::is_real_table(side) && is_being_restored(side))
+                        .filter(|side| *side != pg_sys::InvalidOid)
+                        .any(|side| real_parts(side, pg_sys::NoLock).any(is_being_restored))
             })
         };
         if foreign_keys((*plan.statement).utilityStmt).next().is_some() {

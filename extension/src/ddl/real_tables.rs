@@ -134,7 +134,7 @@ pub extern "C-unwind" fn settle(position: usize) {
 
 /// In a mesh, rejects a statement that needs all rows of a table, unless every server drains them at COMMIT.
 pub(super) fn require_shared_rows(table: pg_sys::Oid, new_index: pg_sys::Oid) {
-    if mesh::is_member() && !is_new(table) {
+    if mesh::is_member() && !is_new(table) && super::tiers::role(table).is_none() {
         call::<()>(table, "SELECT coldfront._require_shared_rows($1::pg_catalog.regclass, $2)", &[new_index.into()]);
     }
 }
@@ -271,10 +271,10 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
         call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
         count_heap_part(table);
     }
-    let (schema, name) = catalog::schema_and_name(table);
     for change in changes {
         if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
-            Layout { partition_by, sort_by }.apply(&schema, &name);
+            let entry = real_tables::entry(table)?;
+            Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
         }
     }
     Some(())

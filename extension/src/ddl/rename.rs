@@ -1,10 +1,13 @@
-//! Updates the registry, in the same transaction, when a registered view or a table with a lifecycle is renamed or
+//! Updates the registry, in the same transaction, when a registered relation or a table with a lifecycle is renamed or
 //! moved to another schema, or when its schema is renamed.
 
 use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
-use super::guard;
+use super::{
+    guard,
+    tiers::{self, Role},
+};
 use crate::{
     catalog::{real_tables, registry},
     error::{Error, OrRaise},
@@ -15,6 +18,8 @@ use crate::{
 pub enum Pending {
     /// A registered relation, with its registry entry from before the rename.
     Relation { relation: pg_sys::Oid, entry: registry::Entry },
+    /// The hot table or the cold partition of a tiered table.
+    Tier { relation: pg_sys::Oid, entry: registry::Entry, role: Role },
     /// A partitioned table that is not tiered, but may have a lifecycle.
     Partitioned { relation: pg_sys::Oid, schema: String, table: String },
     /// A schema, which may contain registered relations.
@@ -51,6 +56,9 @@ pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Opti
 unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
     // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
+    if let Some((entry, role @ (Role::Hot | Role::Cold))) = tiers::role(relation) {
+        return Some(Pending::Tier { relation, entry, role });
+    }
     let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) else {
         if catalog::relation_kind(relation) != b'p' || !registry::exists() {
             return None;
@@ -69,19 +77,17 @@ pub fn propagate(pending: &Pending) {
     let (statement, names, schema) = match pending {
         Pending::Relation { relation, entry } => {
             let (schema, name) = catalog::schema_and_name(*relation);
-            if catalog::relation_kind(*relation) == b'p' {
-                record_hot_name(entry, &schema, &name);
-                return;
-            }
             if (schema.as_str(), name.as_str()) == (entry.schema.as_str(), entry.table.as_str()) {
                 return;
             }
-            if let Some(hot) = entry.hot_table.as_ref().filter(|_| schema != entry.schema) {
-                move_hot(entry, hot, &schema);
+            if schema != entry.schema {
+                let cold = real_tables::of_foreign_table(entry.cold()).filter(|cold| cold != relation);
+                entry.hot().into_iter().chain(cold).for_each(|tier| move_tier(tier, &schema));
             }
             let names = vec![entry.schema.clone(), entry.table.clone(), schema.clone(), name];
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
         }
+        Pending::Tier { relation, entry, role } => return record_tier(*relation, entry, *role),
         Pending::Partitioned { relation, schema, table } => {
             let (new_schema, new_table) = catalog::schema_and_name(*relation);
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
@@ -107,29 +113,24 @@ pub fn propagate(pending: &Pending) {
     .or_raise();
 }
 
-/// Records the new name of a hot table, which must stay in the schema of its view.
-fn record_hot_name(entry: &registry::Entry, schema: &str, name: &str) {
+/// Records the new name of a hot table. Both tiers must stay in the schema of their table.
+fn record_tier(relation: pg_sys::Oid, entry: &registry::Entry, role: Role) {
+    let (schema, name) = catalog::schema_and_name(relation);
     if schema != entry.schema {
-        Error::refused(
-            "0A000",
-            format!("coldfront: cannot move only the hot table of {} to another schema", entry.relation()),
-            format!("Use ALTER VIEW {} SET SCHEMA, which moves the hot table too.", entry.relation()),
-        )
-        .raise();
+        tiers::refuse_for_part("move only", relation, entry);
+    }
+    if role == Role::Cold {
+        return;
     }
     let names = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];
     let query = include_str!("../../sql/query/registry_rename_hot.sql");
     privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)).map_err(failed).or_raise();
 }
 
-/// Moves the hot table to the new schema of its view.
-fn move_hot(entry: &registry::Entry, hot: &str, schema: &str) {
-    let statement = format!(
-        "ALTER TABLE {}.{} SET SCHEMA {}",
-        quote::ident(&entry.schema),
-        quote::ident(hot),
-        quote::ident(schema)
-    );
+fn move_tier(tier: pg_sys::Oid, schema: &str) {
+    let (former, name) = catalog::schema_and_name(tier);
+    let statement =
+        format!("ALTER TABLE {}.{} SET SCHEMA {}", quote::ident(&former), quote::ident(&name), quote::ident(schema));
     guard::while_suspended(|| Spi::run(&statement)).map_err(failed).or_raise();
 }
 

@@ -15,7 +15,7 @@ pub unsafe fn refuse_inert(statement: *mut pg_sys::CreateTrigStmt) {
     // SAFETY: the statement names its table by a RangeVar; the setting is a plain variable of this process.
     let (trigger, found, is_restore) =
         unsafe { (&*statement, registered((*statement).relation), !pg_sys::check_function_bodies) };
-    let Some((entry, true)) = found.filter(|_| !trigger.row) else { return };
+    let Some(entry) = found.filter(|_| !trigger.row) else { return };
     privilege::require(entry.view(), pg_sys::ACL_TRIGGER);
     if trigger.events as u32 & !instead_events(entry.view()) == 0 {
         return;

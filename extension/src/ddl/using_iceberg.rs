@@ -188,14 +188,9 @@ pub unsafe fn before_drop(plan: &mut Plan) {
             real_statements::before_drop(relation);
             let entry = (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation)).flatten();
             if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
-                Error::refused(
-                    "42809",
-                    format!("coldfront: cannot drop {} with DROP TABLE, because it is tiered", entry.relation()),
-                    "First call coldfront.drop_iceberg_table(), which discards the cold rows and leaves an ordinary table.",
-                )
-                .raise();
+                super::tiers::refuse_view(entry);
             }
-            match entry.filter(|entry| entry.hot_table.is_none()) {
+            match entry {
                 Some(entry) => entries.push(entry),
                 None => others.push(node::copy(name)),
             }

@@ -13,7 +13,7 @@ use crate::{
     pg::{catalog, xact},
 };
 
-/// Drains, before COMMIT, the decoupled tables that the transaction has changed in both ways. Then completes the
+/// Drains, before COMMIT, the tables that the transaction has changed in both ways. Then completes the
 /// changes of write paths.
 pub fn drain_after_ddl() -> Result<()> {
     let written = session::try_with(|s| (!s.txn.dirty().is_empty()).then(|| s.txn.delta_writes().to_vec()));
@@ -27,7 +27,7 @@ pub fn drain_after_ddl() -> Result<()> {
 /// Returns the foreign table of a delta that needs the drain. The delta may have been dropped since it was written.
 fn changed_table(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
-    let entry = registry::find(foreign_table).filter(|entry| entry.hot_table.is_none())?;
+    let entry = registry::find(foreign_table)?;
     let table = registry::parse_table_ref(&entry.iceberg_table);
     let has_changed_rows =
         session::with(|s| s.txn.dirty().iter().any(|d| d.table == table && d.write != Write::Unseen));

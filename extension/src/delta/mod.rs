@@ -142,7 +142,7 @@ pub fn is_on_path_wal(foreign_table: pg_sys::Oid) -> bool {
 }
 
 /// Like [`of`], for a statement that changes or locks rows. Returns `None` if the transaction bypasses the delta, as it
-/// does to write above the cutoff, where no query reads, or to rewrite all rows of an exclusively locked table.
+/// does to write above the cutoff, where no query reads.
 pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys::Oid> {
     match session::with(|s| s.txn.bypasses_delta(table)) {
         true => None,
@@ -162,6 +162,16 @@ fn refuse_real_table(foreign_table: pg_sys::Oid) {
 /// Whether a drain in this transaction would find anything.
 pub fn has_rows(delta: pg_sys::Oid) -> bool {
     bulk::rows(delta) > 0 || has_stored_rows(delta)
+}
+
+/// Like [`has_rows`], without the stubs of rows that were only locked.
+pub fn has_changes(delta: pg_sys::Oid) -> bool {
+    // SAFETY: the first column of a delta is a bigint that is never NULL.
+    let is_change = |row: *mut pg_sys::TupleTableSlot| unsafe { (*(*row).tts_values).value() != 0 };
+    match heap_part::of_delta(delta) {
+        Some(table) => bulk::rows(delta) > 0 || read::has(table, |_| true) || read::has(delta, is_change),
+        None => has_rows(delta),
+    }
 }
 
 fn has_stored_rows(delta: pg_sys::Oid) -> bool {
@@ -194,7 +204,10 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
     unsafe {
         let relation = pg_sys::table_open(heap_part::of_delta(delta).unwrap_or(delta), pg_sys::AccessShareLock as i32);
         let (mut pages, mut rows, mut visible) = (0, 0.0, 0.0);
-        pg_sys::estimate_rel_size(relation, std::ptr::null_mut(), &raw mut pages, &raw mut rows, &raw mut visible);
+        // PostgreSQL assumes ten pages for a table that has never been vacuumed, but this one may well stay empty.
+        if pg_sys::RelationGetNumberOfBlocksInFork(relation, pg_sys::ForkNumber::MAIN_FORKNUM) > 0 {
+            pg_sys::estimate_rel_size(relation, std::ptr::null_mut(), &raw mut pages, &raw mut rows, &raw mut visible);
+        }
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
         rows + bulk::rows(delta) as f64
     }

@@ -16,7 +16,7 @@ use crate::{
         transaction::Amount,
     },
     error::{Error, Result},
-    pg::{catalog, index, privilege, sequence, tuple, xact},
+    pg::{catalog, index, privilege, sequence, xact},
     txn::row_sender::ModifyKind,
 };
 
@@ -174,22 +174,18 @@ impl Writer {
         (unsafe { (*self.delta).rd_id }.to_u32(), rowid::of_delta(at))
     }
 
-    /// Deletes the row that is held. `moved` has its values if it moves to the hot tier. Its tombstone then keeps them, which
-    /// tells concurrent writers that they must not skip the row.
+    /// Deletes the row that is held.
     ///
     /// # Safety
-    /// After [`Self::hold`]; `moved` has the foreign table's row type, with all attributes deformed.
-    pub unsafe fn delete(&mut self, moved: Option<*mut pg_sys::TupleTableSlot>) {
-        // SAFETY: `hold` has locked and deformed `self.held`, and `moved` is a deformed row of the foreign table.
+    /// After [`Self::hold`].
+    pub unsafe fn delete(&mut self) {
+        // SAFETY: `hold` has locked and deformed `self.held`.
         unsafe {
             self.written.rows += 1;
             if *(*self.held).tts_isnull.add(FILE) {
                 pg_sys::simple_table_tuple_delete(self.delta, &raw mut (*self.held).tts_tid, std::ptr::null_mut());
-                if moved.is_some() {
-                    tuple::mark_moved(self.delta, (*self.held).tts_tid);
-                }
-            } else if self.held_number() > 0 || moved.is_some() {
-                self.form(moved, Version::Tombstone);
+            } else if self.held_number() > 0 {
+                self.form(None, Version::Tombstone);
                 self.replace();
             }
         }
@@ -263,7 +259,7 @@ impl Writer {
     /// Locks the latest version of a row until the end of the transaction, waiting for any concurrent writer.
     ///
     /// # Errors
-    /// 40001 after a concurrent change at REPEATABLE READ or SERIALIZABLE, or if the row has moved to the hot tier.
+    /// 40001 after a concurrent change at REPEATABLE READ or SERIALIZABLE.
     ///
     /// # Safety
     /// `estate` is the executor state of the statement whose scan produced `id`.
@@ -369,16 +365,6 @@ impl Writer {
                 unsafe { pg_sys::slot_getallattrs(self.held) };
                 // SAFETY: the held row has just been deformed.
                 let is_gone = unsafe { self.held_number() } < 0;
-                // SAFETY: the column map stays within the slot's attributes.
-                let has_value = |(_, at): &(usize, usize)| unsafe { !*(*self.held).tts_isnull.add(*at) };
-                // The tombstone of a moved row has at least the partition key.
-                if is_gone && self.column_map.iter().any(has_value) {
-                    return Err(Error::refused(
-                        sqlstate::SERIALIZATION_FAILURE,
-                        "tuple to be locked was already moved to another tier due to concurrent update",
-                        "Retry the transaction.",
-                    ));
-                }
                 Ok(match (is_gone, traversed) {
                     (true, _) => Found::Gone,
                     (false, true) => Found::Newer,

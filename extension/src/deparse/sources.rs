@@ -106,7 +106,7 @@ impl Statement {
     ) -> Shippable<(Template, Source)> {
         // SAFETY: `entry` is a valid entry of kind RTE_SUBQUERY in the query at level `at`.
         unsafe {
-            let tiered = ((*entry).relkind as u8 == b'v').then(|| Tiered::of_view((*entry).relid)).flatten();
+            let tiered = ((*entry).relkind as u8 == b'v').then(|| Tiered::of((*entry).relid)).flatten();
             if let Some(tiered) = &tiered {
                 if !self.options.may_read_tiers {
                     return not_shippable("a tiered relation");

@@ -4,12 +4,12 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use crate::pg::{catalog, compat, node};
 
-/// Returns a query on a foreign table with an empty select list. It needs no privileges.
-pub fn empty_query(foreign_table: pg_sys::Oid) -> *mut pg_sys::Query {
+/// Returns a query on a relation with an empty select list. It needs no privileges.
+pub fn empty_query(relation: pg_sys::Oid) -> *mut pg_sys::Query {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: the relation is open while its entry is built, and stays locked. All nodes are new.
     unsafe {
-        let (state, opened) = (pg_sys::make_parsestate(std::ptr::null_mut()), pg_sys::table_open(foreign_table, lock));
+        let (state, opened) = (pg_sys::make_parsestate(std::ptr::null_mut()), pg_sys::table_open(relation, lock));
         let item = pg_sys::addRangeTableEntryForRelation(state, opened, lock, std::ptr::null_mut(), false, true);
         (*(*item).p_perminfo).requiredPerms = 0;
         pg_sys::table_close(opened, pg_sys::NoLock as i32);
@@ -24,12 +24,13 @@ pub fn empty_query(foreign_table: pg_sys::Oid) -> *mut pg_sys::Query {
 /// Returns a reference to a column of the foreign table in [`empty_query`], if it exists.
 pub fn column(foreign_table: pg_sys::Oid, name: &str) -> Option<*mut pg_sys::Var> {
     let number = catalog::column_number(foreign_table, &std::ffi::CString::new(name).ok()?)?;
-    let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, -1, pg_sys::InvalidOid);
-    // SAFETY: the column exists, and the out-pointers are valid.
-    unsafe {
-        pg_sys::get_atttypetypmodcoll(foreign_table, number, &raw mut ty, &raw mut typmod, &raw mut collation);
-        Some(pg_sys::makeVar(1, number, ty, typmod, collation, 0))
-    }
+    Some(node::column(1, foreign_table, number))
+}
+
+/// Returns the output that takes the place of a dropped column.
+pub fn dropped_column() -> *mut pg_sys::Expr {
+    // SAFETY: the type exists.
+    unsafe { pg_sys::makeNullConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid).cast() }
 }
 
 /// Appends an item to a select list.
@@ -57,7 +58,7 @@ pub unsafe fn query(table: pg_sys::Relation, foreign_table: pg_sys::Oid) -> Opti
             let attribute = &*compat::attribute((*table).rd_att, at);
             let name = catalog::text(attribute.attname.data.as_ptr());
             let expression = match attribute.attisdropped {
-                true => pg_sys::makeNullConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid).cast(),
+                true => dropped_column(),
                 false => column(foreign_table, &name).filter(|var| (**var).vartype == attribute.atttypid)?.cast(),
             };
             select(query, expression, &name);

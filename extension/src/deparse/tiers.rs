@@ -1,4 +1,4 @@
-//! Deparses the view of a tiered table. Only the hot rows and columns that the query needs are sent to the engine.
+//! Deparses the union of the tiers of a tiered table. Only the hot rows and columns that the query needs are sent to the engine.
 
 use pgrx::pg_sys;
 
@@ -71,7 +71,7 @@ impl Statement {
                     Some(Source::Table { alias, relation, .. }) => {
                         tiers.has_cold = true;
                         let pairs = tiers.table.cold.attributes.iter().zip(&tiers.table.hot.attributes);
-                        for (cold, hot) in pairs {
+                        for (cold, hot) in pairs.filter(|(cold, _)| **cold != 0) {
                             if let Ok(column) = iceberg_column(Some(alias), *relation, *cold) {
                                 sql.append(Template::format(
                                     &format!("{{}} AS {}, ", heap::sent_name(*hot)),
@@ -101,7 +101,7 @@ impl Statement {
     pub fn only_cutoff(&self, at: usize) -> Option<*mut pg_sys::Node> {
         self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
             Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
-                tiers.table.cold_condition(index)
+                Some(tiers.table.condition(&tiers.table.cold, index))
             }
             _ => None,
         })

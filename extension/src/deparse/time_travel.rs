@@ -24,7 +24,7 @@ use crate::{
 
 /// Returns the registry entry of a table's view.
 pub fn registered(view: pg_sys::Oid) -> Result<registry::Entry> {
-    let entry = (catalog::relation_kind(view) == b'v').then(|| registry::find(view)).flatten();
+    let entry = matches!(catalog::relation_kind(view), b'v' | b'p').then(|| registry::find(view)).flatten();
     entry.or_else(|| real_tables::entry(view)).ok_or_else(|| {
         let name =
             if catalog::relation_kind(view) == 0 { "the argument".into() } else { catalog::qualified_name(view) };

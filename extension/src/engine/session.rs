@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use coldfront_core::{
-    frame::{self, Kind, Scope},
+    frame::{self, Kind},
     ident::TableRef,
     sqlstate,
 };
@@ -98,39 +98,6 @@ fn connect(wait_ms: i32) -> Result<()> {
     });
     lake::mark_in_use();
     Ok(())
-}
-
-/// Whether a single-table query returns any row in the catalog's latest state. The engine caches empty results per
-/// state.
-pub fn has_row_now(table: &TableRef, sql: &str) -> Result<bool> {
-    with(|s| {
-        s.refuse_doomed()?;
-        s.txn.used = true;
-        s.send_latest_context(std::slice::from_ref(table))?;
-        let (snapshot, stream) = (s.new_snapshot(), s.new_stream());
-        let unless = format!("SELECT 1 FROM ({sql}) LIMIT 1");
-        let shortcut = frame::Shortcut { table: table.clone(), unless, sql: "SELECT 1 LIMIT 0".into() };
-        let request = frame::Query {
-            stream,
-            scope: Scope::Read(snapshot),
-            sql: "SELECT 1".into(),
-            shortcut: Some(shortcut),
-            search: None,
-            is_raw: false,
-            tracked: Vec::new(),
-            uncommitted: Vec::new(),
-            delivery: frame::Delivery::Streamed,
-            is_spooled: false,
-            release: s.take_released(),
-        };
-        s.connection()?.call(Kind::Query, Kind::Schema, &request, Interrupts::Serve)?;
-        let has_row = s.fetch(stream)?.kind != Kind::End;
-        if has_row {
-            s.close_stream(stream);
-        }
-        s.release_snapshot(snapshot);
-        Ok(has_row)
-    })
 }
 
 impl Session {

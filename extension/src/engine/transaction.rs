@@ -29,8 +29,6 @@ pub struct Transaction {
     pub(super) unseen: Vec<TableRef>,
     /// The tables that this database takes over from its original.
     pub(super) taken_over: Vec<TableRef>,
-    /// A table on the write path `wal` that the running statement changes directly in the lake.
-    bypassed: Option<TableRef>,
     /// Tables whose write lock is held.
     locked: Vec<TableRef>,
     /// The tables on the write path `wal` in which rows may have been changed or locked.
@@ -154,14 +152,9 @@ impl Transaction {
         if self.raw_writes > 0 { known.max(Write::Rows) } else { known }
     }
 
-    /// Makes changes of a table go directly to the lake, until it is called with `None`.
-    pub fn bypass_delta(&mut self, table: Option<TableRef>) {
-        self.bypassed = table;
-    }
-
     /// Whether changes of the table go directly to the lake even on the write path `wal`.
     pub fn bypasses_delta(&self, table: &TableRef) -> bool {
-        self.unseen.contains(table) || self.bypassed.as_ref() == Some(table)
+        self.unseen.contains(table)
     }
 
     /// The tables whose write lock is held, in the order of acquisition.
@@ -237,10 +230,9 @@ impl Transaction {
         self.drains.push(drain);
     }
 
-    /// Forgets the drains and the delta bypass of an aborted subtransaction. Its children have higher IDs.
+    /// Forgets the drains of an aborted subtransaction. Its children have higher IDs.
     pub fn abort_subxact(&mut self, id: u32) {
         self.drains.retain(|drain| drain.subxact < id);
-        self.bypassed = None;
     }
 
     pub fn holds_lock(&self, table: &TableRef) -> bool {

@@ -14,7 +14,6 @@ use crate::{
     error::{Error, OrRaise, Result},
     pg::{expressions, node, xact},
     scan::plan,
-    tier,
     txn::{
         self,
         pending::Pending,
@@ -35,8 +34,6 @@ pub struct Modify {
     wholerow_attribute: i16,
     /// The node of an UPDATE or DELETE.
     node: *mut pg_sys::ModifyTableState,
-    /// The rows that a DELETE removes move to the hot tier.
-    moves_rows: bool,
     named: *mut constraints::NamedTarget,
 }
 
@@ -179,7 +176,6 @@ unsafe fn start(
             ctid_attribute: 0,
             wholerow_attribute: 0,
             node: std::ptr::null_mut(),
-            moves_rows: false,
             named,
         };
         let state = context.leak_and_drop_on_delete(state);
@@ -203,7 +199,7 @@ pub unsafe extern "C-unwind" fn begin(
     unsafe {
         let plan: ModifyPlan = plan::unpack(fdw_private);
         let estate = (*mtstate).ps.state;
-        let lock = !plan.lock_late && !is_gated_off((*mtstate).ps.lefttree);
+        let lock = !is_gated_off((*mtstate).ps.lefttree);
         let state = start(info, estate, plan, lock);
         scan::collect_join_keys((*mtstate).ps.lefttree, scan::join_side);
         if state.plan.kind != ModifyKind::Insert {
@@ -215,7 +211,6 @@ pub unsafe extern "C-unwind" fn begin(
             state.wholerow_attribute =
                 pg_sys::ExecFindJunkAttributeInTlist((*subplan).targetlist, c"wholerow".as_ptr());
             state.node = mtstate;
-            state.moves_rows = tier::row_movement::cold_table(mtstate).is_some();
         }
     }
 }
@@ -243,7 +238,7 @@ pub unsafe extern "C-unwind" fn begin_insert(mtstate: *mut pg_sys::ModifyTableSt
         let cold = super::modify_plan::target((*relation).rd_id);
         let columns = targets(relation, |_| true).or_raise();
         let (table, relation) = (cold.table, cold.relation);
-        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, lock_late: false, merge: None };
+        let plan = ModifyPlan { table, relation, kind: ModifyKind::Insert, columns, merge: None };
         start(info, (*mtstate).ps.state, plan, true);
     }
 }
@@ -426,8 +421,7 @@ pub unsafe extern "C-unwind" fn exec_delete(
             }
         }
         if let Destination::Delta(statement) = &mut state.destination {
-            // A move has a RETURNING list, so the slot holds the old row.
-            statement.delete(state.moves_rows.then_some(slot)).or_raise();
+            statement.delete().or_raise();
         }
         slot
     }

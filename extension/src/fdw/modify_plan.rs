@@ -24,9 +24,6 @@ pub struct ModifyPlan {
     pub kind: ModifyKind,
     /// The columns whose values are sent to the engine.
     pub columns: Vec<Target>,
-    /// The statement may turn out not to affect the table. The write lock is therefore taken by the scan that finds
-    /// rows, or when the first rows are inserted.
-    pub lock_late: bool,
     /// Set for a part of a MERGE, which may not affect a row twice.
     pub merge: Option<tier::OtherActions>,
 }
@@ -51,10 +48,9 @@ pub unsafe extern "C-unwind" fn add_update_targets(
         );
         pg_sys::add_row_identity_var(root, ctid, rtindex, c"ctid".as_ptr());
         let parse = (*root).parse;
-        // A constant with an origin marks a move between tiers, whose tombstones keep the old values.
         let needs_row = node::members::<pg_sys::TargetEntry>((*parse).returningList)
             .into_iter()
-            .any(|entry| (*(*entry).expr).type_ != pg_sys::NodeTag::T_Const || (*entry).resorigcol != 0);
+            .any(|entry| (*(*entry).expr).type_ != pg_sys::NodeTag::T_Const);
         if (*parse).commandType == pg_sys::CmdType::CMD_DELETE && needs_row {
             let row = pg_sys::makeVar(rtindex as i32, 0, pg_sys::RECORDOID, -1, pg_sys::InvalidOid, 0);
             pg_sys::add_row_identity_var(root, row, rtindex, c"wholerow".as_ptr());
@@ -96,16 +92,11 @@ pub unsafe extern "C-unwind" fn plan(
             ModifyKind::Delete => false,
         });
         pg_sys::RelationClose(relation);
-        let lock_late = match kind {
-            ModifyKind::Insert => tier::is_routed_insert((*root).parse),
-            ModifyKind::Update | ModifyKind::Delete => tier::is_part((*root).parse),
-        };
         let plan = ModifyPlan {
             table: cold.table,
             relation: cold.relation,
             kind,
             columns: columns.or_raise(),
-            lock_late,
             merge: tier::OtherActions::of(&*(*root).parse),
         };
         plan::pack(&plan)

@@ -308,7 +308,6 @@ pub unsafe extern "C-unwind" fn plan(
             locks,
             reads_nothing_else: !locks && reads_nothing_else((*root).parse, (*rel).relid),
             condition,
-            is_part: is_target && (tier::is_part((*root).parse) || tier::table_of_cold_tier(root, relation).is_some()),
             empty_aggregate: None,
             is_partial: false,
             not_pushed_down: crate::pushdown::reason_not_pushed_down(relation).or_else(|| state.why_local.clone()),

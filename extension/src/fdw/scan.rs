@@ -24,7 +24,6 @@ use crate::{
         rescan_cache::{CachedRows, RescanCache},
         snapshot::{self, Access},
     },
-    tier::row_movement::HotParts,
     txn::{self, joint, pending},
 };
 
@@ -37,10 +36,6 @@ struct ForeignScan {
     plan: ScanPlan,
     /// The number of the transaction's changes to the table that the statement's snapshot sees.
     changes_before: u32,
-    /// When the statement began, neither its snapshot nor the latest version had a row to change or lock.
-    was_without_rows: bool,
-    /// Set if the statement would fail on cold rows that are newer than its snapshot.
-    hot_parts: Option<HotParts>,
     /// The current scan has been started. A rescan resets this.
     is_started: bool,
     /// The rows of the delta, which follow those of the data files. `None` if they are sent with the query instead.
@@ -83,8 +78,9 @@ impl Scan for ForeignScan {
         let sql = if for_cache.is_none() { sql + &self.join_conditions() } else { sql };
         let is_plain_read = !self.access().uses_write_scope() && for_cache.is_none();
         let shortcut = match &plan.shortcut {
-            // The engine caches the shortcut's test per snapshot, which covers neither uncommitted rows nor a delta.
-            Some(shortcut) if is_plain_read && !self.has_delta() => {
+            // The engine caches the shortcut's test per snapshot, which does not cover uncommitted rows. The rows of a
+            // delta are all below the cutoff.
+            Some(shortcut) if is_plain_read => {
                 Some(Shortcut { table: plan.table.clone(), unless: fill(&shortcut.unless)?, sql: fill(&shortcut.sql)? })
             }
             _ => None,
@@ -165,9 +161,7 @@ impl ForeignScan {
         if !self.reads_for_write() {
             return self.open();
         }
-        // The statement has not locked any hot rows yet, so it blocks nobody while it waits for the write lock.
         let has_rows = self.lock_for_rows()?;
-        self.was_without_rows = !has_rows;
         // If another transaction changed the table during the wait, the ExecutorStart hook restarts the statement.
         if has_rows && (xact::uses_transaction_snapshot() || matches!(self.visible_version(), Ok(Version::Head))) {
             self.open()?;
@@ -178,14 +172,13 @@ impl ForeignScan {
     /// Takes the write lock and checks that the statement may change the latest version. Returns false if there is no
     /// row to change.
     fn prepare_write(&self) -> Result<bool> {
-        if (self.was_without_rows && self.visible_version()? == Version::Head) || !self.lock_for_rows()? {
+        if !self.lock_for_rows()? {
             return Ok(false);
         }
         if self.visible_version()? != Version::Head {
             snapshot::require_current(&self.node, &self.plan.table, self.changes_before)?;
-            // A statement that reads only its target rows can continue with their latest versions, unless they moved to
-            // the hot table while it waited for the lock.
-            if !(self.plan.reads_nothing_else && self.has_row_at(Version::Head)?) {
+            // A statement that reads only its target rows can continue with their latest versions.
+            if !self.plan.reads_nothing_else {
                 return Err(joint::serialization_failure(
                     "The statement found cold rows to change after it had started.",
                 ));
@@ -194,43 +187,15 @@ impl ForeignScan {
         Ok(true)
     }
 
-    /// Takes the write lock if there may be a row to change or lock, and returns whether it did. A statement that
-    /// matches only hot rows of a tiered table therefore neither waits for writers of cold rows nor blocks them.
+    /// Takes the write lock if there may be a row to change or lock, and returns whether it did.
     fn lock_for_rows(&self) -> Result<bool> {
         if !self.node.may_have_rows() {
             return Ok(false);
         }
         lake::require_configured()?;
         session::ensure_connected()?;
-        let is_needed = !self.plan.is_part
-            || xact::uses_transaction_snapshot()
-            || session::with(|s| s.txn.holds_lock(&self.plan.table))
-            || self.has_row()?;
-        if is_needed {
-            txn::lock_to_change(&self.plan.table, &self.plan.relation)?;
-        }
-        Ok(is_needed)
-    }
-
-    /// Whether a row matches in the visible version, or may have moved from the hot table to the latest one. A row of
-    /// the visible version may have moved the other way, where the statement's snapshot does not see it.
-    fn has_row(&self) -> Result<bool> {
-        let is_in_head = self.has_row_at(Version::Head)?;
-        Ok(match self.visible_version() {
-            Ok(Version::Head) => is_in_head,
-            Ok(_) if is_in_head && self.hot_parts.as_ref().is_none_or(HotParts::may_skip_rows) => true,
-            Ok(older) => {
-                self.has_row_at(older).map_err(|e| snapshot::expired(&self.plan.table, older, &e).unwrap_or(e))?
-            }
-            // The snapshot is too old. Taking the lock makes the statement restart with a new one.
-            Err(_) => true,
-        })
-    }
-
-    /// Whether a row matches in a committed version of the table.
-    fn has_row_at(&self, version: Version) -> Result<bool> {
-        let sql = fill(&self.plan.sql, &self.node, &Bindings { versions: &[version], ..Bindings::default() })?;
-        session::has_row_now(&self.plan.table, &sql)
+        txn::lock_to_change(&self.plan.table, &self.plan.relation)?;
+        Ok(true)
     }
 
     /// Starts a scan, either in the rescan cache or in the engine.

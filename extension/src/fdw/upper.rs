@@ -201,7 +201,6 @@ unsafe fn add_aggregate_path(
             locks: false,
             condition,
             reads_nothing_else: false,
-            is_part: false,
             empty_aggregate,
             is_partial: tier::table_of_cold_tier(root, deparser.relation).is_some(),
             not_pushed_down: None,

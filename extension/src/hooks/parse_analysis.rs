@@ -1,5 +1,5 @@
-//! The parse analysis hook, which redirects writes from a tiered table's view to its hot table, and from a
-//! foreign table to its real table.
+//! The parse analysis hook, which redirects MERGE from a view to its foreign table, and writes from a foreign table to
+//! its real table.
 
 use pgrx::pg_sys;
 

@@ -11,7 +11,7 @@ use pgrx::{PgList, pg_guard, pg_sys};
 use crate::{
     catalog::real_tables,
     error::Error,
-    pg::{catalog, privilege},
+    pg::{catalog, partition, privilege},
 };
 
 const INTERNAL_SCHEMAS: [&str; 4] = ["coldfront", "coldfront_archive", "coldfront_catalog", "coldfront_delta"];
@@ -35,7 +35,9 @@ fn shows_credentials(relation: pg_sys::Oid, columns: &[i16]) -> bool {
 /// Whether a relation is the foreign table of a real table whose policies apply to a user.
 fn bypasses_row_security(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     catalog::is_cold_schema(relation)
-        && real_tables::of_foreign_table(relation).is_some_and(|table| privilege::has_row_security(table, user))
+        && real_tables::of_foreign_table(relation).is_some_and(|table| {
+            [table].into_iter().chain(partition::parent(table)).any(|table| privilege::has_row_security(table, user))
+        })
 }
 
 /// The column numbers in a set of an `RTEPermissionInfo`.

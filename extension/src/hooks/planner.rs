@@ -35,13 +35,14 @@ unsafe extern "C-unwind" fn plan(
             }
             false => (Inlined::NONE, 0),
         };
-        if real_tables::may_be_open() {
-            // They also treat a real table that is only read like a view on its foreign table.
-            table::reads::expand(query, options);
+        if real_tables::may_be_open() || table::reads::may_have_partitioned_table(query) {
+            // They also treat a real table that is only read like a view on its foreign table, and a tiered table like a
+            // view on its tiers.
+            table::reads::expand(query, options, params);
         }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
         identity::override_user_values(query);
-        // 2. Route reads and writes of tiered tables. This creates subqueries on the cold tier for the next step.
+        // 2. Push work into the tiers of tiered tables, and split a MERGE on a view into its actions.
         let routed = Routed::new(query, params);
         let planned = if pushdown::may_read_cold(routed.query) {
             // This has to look at the statement before pushdown and planning modify it.

@@ -66,7 +66,7 @@ unsafe extern "C-unwind" fn process_utility(
         };
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
-        if is_load && (plan.is_null() || ((*plan).rows.is_none() && (*plan).copy_cold.is_none())) {
+        if is_load && (plan.is_null() || (*plan).copy_cold.is_none()) {
             table::statement::begin_load(statement as usize);
         }
         if plan.is_null() {
@@ -74,11 +74,8 @@ unsafe extern "C-unwind" fn process_utility(
             settle();
             return;
         }
-        if (*plan).rows.is_some() || (*plan).copy_cold.is_some() {
-            let copied = match (*plan).copy_cold {
-                Some(copy) => copy_cold::run(copy, query_string),
-                None => dispatch::run_rows(plan, query_string),
-            };
+        if let Some(copy) = (*plan).copy_cold {
+            let copied = copy_cold::run(copy, query_string);
             if let Some(completion) = completion.as_mut() {
                 completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
                 completion.nprocessed = copied;

@@ -83,21 +83,6 @@ pub unsafe fn create_foreign_upper_path(
     }
 }
 
-/// Whether a column in RETURNING means the row before the change (`old.c`, PostgreSQL 18).
-///
-/// # Safety
-/// `var` is a Var.
-pub unsafe fn is_old(var: *mut pg_sys::Var) -> bool {
-    #[cfg(feature = "pg18")]
-    // SAFETY: `var` is a valid Var.
-    return unsafe { (*var).varreturningtype == pg_sys::VarReturningType::VAR_RETURNING_OLD };
-    #[cfg(not(feature = "pg18"))]
-    {
-        let _ = var;
-        false
-    }
-}
-
 /// Returns the names and Vars of all columns of the range table entry at `index`.
 ///
 /// # Safety
@@ -121,42 +106,10 @@ pub unsafe fn expand(entry: *mut pg_sys::RangeTblEntry, index: i32) -> (*mut pg_
     (names, vars)
 }
 
-/// Copies the RETURNING aliases for `old` and `new` (PostgreSQL 18).
-///
-/// # Safety
-/// Both are Query nodes.
-pub unsafe fn copy_returning_aliases(from: *mut pg_sys::Query, to: *mut pg_sys::Query) {
-    #[cfg(feature = "pg18")]
-    // SAFETY: `from` and `to` are valid Query nodes.
-    unsafe {
-        (*to).returningOldAlias = (*from).returningOldAlias;
-        (*to).returningNewAlias = (*from).returningNewAlias;
-    }
-    #[cfg(not(feature = "pg18"))]
-    let _ = (from, to);
-}
-
 /// Whether a subtransaction can begin now. Before PostgreSQL 17 it cannot during a parallel query.
 pub fn may_begin_subtransaction() -> bool {
     // SAFETY: the function only reads the state of the current transaction.
     cfg!(not(feature = "pg16")) || unsafe { !pg_sys::IsInParallelMode() }
-}
-
-/// Runs a statement to completion.
-///
-/// # Safety
-/// `ExecutorStart` has been called for `description`.
-pub unsafe fn executor_run(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: `ExecutorStart` has been called for `description`.
-    unsafe {
-        pg_sys::ExecutorRun(
-            description,
-            pg_sys::ScanDirection::ForwardScanDirection,
-            0,
-            #[cfg(not(feature = "pg18"))]
-            true,
-        );
-    }
 }
 
 /// Replaces references to the RTE_GROUP entry with the grouping expressions, and removes that entry (PostgreSQL 18).
@@ -282,20 +235,6 @@ pub unsafe fn merge_match(action: *mut pg_sys::MergeAction) -> Match {
     return if unsafe { (*action).matched } { Match::Both } else { Match::SourceOnly };
 }
 
-/// The executor's states of the WHEN NOT MATCHED BY TARGET actions of a result relation.
-///
-/// # Safety
-/// `info` is an initialized result relation.
-pub unsafe fn not_matched_actions(info: *mut pg_sys::ResultRelInfo) -> *mut pg_sys::List {
-    // SAFETY: the field is null or a list in every result relation.
-    unsafe {
-        #[cfg(not(feature = "pg16"))]
-        return (*info).ri_MergeActions[pg_sys::MergeMatchKind::MERGE_WHEN_NOT_MATCHED_BY_TARGET as usize];
-        #[cfg(feature = "pg16")]
-        return (*info).ri_notMatchedMergeAction;
-    }
-}
-
 /// Returns the join condition of a MERGE.
 ///
 /// # Safety
@@ -361,48 +300,6 @@ pub fn sets_expression(subtype: pg_sys::AlterTableType::Type) -> bool {
     #[cfg(feature = "pg16")]
     let set_expression = None;
     set_expression == Some(subtype)
-}
-
-/// The part of an `ExecutorRun_hook` that does not depend on its signature, which lost an argument in PostgreSQL 18.
-pub trait ExecutorRunHook {
-    /// Runs a query. `proceed` passes the original arguments to the given hook, or to PostgreSQL if there is none.
-    ///
-    /// # Safety
-    /// The executor has been started for `description`.
-    unsafe fn run(description: *mut pg_sys::QueryDesc, proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy);
-}
-
-/// Adapts `H` to this version's signature of `ExecutorRun_hook`.
-///
-/// # Safety
-/// Only the executor calls this function.
-pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
-    description: *mut pg_sys::QueryDesc,
-    direction: pg_sys::ScanDirection::Type,
-    count: u64,
-    #[cfg(not(feature = "pg18"))] once: bool,
-) {
-    unsafe extern "C-unwind" {
-        /// Declared without pgrx's guard, so that errors pass through unchanged.
-        fn standard_ExecutorRun(
-            description: *mut pg_sys::QueryDesc,
-            direction: pg_sys::ScanDirection::Type,
-            count: u64,
-            #[cfg(not(feature = "pg18"))] once: bool,
-        );
-    }
-    // SAFETY: the executor's arguments are passed on unchanged.
-    unsafe {
-        H::run(description, |next| {
-            next.unwrap_or(standard_ExecutorRun)(
-                description,
-                direction,
-                count,
-                #[cfg(not(feature = "pg18"))]
-                once,
-            );
-        });
-    }
 }
 
 /// The leading fields of `Port` in `libpq-be.h`, for which pgrx has no bindings.

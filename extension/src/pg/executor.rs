@@ -2,43 +2,6 @@
 
 use pgrx::pg_sys;
 
-use super::xact;
-
-/// Runs a statement with a new snapshot, and returns the number of affected rows. `environment` may be null.
-///
-/// # Safety
-/// `planned` changes data and has no RETURNING.
-pub unsafe fn run(
-    planned: *mut pg_sys::PlannedStmt,
-    text: *const std::ffi::c_char,
-    environment: *mut pg_sys::QueryEnvironment,
-) -> u64 {
-    // SAFETY: `planned` is valid, and the executor is started, run, finished and ended under an active snapshot.
-    unsafe {
-        xact::see_last_command();
-        pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
-        let description = pg_sys::CreateQueryDesc(
-            planned,
-            text,
-            pg_sys::GetActiveSnapshot(),
-            std::ptr::null_mut(),
-            pg_sys::None_Receiver,
-            std::ptr::null_mut(),
-            environment,
-            0,
-        );
-        pg_sys::ExecutorStart(description, 0);
-        crate::pg::compat::executor_run(description);
-        let rows = (*(*description).estate).es_processed;
-        pg_sys::ExecutorFinish(description);
-        pg_sys::ExecutorEnd(description);
-        pg_sys::FreeQueryDesc(description);
-        pg_sys::PopActiveSnapshot();
-        xact::see_last_command();
-        rows
-    }
-}
-
 /// Undoes `ExecutorStart` and gives the statement a current snapshot, as if it had just arrived. That snapshot also
 /// becomes the active one, which the statement's functions use.
 ///

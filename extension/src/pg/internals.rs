@@ -99,3 +99,29 @@ pub unsafe fn without_hot_updates<T>(table: pg_sys::Relation, f: impl FnOnce() -
         f()
     }
 }
+
+/// Replaces the bounds of a partition without looking at its rows.
+///
+/// # Safety
+/// The partition and its parent are locked exclusively. The caller invalidates their cache entries.
+pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::PartitionBoundSpec) {
+    // SAFETY: the row of a locked relation exists, and the new value has the type of the attribute.
+    unsafe {
+        let classes = pg_sys::table_open(pg_sys::RelationRelationId, pg_sys::RowExclusiveLock as i32);
+        let none = pg_sys::Datum::null();
+        let old =
+            pg_sys::SearchSysCacheCopy(pg_sys::SysCacheIdentifier::RELOID as i32, partition.into(), none, none, none);
+        let mut attribute = pg_sys::Anum_pg_class_relpartbound as i32;
+        let mut value = pg_sys::cstring_to_text(pg_sys::nodeToString(bounds.cast())).into();
+        let new = pg_sys::heap_modify_tuple_by_cols(
+            old,
+            (*classes).rd_att,
+            1,
+            &raw mut attribute,
+            &raw mut value,
+            &mut false,
+        );
+        pg_sys::CatalogTupleUpdate(classes, &raw mut (*new).t_self, new);
+        pg_sys::table_close(classes, pg_sys::RowExclusiveLock as i32);
+    }
+}

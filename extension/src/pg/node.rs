@@ -124,6 +124,16 @@ pub unsafe fn subquery_entry(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTbl
     }
 }
 
+/// Builds a reference to an existing column of a relation, which has the range table index `index`.
+pub fn column(index: i32, relation: pg_sys::Oid, attribute: i16) -> *mut pg_sys::Var {
+    let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, -1, pg_sys::InvalidOid);
+    // SAFETY: the out-pointers are valid, and a missing column raises an error.
+    unsafe {
+        pg_sys::get_atttypetypmodcoll(relation, attribute, &raw mut ty, &raw mut typmod, &raw mut collation);
+        pg_sys::makeVar(index, attribute, ty, typmod, collation, 0)
+    }
+}
+
 /// Builds a reference to a column that holds `expression`.
 ///
 /// # Safety

@@ -216,3 +216,15 @@ pub fn wait_for(other: pg_sys::TransactionId) {
         pg_sys::XactLockTableWait(other, std::ptr::null_mut(), std::ptr::null_mut(), pg_sys::XLTW_Oper::XLTW_None)
     };
 }
+
+/// Returns the text that a query finds with the latest snapshot.
+pub fn latest_value(query: &str) -> Option<String> {
+    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
+    pgrx::Spi::connect(|_| unsafe {
+        let plan = pg_sys::SPI_prepare(super::node::c_string(query), 0, std::ptr::null_mut());
+        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
+        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
+        let rows = &*pg_sys::SPI_tuptable;
+        (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
+    })
+}

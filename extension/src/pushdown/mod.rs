@@ -262,7 +262,7 @@ unsafe fn has_both_tiers(entry: *mut pg_sys::RangeTblEntry) -> bool {
         (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
             && (*entry).relkind as u8 == b'v'
             && !(*(*entry).subquery).setOperations.is_null()
-            && Tiered::of_view((*entry).relid).is_some()
+            && Tiered::of((*entry).relid).is_some()
     }
 }
 

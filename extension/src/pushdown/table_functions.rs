@@ -8,7 +8,7 @@ use pgrx::{
 
 use super::{is_cold, reads};
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, tiers::Parts},
     pg::{
         catalog,
         node::{self, Step},
@@ -76,7 +76,7 @@ pub unsafe extern "C-unwind" fn inline(statement: *mut pg_sys::Query, params: pg
 }
 
 fn has_cold_rows(entry: &pg_sys::RangeTblEntry) -> bool {
-    is_cold(entry) || real_tables::is_real_table(entry.relid)
+    is_cold(entry) || real_tables::is_real_table(entry.relid) || Parts::of_shape(entry.relid).is_some()
 }
 
 unsafe fn is_candidate(entry: *mut pg_sys::RangeTblEntry) -> bool {

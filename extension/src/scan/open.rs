@@ -13,7 +13,7 @@ use super::{
     snapshot::{self, Access, Choice},
 };
 use crate::{
-    catalog::{embedded, lake},
+    catalog::{embedded, extension_version, lake},
     convert::KEPT_BUFFER_BYTES,
     delta::ReadCheck,
     engine::{
@@ -54,10 +54,12 @@ pub struct Request {
 /// scan's one-time condition is false.
 pub fn open(scan: &mut impl Scan, access: Access) -> Result<()> {
     let node = &*scan.node();
-    let choices = node.tables.iter().map(|table| snapshot::choose(node, table, access)).collect::<Result<Vec<_>>>()?;
+    let choices = node.tables.iter().map(|table| snapshot::choose(node, table, access)).collect::<Result<Vec<_>>>();
     if !node.may_have_rows() {
-        return Ok(());
+        // Hot rows stay readable until the extension has been updated.
+        return choices.map(drop).or_else(|error| extension_version::check().map_or(Ok(()), |()| Err(error)));
     }
+    let choices = choices?;
     let sent = send(scan, &choices, access);
     let node = scan.node();
     if let Err(error) = sent {

@@ -63,8 +63,6 @@ pub struct ScanPlan {
     pub reads_nothing_else: bool,
     /// The index of a run-time value that must be true for the scan to query the engine.
     pub condition: Option<usize>,
-    /// The scan is part of a statement on a tiered table, which may turn out to change or lock only hot rows.
-    pub is_part: bool,
     /// For an aggregate without GROUP BY, the attributes that are counts. If `condition` is false, the scan returns one
     /// row with zero in these and NULL in the others.
     pub empty_aggregate: Option<Vec<i16>>,

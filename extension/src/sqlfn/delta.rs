@@ -26,6 +26,11 @@ fn _has_rows(delta: pg_sys::Oid) -> bool {
 }
 
 #[pg_extern]
+fn _has_changes(delta: pg_sys::Oid) -> bool {
+    crate::delta::has_changes(delta)
+}
+
+#[pg_extern]
 fn _heap_part_has_pages(delta: pg_sys::Oid) -> bool {
     heap_part::of_delta(delta).is_some_and(heap_part::has_pages)
 }

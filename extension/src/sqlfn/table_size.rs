@@ -18,15 +18,13 @@ fn table_size(
     locks::relation_to_read(relation);
     let entry = time_travel::registered(relation).or_raise();
     privilege::require(relation, pg_sys::ACL_SELECT);
-    let hot = entry.hot_table.iter().flat_map(|hot| {
-        catalog::with_descendants(catalog::relation_oid(&entry.schema, hot).into(), pg_sys::AccessShareLock)
-    });
+    let parts = catalog::with_descendants(relation, pg_sys::AccessShareLock);
     // SAFETY: the function takes a relation's OID and returns a bigint. Each relation is locked, so it is not NULL.
     let size = |part: pg_sys::Oid| unsafe {
         pg_sys::OidFunctionCall1Coll(pg_sys::F_PG_TOTAL_RELATION_SIZE.into(), pg_sys::InvalidOid, part.into()).value()
             as i64
     };
-    let heap_bytes = hot.chain([relation]).chain(delta::of(entry.cold())).map(size).sum();
+    let heap_bytes = parts.into_iter().chain(delta::of(entry.cold())).map(size).sum();
     let table = registry::parse_table_ref(&entry.iceberg_table);
     let stats = session::ensure_connected().and_then(|()| session::with(|s| s.seen_stats(&table)));
     let stats = stats.map_err(|error| error.on_relation(&entry.relation())).or_raise();

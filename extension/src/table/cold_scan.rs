@@ -122,8 +122,12 @@ impl ColdScan {
                 });
                 (!lacks_column).then_some(copy)
             };
-            let conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
+            let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
             self.is_exact = conditions.len() == request.conditions.len();
+            conditions.extend(lake.cutoff.map(|cutoff| {
+                let key = column(cutoff.key).expect("a partition key cannot be dropped");
+                cutoff.condition(key.cast(), true).cast()
+            }));
             let conditions = node::list(conditions);
             (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();
         }

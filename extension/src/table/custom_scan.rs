@@ -24,7 +24,7 @@ use crate::{
     fdw::{self, JoinSide, Nested},
     pg::{catalog, compat, expressions, io, node, xact},
     scan::{explain::Explain, plan},
-    txn::row_sender::ModifyKind,
+    txn::{joint, row_sender::ModifyKind},
 };
 
 pub const NAME: &CStr = c"Iceberg Table";
@@ -68,6 +68,10 @@ struct State {
     /// Identifies the current lookup, if its cold row may be remembered for later ones.
     key: Option<Vec<u8>>,
     nested: Nested,
+    /// The statement has not taken the lock that changing cold rows requires, because it has found none so far.
+    lacks_lock: bool,
+    /// No cold row satisfies the conditions, whose parameters cannot change.
+    has_no_cold_rows: bool,
     /// Nothing fetches a row after the next one has been returned.
     keeps_only_current: bool,
     /// Set if the statement deletes every row that satisfies `conditions`, and needs no values. It tells whether those rows
@@ -144,7 +148,8 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
         let mut key_values = node::members::<pg_sys::Node>(node::copy((*planned).custom_exprs));
         let conditions = key_values.split_off(plan.operators.len());
         let key_values = key_values.into_iter().map(|value| pg_sys::ExecInitExpr(value.cast(), parent)).collect();
-        let mut parameters = Vec::new();
+        let (mut parameters, is_constant) =
+            (Vec::new(), !expressions::comes_from_nodes(node::list(conditions.clone()).cast()));
         node::walk(node::list(conditions.clone()).cast(), &mut |found, _| {
             if let Some(parameter) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
                 parameters.push(((*parameter).paramtype, pg_sys::ExecInitExpr(node::copy(parameter).cast(), parent)));
@@ -153,18 +158,9 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             }
             node::Step::Into
         });
-        // If this waits for a drain, the ExecutorStart hook restarts the statement with a new snapshot.
-        let mut nested = Nested { is_for_write: plan.is_for_write, ..Nested::default() };
-        if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
-            && let Some(lake) = Lake::of((*node).ss.ss_currentRelation).or_raise()
-        {
-            if plan.is_for_write {
-                lake.lock_rows().or_raise();
-            }
-            nested.view = View::new(Some(lake.delta), (*(*estate).es_snapshot).curcid, plan.is_for_write).or_raise();
-        }
+        let nested = Nested { is_for_write: plan.is_for_write, ..Nested::default() };
         let key_context = pg_sys::CreateExprContext(estate);
-        let state = State {
+        let mut state = State {
             plan,
             key_values,
             key_context,
@@ -174,9 +170,25 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             has_found_key: false,
             key: None,
             nested,
+            lacks_lock: false,
+            has_no_cold_rows: false,
             keeps_only_current: false,
             deletes_all: None,
         };
+        // If this waits for a lock, the ExecutorStart hook restarts the statement with a new snapshot.
+        if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
+            && let Some(lake) = Lake::of((*node).ss.ss_currentRelation).or_raise()
+        {
+            let is_for_write = state.plan.is_for_write;
+            state.lacks_lock = is_for_write && lake.locks_late() && !lake.holds_rows();
+            // EvalPlanQual initializes all scans again, but may run none of them.
+            if state.lacks_lock && is_constant && (*estate).es_epq_active.is_null() {
+                state.has_no_cold_rows = !state.lock_if_matched(&(*node).ss, &lake);
+            } else if is_for_write && !state.lacks_lock {
+                lake.lock_rows().or_raise();
+            }
+            state.nested.view = View::new(Some(lake.delta), (*(*estate).es_snapshot).curcid, is_for_write).or_raise();
+        }
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
     }
 }
@@ -297,14 +309,15 @@ impl State {
         }
     }
 
-    unsafe fn begin_cold_rows(&mut self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
+    /// Describes the scan with the current values of its parameters. The caller frees their list.
+    unsafe fn request(&self, node: &pg_sys::ScanState) -> Request<'_> {
         unsafe extern "C-unwind" {
             /// `storage/predicate.h`; not part of the generated bindings.
             fn PredicateLockRelation(table: pg_sys::Relation, snapshot: pg_sys::Snapshot);
         }
         // SAFETY: the list has room for each parameter. The planner copies the values, because they are marked as constant.
         unsafe {
-            let (table, estate) = (node.ss_currentRelation, &mut *node.ps.state);
+            let (table, estate) = (node.ss_currentRelation, &*node.ps.state);
             pg_sys::ffi::pg_guard_ffi_boundary(|| PredicateLockRelation(table, estate.es_snapshot));
             let parameters = pg_sys::makeParamList(self.parameters.len() as i32);
             for (slot, (ptype, value)) in
@@ -314,7 +327,7 @@ impl State {
                 *slot =
                     pg_sys::ParamExternData { value, isnull, pflags: pg_sys::PARAM_FLAG_CONST as u16, ptype: *ptype };
             }
-            let mut request = Request {
+            Request {
                 descriptor: (*table).rd_att,
                 needs: &|_| false,
                 conditions: &self.conditions,
@@ -323,8 +336,41 @@ impl State {
                 // Foreign keys look for rows that the transaction's snapshot does not see.
                 ignores_isolation: !estate.es_crosscheck_snapshot.is_null(),
                 nested: self.nested.clone(),
-            };
-            if let Some(sets_count) = self.deletes_all.take() {
+            }
+        }
+    }
+
+    /// Takes the table's write lock if the snapshot has a cold row that satisfies the conditions, and returns whether it did.
+    unsafe fn lock_if_matched(&mut self, node: &pg_sys::ScanState, lake: &Lake) -> bool {
+        // SAFETY: the scan slot has the table's row type, and is cleared before the scan's memory is freed.
+        unsafe {
+            let request = Request { nested: Nested::default(), ..self.request(node) };
+            let mut scan = ColdScan::open(lake, &request, (*node.ps.state).es_query_cxt);
+            pg_sys::pfree(request.parameters.cast());
+            self.lacks_lock = scan.next(node.ss_ScanTupleSlot).or_raise().is_none();
+            pg_sys::ExecClearTuple(node.ss_ScanTupleSlot);
+            scan.close();
+        }
+        if !self.lacks_lock {
+            lake.lock_rows().or_raise();
+        }
+        !self.lacks_lock
+    }
+
+    unsafe fn begin_cold_rows(&mut self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
+        // SAFETY: the node is running, and its executor's memory outlives the scan.
+        unsafe {
+            let (table, estate) = (node.ss_currentRelation, &mut *node.ps.state);
+            let is_late = self.lacks_lock;
+            if self.has_no_cold_rows || (is_late && !self.lock_if_matched(node, &lake)) {
+                return Phase::Done;
+            }
+            if is_late && !xact::uses_transaction_snapshot() && !lake.is_seen_by(estate.es_snapshot).or_raise() {
+                joint::serialization_failure("The statement found cold rows to change after it had started.").raise();
+            }
+            let deletes_all = self.deletes_all.take();
+            let mut request = self.request(node);
+            if let Some(sets_count) = deletes_all {
                 request.nested.excluded = ColdScan::open(&lake, &request, estate.es_query_cxt).whole_files().or_raise();
                 let deleted = whole_files::delete(table, &lake, &mut request.nested.excluded, estate).or_raise();
                 estate.es_processed += if sets_count { deleted } else { 0 };
@@ -332,7 +378,7 @@ impl State {
             let needs = |attribute| self.plan.attributes.binary_search(&attribute).is_ok();
             request.needs = &needs;
             let scan = ColdScan::open(&lake, &request, estate.es_query_cxt);
-            pg_sys::pfree(parameters.cast());
+            pg_sys::pfree(request.parameters.cast());
             Phase::Cold(scan)
         }
     }

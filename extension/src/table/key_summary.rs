@@ -67,7 +67,7 @@ impl LakeState {
         };
         COMMITTED.set((lake.foreign_table, completed, committed));
         let own = Some(lake.own_changes()).filter(|changes| *changes > 0).map(|changes| (changes, ROLLBACKS.get()));
-        Ok(Self(hash_of((committed, own, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
+        Ok(Self(hash_of((committed, own, lake.cutoff, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
     }
 }
 

@@ -120,6 +120,29 @@ impl Key {
         unsafe { (*(*self.index).rd_index).indkey.values.as_slice(self.values.len()) }
     }
 
+    /// Returns the column or the expression of each key column.
+    unsafe fn operands(&self) -> Vec<*mut pg_sys::Node> {
+        // SAFETY: the index is open, and has an expression for each key column that is not a column of the table.
+        unsafe {
+            let mut expressions = node::members(pg_sys::RelationGetIndexExpressions(self.index)).into_iter();
+            let operand = |number: &i16| match number {
+                0 => expressions.next().expect("the index has the expression"),
+                _ => node::column(1, (*self.table).rd_id, *number).cast(),
+            };
+            self.attributes().iter().map(operand).collect()
+        }
+    }
+
+    /// Whether the key consists of columns that are compared like their types.
+    unsafe fn is_plain(&self) -> bool {
+        // SAFETY: both relations are open, and entries of the type cache are never freed.
+        self.attributes().iter().enumerate().all(|(at, number)| unsafe {
+            let ty = || (*compat::attribute((*self.table).rd_att, i32::from(*number) - 1)).atttypid;
+            let family = || (*pg_sys::lookup_type_cache(ty(), pg_sys::TYPECACHE_BTREE_OPFAMILY as i32)).btree_opf;
+            *number != 0 && family() == *(*self.index).rd_opfamily.add(at)
+        })
+    }
+
     /// Returns the cold rows of the newest state that have this key, including those with tombstones.
     unsafe fn probe(&self, lake: &Lake, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
         // SAFETY: both relations are open, and the values have the types of the key columns.
@@ -134,7 +157,7 @@ impl Key {
                     self.attributes().iter().map(|a| i32::from(*a) - 1).zip(self.values.iter().copied()),
                 )
             };
-            key_summary::unless_absent(lake, self, state, image, || {
+            let probe = || {
                 let (slot, conditions) = (pg_sys::table_slot_create(self.table, null_mut()), self.conditions());
                 let found = xact::with_newest_snapshot(|snapshot| {
                     let request = Request {
@@ -159,16 +182,19 @@ impl Key {
                 });
                 pg_sys::ExecDropSingleTupleTableSlot(slot);
                 found
-            })
+            };
+            match self.is_plain() {
+                true => key_summary::unless_absent(lake, self, state, image, probe),
+                false => in_temporary_context(probe),
+            }
         }
     }
 
     unsafe fn conditions(&self) -> Vec<*mut pg_sys::Node> {
         // SAFETY: the index has an operator family, an input type and a collation for each key column.
         unsafe {
-            let condition = |(at, (number, value)): (usize, (&i16, &Option<Datum>))| -> *mut pg_sys::Node {
-                let column = &*compat::attribute((*self.table).rd_att, i32::from(*number) - 1);
-                let var = pg_sys::makeVar(1, *number, column.atttypid, column.atttypmod, column.attcollation, 0);
+            let condition = |(at, (var, value)): (usize, (*mut pg_sys::Node, &Option<Datum>))| -> *mut pg_sys::Node {
+                let column = &*pg_sys::lookup_type_cache(pg_sys::exprType(var), 0);
                 let Some(value) = *value else {
                     let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
                     (*test).arg = var.cast();
@@ -178,8 +204,8 @@ impl Key {
                 let collation = *(*self.index).rd_indcollation.add(at);
                 let equals = pg_sys::get_opfamily_member(family, input, input, pg_sys::BTEqualStrategyNumber as i16);
                 let is_polymorphic = pg_sys::get_typtype(input) as u8 == pg_sys::TYPTYPE_PSEUDO;
-                let ty = if is_polymorphic { pg_sys::getBaseType(column.atttypid) } else { input };
-                let left = match ty == column.atttypid {
+                let ty = if is_polymorphic { pg_sys::getBaseType(column.type_id) } else { input };
+                let left = match ty == column.type_id {
                     true => var.cast(),
                     false => pg_sys::makeRelabelType(
                         var.cast(),
@@ -191,12 +217,12 @@ impl Key {
                     .cast(),
                 };
                 let value =
-                    if column.attlen == -1 { pg_sys::pg_detoast_datum(value.cast_mut_ptr()).into() } else { value };
-                let right = pg_sys::makeConst(ty, -1, collation, column.attlen.into(), value, false, column.attbyval);
+                    if column.typlen == -1 { pg_sys::pg_detoast_datum(value.cast_mut_ptr()).into() } else { value };
+                let right = pg_sys::makeConst(ty, -1, collation, column.typlen.into(), value, false, column.typbyval);
                 pg_sys::make_opclause(equals, pg_sys::BOOLOID, false, left, right.cast(), pg_sys::InvalidOid, collation)
                     .cast()
             };
-            let equalities = self.attributes().iter().zip(&self.values).enumerate().map(condition);
+            let equalities = self.operands().into_iter().zip(&self.values).enumerate().map(condition);
             equalities.chain(node::members(pg_sys::RelationGetIndexPredicate(self.index))).collect()
         }
     }
@@ -260,7 +286,8 @@ unsafe extern "C-unwind" fn insert(
         // `is_unchanged` is only a hint. A row with a deferred check may be a duplicate already.
         let keeps_key = UNCHANGED.get() == Some(((*table).rd_id, rowid::of_delta(*at)))
             && (*(*index).rd_index).indimmediate
-            && (*info).ii_Predicate.is_null();
+            && (*info).ii_Predicate.is_null()
+            && (*info).ii_Expressions.is_null();
         let probes = check != IndexUniqueCheck::UNIQUE_CHECK_NO && real_tables::is_real(table) && !keeps_key;
         let is_tentative = check == IndexUniqueCheck::UNIQUE_CHECK_PARTIAL;
         let probe = |is_repeat| {

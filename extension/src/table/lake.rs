@@ -11,7 +11,7 @@ use pgrx::pg_sys;
 
 use super::statement;
 use crate::{
-    catalog::{real_tables, table_changes},
+    catalog::{real_tables, table_changes, tiers::Cutoff},
     delta::{self, heap_part, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
@@ -25,6 +25,8 @@ pub struct Lake {
     pub foreign_table: pg_sys::Oid,
     pub delta: pg_sys::Oid,
     pub cold: catalog::ColdTable,
+    /// Set for the cold partition of a tiered table. The lake also has rows beyond it while the archiver is copying them.
+    pub cutoff: Option<Cutoff>,
     /// Every writer takes the table's write lock, and drains its rows before it commits.
     pub is_on_path_lake: bool,
     /// The delta shows that this session has written on the current timeline, or need not.
@@ -77,15 +79,17 @@ impl Lake {
         }
         let foreign_table = real_tables::foreign_table(table)?;
         let (delta, cold) = (delta::of(foreign_table)?, catalog::cold_table(foreign_table));
-        // Another server could insert the same key, and it sees only the rows in the lake.
+        let cutoff = Cutoff::of(table);
+        // Another server could insert the same key, and it sees only the rows in the lake. A tiered table has one writer.
         // SAFETY: the table is open.
-        let shares_keys = mesh::is_member() && unsafe { index::has_unique(opened) };
+        let shares_keys = cutoff.is_none() && mesh::is_member() && unsafe { index::has_unique(opened) };
         let is_on_path_lake = shares_keys || !delta::is_on_path_wal(foreign_table);
         let lake = Rc::new(Self {
             table,
             foreign_table,
             delta,
             cold,
+            cutoff,
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
         });
@@ -99,6 +103,17 @@ impl Lake {
             true => self.take_turn(),
             false => txn::lock_rows(&self.cold.table, &self.cold.relation),
         }
+    }
+
+    /// Whether this is the cold partition of a table that has not been archived yet. Its bounds admit no row.
+    pub fn is_empty_tier(&self) -> bool {
+        self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
+    }
+
+    /// Whether a statement should wait for the other writers only if it has a row to change here. Most statements on a
+    /// tiered table match only hot rows.
+    pub fn locks_late(&self) -> bool {
+        self.cutoff.is_some() && self.is_on_path_lake
     }
 
     /// Waits for the other writers on the path `lake`, and makes COMMIT drain the table.

@@ -24,6 +24,7 @@ mod shared_filter;
 pub mod statement;
 mod storable;
 mod tid;
+mod tiers;
 pub mod validation;
 mod whole_files;
 mod writes;

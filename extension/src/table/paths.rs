@@ -46,7 +46,7 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
         }
         with_real_table(relation, |table| {
             // An index build asks too, and needs no cold rows. A scan reports the error itself.
-            let lake = Lake::of(table).ok().flatten();
+            let lake = Lake::of(table).ok().flatten().filter(|lake| !lake.is_empty_tier());
             let rows = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)).unwrap_or(0.0);
             (*rel).tuples += rows;
             (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);
@@ -69,6 +69,9 @@ pub unsafe extern "C-unwind" fn replace(
             return;
         }
         with_real_table((*entry).relid, |table| {
+            if Lake::of(table).ok().flatten().is_some_and(|lake| lake.is_empty_tier()) {
+                return pg_sys::mark_dummy_rel(rel);
+            }
             ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
             let restrictions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
             let paths = node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist));

@@ -1,37 +1,73 @@
 //! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for a
-//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it.
+//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it. A tiered table becomes a union ([`tiers`]).
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{lake::Lake, lookups};
+use super::{lake::Lake, lookups, tiers};
 use crate::{
     catalog::{real_tables, table_changes},
     deparse::table_rows,
     error::OrRaise,
     pg::node::{self, Step},
+    tier::{self, Tiered},
 };
 
+/// A cheap test of whether a statement might use a tiered table.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn may_have_partitioned_table(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: the range table is NIL or a list of entries.
+    unsafe {
+        let entries = (*query).rtable;
+        (*query).hasSubLinks
+            || !(*query).cteList.is_null()
+            || (0..entries.as_ref().map_or(0, |list| list.length) as usize).any(|at| {
+                let entry = &*(*(*entries).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
+                entry.relkind as u8 == b'p' || (!entry.subquery.is_null() && may_have_partitioned_table(entry.subquery))
+            })
+    }
+}
+
 #[pg_guard]
-pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i32) {
+pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i32, params: pg_sys::ParamListInfo) {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     // SAFETY: the planner owns the tree, and its relations are locked.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
             for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
-                if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION || (*entry).relkind as u8 != b'r' {
+                let is_inserted =
+                    (*query).commandType == pg_sys::CmdType::CMD_INSERT && (*query).resultRelation == index;
+                if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION
+                    || !matches!((*entry).relkind as u8, b'r' | b'p')
+                    || is_inserted
+                {
                     continue;
                 }
                 let table = pg_sys::table_open((*entry).relid, pg_sys::NoLock as i32);
-                if real_tables::is_real(table)
-                    && is_plain_read(query, &*entry, index, table)
-                    && (query != statement || is_cursor || !is_lookup(query, index, table))
-                    && let Some(lake) = Lake::of(table).or_raise()
-                    && let Some(rows) = table_rows::query(table, lake.foreign_table)
+                let is_wanted = || {
+                    is_plain_read(query, &*entry, index)
+                        && (query != statement || is_cursor || !is_lookup(query, index, table))
+                };
+                let rows = if real_tables::is_real(table) {
+                    let has_children = (*entry).inh && (*(*table).rd_rel).relhassubclass;
+                    (!has_children && is_wanted()).then(|| cold_rows(table)).flatten()
+                } else if let Some(tiered) =
+                    ((*entry).relkind as u8 == b'p').then(|| Tiered::of((*entry).relid)).flatten()
                 {
+                    tiered.refuse_missed_restore().or_raise();
+                    let is_split = is_wanted() && !tier::reads_only_hot_rows(query, index, &tiered, params);
+                    // ONLY had no effect when a tiered table was a view, and would now hide all rows.
+                    (*entry).inh = true;
+                    is_split.then(|| tiers::union(&tiered))
+                } else {
+                    None
+                };
+                if let Some(rows) = rows {
                     // Like that of a view, the entry keeps its relation for privileges, locks and invalidation.
                     ((*entry).rtekind, (*entry).relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
                     ((*entry).subquery, (*entry).inh) = (rows, false);
@@ -44,14 +80,23 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
     }
 }
 
+/// Returns the query on the foreign table of an open real table.
+unsafe fn cold_rows(table: pg_sys::Relation) -> Option<*mut pg_sys::Query> {
+    // SAFETY: the table is open, and the query has an output for each of its attributes.
+    unsafe {
+        let lake = Lake::of(table).or_raise()?;
+        let rows = table_rows::query(table, lake.foreign_table)?;
+        if let Some(cutoff) = lake.cutoff {
+            let key = node::members::<pg_sys::TargetEntry>((*rows).targetList)[cutoff.key as usize - 1];
+            (*(*rows).jointree).quals = cutoff.condition(node::copy((*key).expr).cast(), true).cast();
+        }
+        Some(rows)
+    }
+}
+
 /// Whether a query needs nothing of a table that a view would lack.
-unsafe fn is_plain_read(
-    query: *mut pg_sys::Query,
-    entry: &pg_sys::RangeTblEntry,
-    index: i32,
-    table: pg_sys::Relation,
-) -> bool {
-    // SAFETY: the query is valid, and the table is open.
+unsafe fn is_plain_read(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry, index: i32) -> bool {
+    // SAFETY: the query is valid.
     unsafe {
         let uses_system_column = || {
             node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
@@ -66,7 +111,6 @@ unsafe fn is_plain_read(
             && (*query).constraintDeps.is_null()
             && entry.securityQuals.is_null()
             && entry.tablesample.is_null()
-            && !(entry.inh && (*(*table).rd_rel).relhassubclass)
             && !table_changes::is_changing(entry.relid)
             && !uses_system_column()
     }

@@ -87,7 +87,7 @@ pub unsafe extern "C-unwind" fn lock_targets(estate: *mut pg_sys::EState) {
         for target in node::members::<pg_sys::ResultRelInfo>((*estate).es_opened_result_relations) {
             let table = (*target).ri_RelationDesc;
             if real_tables::is_real(table)
-                && let Some(lake) = Lake::of(table).or_raise()
+                && let Some(lake) = Lake::of(table).or_raise().filter(|lake| !lake.locks_late())
             {
                 lake.lock_to_insert(table, true).or_raise();
             }

@@ -61,7 +61,7 @@ impl Bound {
         self.key
     }
 
-    /// Whether this is the condition by which a tiered table's view restricts its cold tier.
+    /// Whether this is the condition that restricts the cold tier of a tiered table.
     pub fn is_cutoff_of(&self, cold: &Side) -> bool {
         // SAFETY: both nodes are valid, and are only read.
         let is_same = |cutoff: *mut pg_sys::Const| unsafe {

@@ -52,7 +52,7 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
         }
         let first_tier = find_view(upper)
             .filter(|(reader, _)| *reader == upper && !is_grouped && (*upper).distinctClause.is_null())
-            .and_then(|(_, at)| key_order::first_tier(upper, at, &Tiered::of_view((*quals::entry(upper, at)).relid)?));
+            .and_then(|(_, at)| key_order::first_tier(upper, at, &Tiered::of((*quals::entry(upper, at)).relid)?));
         let mut view = std::ptr::null_mut();
         let mut branch = |tier: usize| {
             let lower: *mut Query = node::copy(upper);
@@ -177,7 +177,7 @@ unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
             if (*entry).relkind as u8 == b'v'
                 && !(*inner).setOperations.is_null()
                 && !reads::is_split(inner)
-                && Tiered::of_view((*entry).relid).is_some()
+                && Tiered::of((*entry).relid).is_some()
             {
                 return Some((query, index));
             }
@@ -206,7 +206,8 @@ unsafe fn read_only_tier(query: *mut Query, tier: usize) -> Option<*mut RangeTbl
         (*entry).subquery = side;
         if tier == 1 {
             // Beside the user's conditions, the cutoff shows when the lake is not needed at all.
-            let cutoff = Tiered::of_view((*entry).relid)?.cold_condition(index)?;
+            let tiered = Tiered::of((*entry).relid)?;
+            let cutoff = tiered.condition(&tiered.cold, index);
             (*(*reader).jointree).quals = pg_sys::make_and_qual(cutoff, (*(*reader).jointree).quals);
             (*(*side).jointree).quals = std::ptr::null_mut();
         }

@@ -1,15 +1,12 @@
-//! Hoists the subqueries and FROM items that must be evaluated only once out of a statement that is split into parts.
+//! Hoists the FROM items that must be evaluated only once out of a statement that is split into parts.
 //! These call volatile functions, lock rows or have a nondeterministic result. Each becomes a WITH query that all parts
 //! read.
-//!
-//! A correlated subquery stays in place, because it is evaluated per row and each row belongs to only one part.
 
-use pgrx::{is_a, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     parts::{self, Names, Part},
     quals,
-    view::Tiered,
 };
 use crate::{
     error::{Error, Result},
@@ -21,23 +18,7 @@ use crate::{
 
 const REMEDY: &str = "Compute the rows first, in a WITH query or a temporary table.";
 
-/// Hoists such items out of an UPDATE or DELETE, and returns the new WITH queries.
-///
-/// # Safety
-/// `query` is a valid data-modifying query that is about to be split into parts.
-pub unsafe fn hoist_all(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        let mut parts = hoist_from_items(query, names, &|what, remedy| tiered.refused(what, remedy))?;
-        for list in [(*query).targetList.cast(), (*query).jointree.cast(), (*query).returningList.cast()] {
-            hoist_sublinks(query, list, tiered, names, &mut parts)?;
-        }
-        refuse_volatile_choices((*query).jointree.cast(), (*query).resultRelation, tiered)?;
-        Ok(parts)
-    }
-}
-
-/// Hoists only the FROM items. `refused` builds an error from a message and a hint.
+/// Hoists such items, and returns the new WITH queries. `refused` builds an error from a message and a hint.
 ///
 /// # Safety
 /// `query` is a valid data-modifying query that is about to be split into parts.
@@ -83,31 +64,6 @@ pub unsafe fn hoist_from_items(
     }
 }
 
-/// Rejects a volatile condition that refers only to other relations, because it would select different rows in each
-/// part.
-unsafe fn refuse_volatile_choices(tree: *mut pg_sys::Node, target: i32, tiered: &Tiered) -> Result<()> {
-    // SAFETY: `tree` is a valid join tree. Each cast follows a check of the node tag.
-    unsafe {
-        let (inner, condition) =
-            if let Some(from) = node::cast::<pg_sys::FromExpr, _>(tree, pg_sys::NodeTag::T_FromExpr) {
-                (node::members::<pg_sys::Node>((*from).fromlist), (*from).quals)
-            } else if let Some(join) = node::cast::<pg_sys::JoinExpr, _>(tree, pg_sys::NodeTag::T_JoinExpr) {
-                (vec![(*join).larg, (*join).rarg], (*join).quals)
-            } else {
-                return Ok(());
-            };
-        for term in node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(condition.cast())) {
-            let relations = pg_sys::pull_varnos(std::ptr::null_mut(), term);
-            let is_choice = !relations.is_null() && !pg_sys::bms_is_member(target, relations);
-            if is_choice && pg_sys::contain_volatile_functions(term) {
-                let what = "a volatile condition that refers only to relations other than the target is not supported";
-                return Err(tiered.refused(what, REMEDY));
-            }
-        }
-        inner.into_iter().try_for_each(|tree| refuse_volatile_choices(tree, target, tiered))
-    }
-}
-
 /// Whether a FROM item has a whole-row reference with a named row type, which it would lose as a WITH query.
 unsafe fn names_whole_row(query: *mut pg_sys::Query, varno: i32) -> bool {
     // SAFETY: the tag is checked before the cast.
@@ -121,17 +77,6 @@ unsafe fn names_whole_row(query: *mut pg_sys::Query, varno: i32) -> bool {
             if is_one { Step::Found } else { Step::Past }
         })
     }
-}
-
-/// Hoists the subqueries in the RETURNING list of an INSERT. The source of an INSERT is already a single part.
-///
-/// # Safety
-/// `query` is a valid data-modifying query that is about to be split into parts.
-pub unsafe fn hoist_returning(query: *mut pg_sys::Query, tiered: &Tiered, names: &mut Names) -> Result<Vec<Part>> {
-    let mut parts = Vec::new();
-    // SAFETY: `query` is a valid query tree.
-    unsafe { hoist_sublinks(query, (*query).returningList.cast(), tiered, names, &mut parts)? };
-    Ok(parts)
 }
 
 /// Returns the query or expressions of a FROM item, or null for a relation.
@@ -176,69 +121,6 @@ unsafe fn locks_rows(tree: *mut pg_sys::Node) -> bool {
             Some(query) if !(*query).rowMarks.is_null() => Step::Found,
             _ => Step::Into,
         })
-    }
-}
-
-/// Hoists the subqueries in an expression, an expression list or a join tree.
-unsafe fn hoist_sublinks(
-    query: *mut pg_sys::Query,
-    expression: *mut pg_sys::Node,
-    tiered: &Tiered,
-    names: &mut Names,
-    parts: &mut Vec<Part>,
-) -> Result<()> {
-    // SAFETY: the sublinks belong to `query`, and they are modified only after the walk has finished.
-    unsafe {
-        let mut links: Vec<*mut pg_sys::SubLink> = Vec::new();
-        node::walk(expression, &mut |found, _| {
-            links.extend(node::cast::<pg_sys::SubLink, _>(found, pg_sys::NodeTag::T_SubLink));
-            if is_a(found, pg_sys::NodeTag::T_Query) { Step::Past } else { Step::Into }
-        });
-        for link in links {
-            let inner: *mut pg_sys::Query = (*link).subselect.cast();
-            let is_required = is_computed_once(inner.cast());
-            if !is_required && !depends_on_order(inner.cast()) {
-                continue;
-            }
-            if pg_sys::contain_vars_of_level(inner.cast(), 1) {
-                if !is_required || is_computed_by_row(inner) {
-                    continue;
-                }
-                let what = "a correlated subquery that locks rows or has a volatile subquery is not supported";
-                return Err(tiered.refused(what, REMEDY));
-            }
-            let entry: *mut pg_sys::RangeTblEntry = node::make(pg_sys::NodeTag::T_RangeTblEntry);
-            (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
-            (*entry).subquery = inner;
-            (*entry).inFromCl = true;
-            let columns =
-                node::members::<pg_sys::TargetEntry>((*inner).targetList).into_iter().filter(|t| !(**t).resjunk);
-            let labels = columns.enumerate().map(|(i, column)| {
-                let name = (*column).resname;
-                pg_sys::makeString(if name.is_null() { node::c_string(&format!("column{}", i + 1)) } else { name })
-            });
-            (*entry).eref = pg_sys::makeAlias(c"once".as_ptr(), node::list(labels));
-            let (name, part) = as_cte(query, entry, names);
-            let columns = node::members::<pg_sys::TargetEntry>((*part.query).targetList);
-            (*link).subselect = parts::read(&name, &columns, &parts::all(&columns), 1).cast();
-            parts.push(part);
-        }
-        Ok(())
-    }
-}
-
-/// Whether a correlated subquery locks no rows and has volatile functions only at its own query level.
-unsafe fn is_computed_by_row(inner: *mut pg_sys::Query) -> bool {
-    // SAFETY: the argument is a valid query tree.
-    unsafe {
-        let has_volatile_query = node::walk(inner.cast(), &mut |found, queries| match queries > 0
-            && is_a(found, pg_sys::NodeTag::T_Query)
-        {
-            true if pg_sys::contain_volatile_functions(found) => Step::Found,
-            true => Step::Past,
-            false => Step::Into,
-        });
-        !has_volatile_query && !locks_rows(inner.cast())
     }
 }
 

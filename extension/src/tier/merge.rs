@@ -16,8 +16,8 @@ use super::{
     evaluate_once,
     merge_conflict::OtherActions,
     merge_when::When,
-    parts::{Names, Part, Parts},
-    quals, split,
+    parts::{self, Names, Part, Parts},
+    quals,
     view::Side,
 };
 use crate::{
@@ -93,7 +93,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
         };
         for change in changes(query) {
             change.when.apply(change.query);
-            parts.push(Part::result(names.make(change.label), split::detached(change.query)));
+            parts.push(Part::result(names.make(change.label), parts::detached(change.query)));
         }
         if !parts.iter().any(|part| part.returned.is_some()) {
             // If all actions are DO NOTHING, a part is still needed to report zero rows.
@@ -101,7 +101,7 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
             (*nothing).commandType = pg_sys::CmdType::CMD_DELETE;
             let part = part(query, nothing, condition);
             quals::restrict(part, pg_sys::makeBoolConst(false, false));
-            parts.push(Part::result(names.make("nothing"), split::detached(part)));
+            parts.push(Part::result(names.make("nothing"), parts::detached(part)));
         }
         Ok(parts)
     }
@@ -109,7 +109,6 @@ pub unsafe fn parts(query: *mut pg_sys::Query, relation: &str, names: &mut Names
 
 /// An action as a statement of its own.
 pub struct Change {
-    pub kind: Match,
     pub label: &'static str,
     pub query: *mut pg_sys::Query,
     /// The conditions that the query still lacks.
@@ -135,31 +134,13 @@ pub unsafe fn changes(query: *mut pg_sys::Query) -> Vec<Change> {
                     when.require(part, quals::is_not_true(*earlier));
                 }
                 when.require(part, (*action).qual);
-                changes.push(Change { kind, label: label(action), query: part, when });
+                changes.push(Change { label: label(action), query: part, when });
             }
             if !(*action).qual.is_null() {
                 taken.push((kind, (*action).qual));
             }
         }
         changes
-    }
-}
-
-/// Builds a condition for `query` that is true if a source row matches no target row of `merge`. Only the rows that
-/// satisfy `visible` count, which refers to the target as range table entry 1.
-///
-/// # Safety
-/// `query` and the MERGE `merge` are valid and have the same range table.
-pub unsafe fn has_no_target(
-    query: *mut pg_sys::Query,
-    merge: *mut pg_sys::Query,
-    visible: *mut pg_sys::Node,
-) -> *mut pg_sys::Node {
-    // SAFETY: `query` and the MERGE `merge` are valid and have the same range table.
-    unsafe {
-        let rows = target_side(merge, compat::merge_condition(merge), (*merge).resultRelation);
-        quals::restrict(rows, visible);
-        is_absent(query, rows)
     }
 }
 
@@ -285,7 +266,7 @@ unsafe fn select(
     unsafe {
         let out: *mut pg_sys::Query = node::make(pg_sys::NodeTag::T_Query);
         (*out).commandType = pg_sys::CmdType::CMD_SELECT;
-        (*out).targetList = node::list([split::constant_one()]);
+        (*out).targetList = node::list([parts::constant_one()]);
         (*from).quals = node::copy(condition);
         (*out).jointree = from;
         (*out).hasSubLinks = (*query).hasSubLinks;

@@ -4,13 +4,10 @@
 //! cannot pass rows to each other, so the MERGE fails with a serialization failure if a different action might apply.
 
 use coldfront_core::sqlstate;
-use pgrx::{pg_guard, pg_sys};
+use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    error::Error,
-    pg::{catalog, compat, node},
-};
+use crate::{error::Error, pg::node};
 
 /// The actions of a MERGE besides the UPDATE or DELETE that one of its parts performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,9 +21,6 @@ pub enum OtherActions {
 
 /// Marks a query as a part of a MERGE. PostgreSQL does not use this value.
 const PART: pg_sys::QuerySource::Type = pg_sys::QuerySource::QSRC_PARSER;
-
-/// Marks the action that [`guard_action`] creates. The grammar has no OVERRIDING clause for DO NOTHING.
-const GUARD: pg_sys::OverridingKind::Type = pg_sys::OverridingKind::OVERRIDING_SYSTEM_VALUE;
 
 impl OtherActions {
     /// Records in `part` that it is a part of `merge`, and which other actions that has.
@@ -71,73 +65,5 @@ fn conflict(relation: &str) -> Error {
         message: "could not serialize access due to concurrent update".into(),
         detail: Some(format!("A row of {relation} was updated or deleted after MERGE had chosen the action for it.")),
         hint: Some("Retry the transaction.".into()),
-    }
-}
-
-/// Creates a WHEN NOT MATCHED THEN DO NOTHING for the MERGE on the hot tier. It skips the source rows that never had a
-/// match, which other parts insert. [`arm_guards`] makes it fail for those that lose their match during the statement.
-///
-/// # Safety
-/// `insert` is a WHEN NOT MATCHED action.
-pub unsafe fn guard_action(insert: *mut pg_sys::MergeAction) -> *mut pg_sys::MergeAction {
-    // SAFETY: only the copy is changed.
-    unsafe {
-        let guard = node::copy(insert);
-        (*guard).commandType = pg_sys::CmdType::CMD_NOTHING;
-        (*guard).override_ = GUARD;
-        (*guard).qual = std::ptr::null_mut();
-        (*guard).targetList = std::ptr::null_mut();
-        guard
-    }
-}
-
-/// Gives each guard action of a statement its condition. SQL cannot express it, because WHEN NOT MATCHED cannot read
-/// the target.
-///
-/// # Safety
-/// The executor has started.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn arm_guards(estate: *mut pg_sys::EState) {
-    // SAFETY: a ModifyTableState has `mt_nrels` result relations. They and the new state live as long as the executor,
-    // and ExecQual uses only the flags and the function of an ExprState.
-    unsafe {
-        let plans = node::members::<pg_sys::PlanState>((*estate).es_subplanstates).into_iter();
-        let tag = pg_sys::NodeTag::T_ModifyTableState;
-        for modify in plans.filter_map(|plan| node::cast::<pg_sys::ModifyTableState, _>(plan, tag)) {
-            for at in 0..(*modify).mt_nrels as usize {
-                let actions = compat::not_matched_actions((*modify).resultRelInfo.add(at));
-                let Some(&state) = node::members::<pg_sys::MergeActionState>(actions).first() else { continue };
-                let action = (*state).mas_action;
-                if (*action).commandType == pg_sys::CmdType::CMD_NOTHING && (*action).override_ == GUARD {
-                    let condition: *mut pg_sys::ExprState =
-                        pg_sys::MemoryContextAllocZero((*estate).es_query_cxt, size_of::<pg_sys::ExprState>()).cast();
-                    (*condition).type_ = pg_sys::NodeTag::T_ExprState;
-                    (*condition).flags = pg_sys::EEO_FLAG_IS_QUAL as u8;
-                    (*condition).parent = modify.cast();
-                    (*condition).evalfunc = Some(never_matched);
-                    (*state).mas_whenqual = condition;
-                }
-            }
-        }
-    }
-}
-
-/// Returns true for a source row that the join found no target row for, and fails for any other.
-#[pg_guard]
-unsafe extern "C-unwind" fn never_matched(
-    condition: *mut pg_sys::ExprState,
-    context: *mut pg_sys::ExprContext,
-    is_null: *mut bool,
-) -> pg_sys::Datum {
-    // SAFETY: `arm_guards` set the parent. PostgreSQL passes the join's row, which has the target's ctid, as the inner
-    // tuple.
-    unsafe {
-        let modify = (*condition).parent.cast::<pg_sys::ModifyTableState>();
-        let ctid = (*(*modify).resultRelInfo).ri_RowIdAttNo;
-        if !pg_sys::slot_attisnull((*context).ecxt_innertuple, i32::from(ctid)) {
-            conflict(&catalog::qualified_name((*(*(*modify).rootResultRelInfo).ri_RelationDesc).rd_id)).raise();
-        }
-        *is_null = false;
-        pg_sys::Datum::from(true)
     }
 }

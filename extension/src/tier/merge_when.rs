@@ -6,7 +6,7 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use super::{parts, quals, split, values::has_parameters};
+use super::{parts, quals, values::has_parameters};
 use crate::pg::{
     expressions::may_raise,
     node::{self, Step},
@@ -102,7 +102,7 @@ unsafe fn barrier() -> *mut pg_sys::RangeTblEntry {
     // SAFETY: all nodes are new, and the constant has the type that OFFSET requires.
     unsafe {
         let select: *mut pg_sys::Query = node::make(Tag::T_Query);
-        let column = split::constant_one();
+        let column = parts::constant_one();
         (*select).commandType = pg_sys::CmdType::CMD_SELECT;
         (*select).targetList = node::list([column]);
         (*select).jointree = pg_sys::makeFromExpr(std::ptr::null_mut(), std::ptr::null_mut());

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::{quals, returning_order};
+use super::quals;
 use crate::pg::{catalog, node};
 
 /// Generates names for parts. WITH queries are resolved by name, so these must differ from the user's.
@@ -61,9 +61,6 @@ pub struct Part {
     pub returned: Option<Vec<Returned>>,
     /// The number of references to this part.
     pub readers: i32,
-    /// For a part that inserts rows from a numbered source, the query `SELECT position FROM source WHERE …` for those
-    /// rows. RETURNING is sorted by these positions.
-    pub positions: Option<*mut pg_sys::Query>,
 }
 
 /// A RETURNING column, with its zero-based position in the part's output.
@@ -81,12 +78,12 @@ impl Part {
     pub unsafe fn result(name: String, query: *mut pg_sys::Query) -> Self {
         // SAFETY: `query` is a valid query tree.
         let returned = unsafe { all(&columns_of(query)) };
-        Self { name, query, returned: Some(returned), readers: 1, positions: None }
+        Self { name, query, returned: Some(returned), readers: 1 }
     }
 
     /// Creates a part that other parts read.
     pub fn source(name: String, query: *mut pg_sys::Query) -> Self {
-        Self { name, query, returned: None, readers: 2, positions: None }
+        Self { name, query, returned: None, readers: 2 }
     }
 }
 
@@ -163,17 +160,6 @@ pub(super) unsafe fn columns_of(query: *mut pg_sys::Query) -> Vec<*mut pg_sys::T
     }
 }
 
-/// Builds the query that reads all result parts, whose WITH clause is `levels` query levels up.
-unsafe fn read_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
-    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
-    unsafe {
-        match parts.iter().any(|part| part.positions.is_some()) {
-            true => returning_order::by_last_column(union_all(parts, levels + 2)),
-            false => union_all(parts, levels),
-        }
-    }
-}
-
 /// A range table entry for a query.
 pub(super) unsafe fn sub_query(
     query: *mut pg_sys::Query,
@@ -198,16 +184,7 @@ unsafe fn union_all(parts: &[Part], levels: u32) -> *mut pg_sys::Query {
         let depth = if reads.len() == 1 { levels } else { levels + 1 };
         let selects: Vec<_> = reads
             .into_iter()
-            .map(|(part, returned)| {
-                let columns = columns_of(part.query);
-                match part.positions {
-                    None => read(&part.name, &columns, returned, depth),
-                    Some(positions) => {
-                        let rows = read(&part.name, &columns, returned, depth + 1);
-                        returning_order::with_positions(rows, positions, depth + 1)
-                    }
-                }
-            })
+            .map(|(part, returned)| read(&part.name, &columns_of(part.query), returned, depth))
             .collect();
         if let [single] = selects[..] {
             return single;
@@ -291,7 +268,7 @@ pub(super) unsafe fn select_list(columns: &[*mut pg_sys::TargetEntry], wanted: &
 pub unsafe fn assemble(query: *mut pg_sys::Query, parts: &[Part]) -> *mut pg_sys::Query {
     // SAFETY: `query` is a valid query tree.
     unsafe {
-        let out = read_all(parts, 0);
+        let out = union_all(parts, 0);
         (*out).cteList = pg_sys::list_concat((*query).cteList, node::list(entries(parts, (*query).canSetTag)));
         (*out).hasModifyingCTE = true;
         (*out).hasRecursive = (*query).hasRecursive;
@@ -304,24 +281,6 @@ pub unsafe fn assemble(query: *mut pg_sys::Query, parts: &[Part]) -> *mut pg_sys
     }
 }
 
-/// Moves the entries that change hot rows, with their readers, behind those that change cold rows. The executor runs
-/// unread entries in reverse order, and the cold parts must run later to find a row that has moved during a wait.
-unsafe fn hot_changes_last(mut entries: Vec<*mut pg_sys::CommonTableExpr>) -> Vec<*mut pg_sys::CommonTableExpr> {
-    use pg_sys::CmdType::{CMD_DELETE, CMD_MERGE, CMD_UPDATE};
-    // SAFETY: each entry has a valid query, which has a target if it changes rows.
-    let changes = |cte: *mut pg_sys::CommonTableExpr, is_cold: bool| unsafe {
-        let query = (*cte).ctequery.cast::<pg_sys::Query>();
-        [CMD_UPDATE, CMD_DELETE, CMD_MERGE].contains(&(*query).commandType)
-            && (catalog::relation_kind((*quals::entry(query, (*query).resultRelation)).relid) == b'f') == is_cold
-    };
-    if let Some(hot) = entries.iter().position(|cte| changes(*cte, false))
-        && let Some(count) = entries[hot..].iter().position(|cte| changes(*cte, true))
-    {
-        entries[hot..].rotate_left(count);
-    }
-    entries
-}
-
 /// Replaces an entry of a WITH clause by the parts and a SELECT that reads them.
 ///
 /// # Safety
@@ -332,11 +291,45 @@ pub unsafe fn entry(parent: *mut pg_sys::Query, cte: *mut pg_sys::CommonTableExp
         let mut list = Vec::new();
         for known in node::members::<pg_sys::CommonTableExpr>((*parent).cteList) {
             if known == cte {
-                list.extend(hot_changes_last(entries(parts, false)));
+                list.extend(entries(parts, false));
             }
             list.push(known);
         }
-        (*cte).ctequery = read_all(parts, 1).cast();
+        (*cte).ctequery = union_all(parts, 1).cast();
         (*parent).cteList = node::list(list);
+    }
+}
+
+/// Removes the WITH clause from a part, because it moves to the enclosing statement.
+///
+/// # Safety
+/// `out` is a valid query tree that is not shared.
+pub(super) unsafe fn detached(out: *mut pg_sys::Query) -> *mut pg_sys::Query {
+    // SAFETY: `out` is a valid query tree that is not shared.
+    unsafe {
+        (*out).cteList = std::ptr::null_mut();
+        (*out).hasModifyingCTE = false;
+        (*out).hasRecursive = false;
+        quals::lift_cte_references(out);
+        ensure_returning(out);
+        out
+    }
+}
+
+/// A part is run by reading it, so it returns at least a constant.
+unsafe fn ensure_returning(query: *mut pg_sys::Query) {
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
+    unsafe {
+        if (*query).returningList.is_null() {
+            (*query).returningList = node::list([constant_one()]);
+        }
+    }
+}
+
+pub(super) unsafe fn constant_one() -> *mut pg_sys::TargetEntry {
+    // SAFETY: the inputs are valid nodes, and each new node is allocated with the tag of its type.
+    unsafe {
+        let one = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, pg_sys::Datum::from(1), false, true);
+        pg_sys::makeTargetEntry(one.cast(), 1, node::c_string("?column?"), false)
     }
 }

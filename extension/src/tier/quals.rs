@@ -160,19 +160,6 @@ pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
     }
 }
 
-/// Returns the tier's cutoff condition applied to the key column of range table entry `varno`.
-pub fn condition_on_column(side: &Side, varno: i32) -> *mut pg_sys::Node {
-    // SAFETY: the condition's first operand is a column.
-    unsafe {
-        let key: *mut pg_sys::Var = node::copy(node::members::<pg_sys::Var>((*side.condition).args)[0]);
-        (*key).varno = varno;
-        (*key).varattno = side.key;
-        (*key).varnosyn = varno as pg_sys::Index;
-        (*key).varattnosyn = side.key;
-        condition_on(side, key.cast())
-    }
-}
-
 /// `condition IS NOT TRUE`
 pub fn is_not_true(condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: only the new node is written to.
@@ -182,22 +169,6 @@ pub fn is_not_true(condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
         (*test).booltesttype = pg_sys::BoolTestType::IS_NOT_TRUE;
         (*test).location = -1;
         test.cast()
-    }
-}
-
-/// Wraps `condition` in a CASE on the WHERE clause, so that it is evaluated only for matching rows, however the planner
-/// orders the predicates. A volatile WHERE clause must not be evaluated twice, so it gets no such guard.
-///
-/// # Safety
-/// `query` has a join tree, and `condition` is an expression over its range table.
-pub unsafe fn guarded_by_where(query: *mut pg_sys::Query, condition: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the input trees are valid, and the new nodes refer to copies of the conditions.
-    unsafe {
-        let passed = (*(*query).jointree).quals;
-        if passed.is_null() || pg_sys::contain_volatile_functions(passed) {
-            return condition;
-        }
-        and_then(node::copy(passed), condition)
     }
 }
 

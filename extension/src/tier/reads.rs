@@ -6,11 +6,11 @@ use pgrx::{is_a, pg_guard, pg_sys};
 use super::{
     bounds::{self, Bound},
     distribute::distribute,
-    key_order, locks, partitions, quals,
+    key_order, quals,
     values::Values,
     view,
 };
-use crate::{catalog::vectors, error::OrRaise, pg::node};
+use crate::{catalog::vectors, pg::node};
 
 /// A cheap test of whether a query might read a tiered table.
 ///
@@ -43,31 +43,27 @@ pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::O
         std::iter::successors(root.as_ref(), |root| root.parent_root.as_ref())
             .flat_map(|root| node::members::<pg_sys::RangeTblEntry>((*root.parse).rtable))
             .filter(|entry| (**entry).relkind as u8 == b'v')
-            .find_map(|entry| view::Tiered::of_view((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
+            .find_map(|entry| view::Tiered::of((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
     }
 }
 
-/// Optimizes the reads in a query and all its subqueries, after pushing their locking clauses into the tiers.
+/// Optimizes the reads in a query and all its subqueries.
 ///
 /// # Safety
 /// `query` is a valid query tree whose views have been expanded.
 pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
     // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
-        locks::push_down(query);
         for (i, entry) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().enumerate() {
             if (*entry).rtekind != pg_sys::RTEKind::RTE_SUBQUERY {
                 continue;
             }
             let is_view = (*entry).relkind as u8 == b'v' && view::is_union((*entry).subquery);
-            match view::Tiered::of_query((*entry).relid, (*entry).subquery).filter(|_| is_view) {
+            match is_view.then(|| view::Tiered::of((*entry).relid)).flatten() {
                 Some(tiered) => {
-                    tiered.refuse_missed_restore().or_raise();
                     let varno = i as i32 + 1;
-                    remove_hot_condition((*entry).subquery, &tiered);
-                    let both = !prune_tier(query, varno, &tiered, values);
-                    if optimize_view_query(query, varno, &tiered, both).is_none() {
-                        reject_excess_locks(query, varno, &tiered);
+                    if !prune_tier(query, varno, &tiered, values) {
+                        optimize_view_query(query, varno, &tiered);
                     }
                 }
                 None => optimize((*entry).subquery, values),
@@ -119,36 +115,8 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
     }
 }
 
-/// Rejects SKIP LOCKED and NOWAIT if the query might lock more rows than it returns. Rows are locked in the tiers,
-/// before joins, subqueries and LIMIT apply. Extra locks only delay a query that waits, but would make SKIP LOCKED miss
-/// rows.
-unsafe fn reject_excess_locks(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        let marks = node::members::<pg_sys::RowMarkClause>((*query).rowMarks);
-        let skips = marks
-            .into_iter()
-            .any(|mark| (*mark).rti as i32 == varno && (*mark).waitPolicy != pg_sys::LockWaitPolicy::LockWaitBlock);
-        let from = node::members::<pg_sys::Node>((*(*query).jointree).fromlist);
-        let returns_less = from.len() != 1
-            || is_a(from[0], pg_sys::NodeTag::T_JoinExpr)
-            || (*query).hasSubLinks
-            || !(*query).limitCount.is_null()
-            || !(*query).limitOffset.is_null()
-            || pg_sys::contain_volatile_functions((*(*query).jointree).quals);
-        if skips && returns_less {
-            tiered
-                .refused(
-                    "SKIP LOCKED and NOWAIT with joins, subqueries or this form of LIMIT are not supported",
-                    "The query would lock more rows than it returns. Lock the rows in the hot table, or in a query that reads only this table.",
-                )
-                .raise();
-        }
-    }
-}
-
 /// Optimizes a query whose only FROM item is the view. Returns `None` if it is unchanged.
-unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
+unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> Option<()> {
     // SAFETY: `query` is a valid query tree.
     unsafe {
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
@@ -165,56 +133,58 @@ unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &vi
             && (*query).distinctClause.is_null()
             && (*query).setOperations.is_null()
             && !pg_sys::contain_volatile_functions(where_clause);
-        if !is_plain {
-            return None;
-        }
-        // A single tier needs no help unless rows are locked: without its own LIMIT, the tier would lock all matching
-        // rows.
-        let locks = !(*query).rowMarks.is_null();
-        if !locks && (!both || node::is_deep(query.cast())) {
+        if !is_plain || !(*query).rowMarks.is_null() || node::is_deep(query.cast()) {
             return None;
         }
         // The cold tier of a vector search should read only the columns that are used.
-        vectors::sorting_distance(query)
-            .and_then(|_| distribute(query))
-            .or_else(|| split_limit(query, varno, tiered, both))
+        vectors::sorting_distance(query).and_then(|_| distribute(query)).or_else(|| split_limit(query, varno, tiered))
     }
 }
 
-/// Removes the hot tier's cutoff condition if the partition bounds imply it.
-unsafe fn remove_hot_condition(union: *mut pg_sys::Query, tiered: &view::Tiered) {
-    // SAFETY: the shape was checked by `Tiered::of_query`, which keeps the condition.
+/// Returns whether the WHERE clause may match hot rows and cold rows of the table at `varno`. The answer also holds below an
+/// outer join, because a null-extended row has no key and fails a clause that excludes a tier.
+unsafe fn matching_tiers(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> [bool; 2] {
+    // SAFETY: `query` is valid, and entry `varno` is the table that `tiered` describes.
     unsafe {
-        if partitions::are_all_hot(&tiered.hot)
-            && let Some(hot) = sides(union).first()
-        {
-            (*(**hot).jointree).quals = std::ptr::null_mut();
+        let where_clause = values.try_fold((*(*query).jointree).quals);
+        let may_have_rows = |side| {
+            Bound::of_clause(tiered.condition(side, varno))
+                .and_then(|bound| bound.needs(where_clause?))
+                .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))
+        };
+        match !tiered.is_all_hot() && may_have_rows(&tiered.cold) {
+            true => [may_have_rows(&tiered.hot), true],
+            // If neither tier can match, the hot one is kept, which does not need the engine.
+            false => [true, false],
         }
     }
 }
 
-/// If the WHERE clause excludes one tier, replaces the view with the other, which is then planned like a plain table.
-/// This is also correct below an outer join, because a null-extended row has no key and fails such a clause.
+/// Whether a query needs no cold row of the table at `varno`, in any execution of its plan.
+///
+/// # Safety
+/// `query` is valid, and entry `varno` is the table that `tiered` describes.
+pub unsafe fn reads_only_hot_rows(
+    query: *mut pg_sys::Query,
+    varno: i32,
+    tiered: &view::Tiered,
+    params: pg_sys::ParamListInfo,
+) -> bool {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe { matching_tiers(query, varno, tiered, &Values::new(params)) == [true, false] }
+}
+
+/// If the WHERE clause excludes one tier, replaces the union with the other, which is then planned like a plain table.
 unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> bool {
-    // SAFETY: `query` is valid, and entry `varno` is the expanded view that `tiered` describes.
+    // SAFETY: `query` is valid, and entry `varno` is the expanded table that `tiered` describes.
     unsafe {
-        let key = tiered.hot.attributes.iter().position(|attribute| *attribute == tiered.hot.key);
-        let Some(where_clause) = values.try_fold((*(*query).jointree).quals) else { return false };
-        let may_have_rows = |side: &view::Side| {
-            let in_view = side.with_key_at(key.map_or(0, |at| at as i16 + 1));
-            Bound::of_clause(quals::condition_on_column(&in_view, varno))
-                .and_then(|bound| bound.needs(where_clause))
-                .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))
-        };
         let entry = quals::entry(query, varno);
         let [hot, cold] = sides((*entry).subquery)[..] else { return false };
-        let only = match (may_have_rows(&tiered.hot), !tiered.is_all_hot() && may_have_rows(&tiered.cold)) {
-            (true, true) => return false,
-            // If neither tier can match, keep the hot one, which does not need the engine.
-            (_, false) => hot,
-            (false, true) => cold,
+        (*entry).subquery = match matching_tiers(query, varno, tiered, values) {
+            [true, true] => return false,
+            [_, false] => hot,
+            [false, true] => cold,
         };
-        (*entry).subquery = only;
         true
     }
 }
@@ -251,9 +221,8 @@ pub unsafe fn is_split(view: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// The number of query levels from a query that reads the view down to a tier's query, with and without the union.
+/// The number of query levels from a query that reads the table down to a tier's query.
 const IN_UNION: u32 = 2;
-const IN_PLACE_OF_VIEW: u32 = 1;
 
 /// Rewrites expressions over the view's columns to use the columns of one tier.
 struct TierMapper {
@@ -261,18 +230,16 @@ struct TierMapper {
     varno: i32,
     /// The tier's expression for each column.
     columns: Vec<*mut pg_sys::Node>,
-    /// How much deeper the tier's query is than the one that reads the view.
-    levels: u32,
     failed: bool,
 }
 
 impl TierMapper {
-    unsafe fn new(varno: i32, side: *mut pg_sys::Query, levels: u32) -> Self {
+    unsafe fn new(varno: i32, side: *mut pg_sys::Query) -> Self {
         // SAFETY: `side` is a valid branch of the view's union.
         let columns = unsafe {
             node::members::<pg_sys::TargetEntry>((*side).targetList).into_iter().map(|t| (*t).expr.cast()).collect()
         };
-        Self { varno, columns, levels, failed: false }
+        Self { varno, columns, failed: false }
     }
 
     /// Rewrites an expression. Returns `None` if it cannot be evaluated in the tier.
@@ -297,7 +264,7 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
         if let Some(var) = node::cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
             if (*var).varlevelsup > 0 {
                 let outer: *mut pg_sys::Var = node::copy(var);
-                (*outer).varlevelsup += (*mapper).levels;
+                (*outer).varlevelsup += IN_UNION;
                 return outer.cast();
             }
             let columns = &(*mapper).columns;
@@ -333,17 +300,16 @@ pub unsafe fn has_plain_limit(query: *mut pg_sys::Query) -> bool {
 }
 
 /// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier.
-unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, both: bool) -> Option<()> {
+unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
         has_plain_limit(query).then_some(())?;
         let copied: *mut pg_sys::Query = node::copy(query);
         let entry = quals::entry(copied, varno);
         let limit = rows_needed(copied);
-        let first_tier = key_order::first_tier(copied, varno, tiered).filter(|_| both);
-        let tiers = if both { sides((*entry).subquery) } else { vec![(*entry).subquery] };
-        for side in tiers {
-            let mut mapper = TierMapper::new(varno, side, if both { IN_UNION } else { IN_PLACE_OF_VIEW });
+        let first_tier = key_order::first_tier(copied, varno, tiered);
+        for side in sides((*entry).subquery) {
+            let mut mapper = TierMapper::new(varno, side);
             let condition = mapper.expression((*(*copied).jointree).quals)?;
             let mut order = Vec::new();
             for (i, clause) in node::members::<pg_sys::SortGroupClause>((*copied).sortClause).into_iter().enumerate() {

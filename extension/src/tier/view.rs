@@ -1,21 +1,34 @@
-//! Recognizes the view of a tiered table by its shape:
-//! `SELECT … FROM hot WHERE key >= C UNION ALL SELECT … FROM cold WHERE key < C`. The view's rule is the only source of
-//! the cutoff, so a cutoff that is read under a lock on the view cannot be stale.
+//! Describes a tiered table as the union of its tiers, and recognizes the view of a decoupled table.
 
-use coldfront_core::sqlstate;
+use std::{cell::RefCell, collections::HashMap, ffi::CString};
+
 use pgrx::pg_sys;
 
+use super::quals;
 use crate::{
-    error::{Error, Result},
-    pg::{catalog, io, node, xact},
+    catalog::{
+        real_tables, table_changes,
+        tiers::{Cutoff, Parts},
+    },
+    error::Result,
+    pg::{catalog, compat, inval, node, partition, xact},
     txn::joint,
 };
+
+/// What to do about a tiered table that still has the form of an earlier release.
+pub const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a restore, wait for the background worker, \
+                                   or convert the table with ALTER TABLE … SET ACCESS METHOD iceberg.";
+
+thread_local! {
+    /// Each entry is valid until any relation changes. Its conditions are null.
+    static KNOWN: RefCell<HashMap<pg_sys::Oid, (u64, Tiered)>> = RefCell::default();
+}
 
 /// One tier of a tiered table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Side {
     pub relation: pg_sys::Oid,
-    /// The attribute number for each column of the view, in the view's order.
+    /// The attribute number for each attribute of the table, or zero for a dropped one.
     pub attributes: Vec<i16>,
     /// Attribute of the partition key.
     pub key: i16,
@@ -26,109 +39,84 @@ pub struct Side {
 impl Side {
     /// Returns the cutoff constant, unless it is NULL.
     pub fn cutoff(&self) -> Option<*mut pg_sys::Const> {
-        // SAFETY: the shape was checked when the view was read; the tag is checked before the cast.
+        // SAFETY: the condition has two operands, and the tag is checked before the cast.
         unsafe {
             let value = node::members::<pg_sys::Node>((*self.condition).args).get(1).copied()?;
             node::cast::<pg_sys::Const, _>(value, pg_sys::NodeTag::T_Const).filter(|value| !(**value).constisnull)
         }
     }
-
-    /// Returns a copy with a different attribute number for the key, such as that in the view or in the other tier.
-    pub fn with_key_at(&self, key: i16) -> Self {
-        Self { key, ..self.clone() }
-    }
 }
 
-/// A tiered relation as its view describes it.
+/// A tiered table. Its cold side is the foreign table of its cold partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tiered {
-    pub view: pg_sys::Oid,
+    pub table: pg_sys::Oid,
+    /// The attribute number of the partition key.
+    pub key: i16,
     pub hot: Side,
     pub cold: Side,
+    cold_partition: pg_sys::Oid,
+    cutoff: Cutoff,
 }
 
 impl Tiered {
-    /// Returns the tiered table that a view defines, if any. The caller must hold a lock on the view.
-    pub fn of_view(view: pg_sys::Oid) -> Option<Self> {
-        // SAFETY: the relation is open while its rule is copied.
-        unsafe {
-            let relation = pg_sys::RelationIdGetRelation(view);
-            if relation.is_null() {
-                return None;
+    /// Returns `None` for any other relation, and while a statement is changing the table. The caller must hold a lock on it.
+    pub fn of(table: pg_sys::Oid) -> Option<Self> {
+        let changes = inval::changes();
+        let mut tiered = match KNOWN.with_borrow(|all| all.get(&table).filter(|(at, _)| *at == changes).cloned()) {
+            Some((_, known)) => known,
+            None => {
+                let found = Self::look_up(table)?;
+                KNOWN.with_borrow_mut(|all| {
+                    all.retain(|_, (at, _)| *at == changes);
+                    all.insert(table, (changes, found.clone()))
+                });
+                found
             }
-            let rule = select_rule(relation).filter(|query| is_union(*query)).map(|query| node::copy(query));
-            pg_sys::RelationClose(relation);
-            Self::of_query(view, rule?)
-        }
-    }
-
-    /// Returns the tiered table that underlies a user's view, unless that view has triggers or additional rules.
-    pub fn beneath_view(view: pg_sys::Oid) -> Option<Self> {
-        // SAFETY: the relation is open while its rule is read.
-        let below = unsafe {
-            let relation = pg_sys::RelationIdGetRelation(view);
-            if relation.is_null() {
-                return None;
-            }
-            let is_plain =
-                (*relation).trigdesc.is_null() && (*relation).rd_rules.as_ref().is_some_and(|r| r.numLocks == 1);
-            let entries = select_rule(relation).filter(|_| is_plain).map(|query| {
-                node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().map(|e| *e).collect::<Vec<_>>()
-            });
-            pg_sys::RelationClose(relation);
-            entries?
         };
-        below
-            .into_iter()
-            .filter(|entry| {
-                entry.rtekind == pg_sys::RTEKind::RTE_RELATION && entry.relkind as u8 == b'v' && entry.relid != view
-            })
-            .find_map(|entry| Self::of_view(entry.relid).or_else(|| Self::beneath_view(entry.relid)))
-    }
-
-    /// Reads the shape of a view's query.
-    ///
-    /// # Safety
-    /// `query` is a Query.
-    pub unsafe fn of_query(view: pg_sys::Oid, query: *mut pg_sys::Query) -> Option<Self> {
-        // SAFETY: the tags are checked before the casts.
-        unsafe {
-            let union: *mut pg_sys::SetOperationStmt =
-                node::cast((*query).setOperations, pg_sys::NodeTag::T_SetOperationStmt)?;
-            if (*union).op != pg_sys::SetOperation::SETOP_UNION || !(*union).all {
-                return None;
-            }
-            let hot = side(leaf(query, (*union).larg)?)?;
-            let cold = side(leaf(query, (*union).rarg)?)?;
-            let is_ours = catalog::relation_kind(cold.relation) == b'f' && catalog::is_cold_schema(cold.relation);
-            (is_ours && hot.attributes.len() == cold.attributes.len()).then_some(Self { view, hot, cold })
+        (!table_changes::is_changing(tiered.cold_partition)).then_some(())?;
+        for (side, is_cold) in [(&mut tiered.hot, false), (&mut tiered.cold, true)] {
+            // SAFETY: the column is the key.
+            side.condition =
+                unsafe { tiered.cutoff.condition(node::column(1, side.relation, side.key).cast(), is_cold) };
         }
+        Some(tiered)
     }
 
-    /// Returns the cold tier's cutoff condition on the view, which has the range table index `varno`.
-    pub fn cold_condition(&self, varno: i32) -> Option<*mut pg_sys::Node> {
-        let key = self.cold.attributes.iter().position(|attribute| *attribute == self.cold.key)?;
-        Some(super::quals::condition_on_column(&self.cold.with_key_at(key as i16 + 1), varno))
+    fn look_up(table: pg_sys::Oid) -> Option<Self> {
+        let parts = Parts::of_shape(table)?;
+        let (cutoff, key) = (Cutoff::of(parts.cold)?, partition::key_column(table)?);
+        // SAFETY: the descriptor is valid while the table is open.
+        let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+            let column = |at| {
+                let attribute = &*compat::attribute((*opened).rd_att, at);
+                let name = CString::from(std::ffi::CStr::from_ptr(attribute.attname.data.as_ptr()));
+                (!attribute.attisdropped).then_some((name, attribute.atttypid))
+            };
+            (0..(*(*opened).rd_att).natts).map(column).collect()
+        });
+        let side = |relation| {
+            let attribute = |column: &Option<(CString, pg_sys::Oid)>| match column {
+                // SAFETY: the column exists.
+                Some((name, ty)) => catalog::column_number(relation, name)
+                    .filter(|number| unsafe { pg_sys::get_atttype(relation, *number) } == *ty),
+                None => Some(0),
+            };
+            let attributes: Vec<_> = columns.iter().map(attribute).collect::<Option<_>>()?;
+            Some(Side { relation, key: attributes[key as usize - 1], attributes, condition: std::ptr::null_mut() })
+        };
+        let (hot, cold) = (side(parts.hot)?, side(real_tables::foreign_table(parts.cold)?)?);
+        Some(Self { table, key, hot, cold, cold_partition: parts.cold, cutoff })
     }
 
-    /// Returns the user-visible `schema.name`.
-    pub fn name(&self) -> String {
-        catalog::qualified_name(self.view)
+    /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`.
+    pub fn condition(&self, side: &Side, varno: i32) -> *mut pg_sys::Node {
+        quals::condition_on(side, node::column(varno, self.table, self.key).cast())
     }
 
-    /// Whether nothing has been archived yet. The cutoff is then the smallest value of its type (`coldfront._key_min`).
+    /// Whether nothing has been archived yet.
     pub fn is_all_hot(&self) -> bool {
-        let Some(cutoff) = self.cold.cutoff() else { return false };
-        // SAFETY: the cutoff is a non-null Const, and its datum is read as `consttype`.
-        unsafe {
-            let value = (*cutoff).constvalue;
-            match (*cutoff).consttype {
-                pg_sys::TIMESTAMPTZOID | pg_sys::TIMESTAMPOID | pg_sys::INT8OID => value.value() as i64 == i64::MIN,
-                pg_sys::DATEOID => value.value() as i32 == i32::MIN,
-                pg_sys::UUIDOID => io::uuid_bytes(value) == [0; 16],
-                _ => false,
-            }
-        }
+        self.cutoff.is_minimum()
     }
 
     /// At REPEATABLE READ or SERIALIZABLE, rejects a statement whose snapshot predates a restore of rows to the hot
@@ -142,15 +130,28 @@ impl Tiered {
             false => Ok(()),
         }
     }
+}
 
-    /// Builds the error for a statement that tiered tables do not support.
-    pub fn refused(&self, what: &str, hint: &str) -> Error {
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: {what} on tiered table {}", self.name()),
-            hint,
-        )
+/// Returns a partitioned table itself, or those that a view reads, directly or through other views.
+pub fn tables_beneath(view: pg_sys::Oid) -> Vec<pg_sys::Oid> {
+    let (mut found, mut next) = (vec![view], 0);
+    while let Some(relation) = found.get(next).copied() {
+        next += 1;
+        // SAFETY: the relation is open while its rule is read.
+        unsafe {
+            let is_view = catalog::relation_kind(relation) == b'v';
+            let Some(opened) = is_view.then(|| pg_sys::RelationIdGetRelation(relation).as_mut()).flatten() else {
+                continue;
+            };
+            let entries = select_rule(opened).map(|query| node::members::<pg_sys::RangeTblEntry>((*query).rtable));
+            for below in entries.into_iter().flatten().map(|entry| (*entry).relid) {
+                found.extend(Some(below).filter(|below| !found.contains(below)));
+            }
+            pg_sys::RelationClose(opened);
+        }
     }
+    found.retain(|relation| catalog::relation_kind(*relation) == b'p');
+    found
 }
 
 /// Returns the foreign table of a view that only selects its columns, as a decoupled table's view does. The result has
@@ -181,6 +182,14 @@ pub fn all_cold(view: pg_sys::Oid) -> Option<Side> {
     }
 }
 
+/// Whether the query of a locked view is a set operation.
+pub fn is_union_view(view: pg_sys::Oid) -> bool {
+    // SAFETY: the relation is open while its rule is read.
+    catalog::with_relation(view, pg_sys::NoLock, |opened| unsafe {
+        select_rule(opened).is_some_and(|query| is_union(query))
+    })
+}
+
 /// A cheap test of whether a query is a set operation.
 ///
 /// # Safety
@@ -199,39 +208,6 @@ unsafe fn select_rule(relation: pg_sys::Relation) -> Option<*mut pg_sys::Query> 
             .map(|i| *rules.rules.add(i))
             .find(|rule| (**rule).event == pg_sys::CmdType::CMD_SELECT)
             .and_then(|rule| node::members((*rule).actions).first().copied())
-    }
-}
-
-/// Returns the subquery that an operand of the union refers to.
-unsafe fn leaf(query: *mut pg_sys::Query, operand: *mut pg_sys::Node) -> Option<*mut pg_sys::Query> {
-    // SAFETY: the tag is checked before the cast; range table indexes count from one.
-    unsafe {
-        let reference: *mut pg_sys::RangeTblRef = node::cast(operand, pg_sys::NodeTag::T_RangeTblRef)?;
-        let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
-        let entry = *entries.get((*reference).rtindex as usize - 1)?;
-        ((*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY).then_some((*entry).subquery)
-    }
-}
-
-/// Recognizes `SELECT a, b FROM relation WHERE key op constant`.
-unsafe fn side(query: *mut pg_sys::Query) -> Option<Side> {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-    unsafe {
-        let from = (*query).jointree;
-        let [reference] = node::members::<pg_sys::RangeTblRef>((*from).fromlist)[..] else { return None };
-        let rtindex = (*node::cast::<pg_sys::RangeTblRef, _>(reference, pg_sys::NodeTag::T_RangeTblRef)?).rtindex;
-        let entry = *node::members::<pg_sys::RangeTblEntry>((*query).rtable).get(rtindex as usize - 1)?;
-        if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION {
-            return None;
-        }
-        let condition: *mut pg_sys::OpExpr = node::cast((*from).quals, pg_sys::NodeTag::T_OpExpr)?;
-        let [key, cutoff] = node::members::<pg_sys::Node>((*condition).args)[..] else { return None };
-        node::cast::<pg_sys::Const, _>(cutoff, pg_sys::NodeTag::T_Const)?;
-        let attributes: Option<Vec<i16>> = node::members::<pg_sys::TargetEntry>((*query).targetList)
-            .into_iter()
-            .map(|target| attribute((*target).expr.cast(), rtindex))
-            .collect();
-        Some(Side { relation: (*entry).relid, attributes: attributes?, key: attribute(key, rtindex)?, condition })
     }
 }
 

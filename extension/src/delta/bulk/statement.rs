@@ -78,13 +78,13 @@ impl Statement {
     /// Deletes the locked row.
     ///
     /// # Safety
-    /// `moved` is as for [`Writer::delete`].
-    pub unsafe fn delete(&mut self, moved: Option<*mut pg_sys::TupleTableSlot>) -> Result<()> {
-        // SAFETY: the row is locked, and `moved` is a deformed row of the foreign table.
+    /// The row is locked.
+    pub unsafe fn delete(&mut self) -> Result<()> {
+        // SAFETY: the row is locked.
         unsafe {
             match self.locked.take() {
-                Some(id) => self.record(id, moved)?,
-                None => self.writer.delete(moved),
+                Some(id) => self.record(id, None)?,
+                None => self.writer.delete(),
             }
         }
         Ok(())

@@ -16,7 +16,6 @@ use crate::{
         rescan_cache::RescanCache,
         shared,
     },
-    tier::row_movement::HotParts,
     txn::{self, pending},
 };
 
@@ -99,8 +98,6 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             node: scan_node,
             plan,
             changes_before,
-            was_without_rows: false,
-            hot_parts: None,
             is_started: false,
             delta_rows: delta
                 .filter(|_| (*scan_plan).scan.scanrelid > 0 && !(*scan_plan).scan.plan.parallel_aware)
@@ -133,9 +130,6 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             if scan.plan.locks && !session::with(|s| s.txn.shared_tables().contains(&scan.plan.table)) {
                 scan.locker = Some(context.switch_to(|_| delta::Locker::open(node, delta)));
             }
-        }
-        if scan.reads_for_write() && scan.plan.is_part && !scan.plan.reads_nothing_else {
-            scan.hot_parts = Some(HotParts::watch(estate));
         }
         let runs_ahead = scan.plan.is_partial && shared::only_reads(estate);
         if (scan.reads_for_write() || scan.was_dirty() || runs_ahead)

@@ -1,1 +1,0 @@
-SELECT coldfront._guard_references($1::pg_catalog.regclass)

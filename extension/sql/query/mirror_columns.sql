@@ -1,1 +1,0 @@
-SELECT coldfront._mirror_columns($1, $2)

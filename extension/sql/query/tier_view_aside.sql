@@ -1,1 +1,0 @@
-SELECT coldfront._tier_view_aside($1, $2)

@@ -1,0 +1,177 @@
+//! Utility statements on a tiered table, which PostgreSQL runs on its whole tree.
+//!
+//! The application's partitions belong to the hot table, so statements about them are redirected there. Changes of the hot
+//! table's columns and constraints must reach the cold rows, so they are redirected to the tiered table.
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    Spi,
+    pg_sys::{self, AlterTableType as At, NodeTag as Tag, RangeVar},
+};
+
+use super::{dispatch::Plan, real_statements::edit};
+use crate::{
+    catalog::{
+        real_tables,
+        registry::{self, Entry},
+    },
+    error::{Error, OrRaise},
+    pg::{catalog, compat, config, node, partition},
+    table, tier,
+};
+
+/// The role of a relation in a tiered table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Whole,
+    Hot,
+    Cold,
+}
+
+/// Returns the entry of the tiered table that a relation is, or is one of the two partitions of.
+pub fn role(relation: pg_sys::Oid) -> Option<(Entry, Role)> {
+    if catalog::relation_kind(relation) == b'p' {
+        let entry = registry::find(relation)?;
+        let role = if entry.view() == relation { Role::Whole } else { Role::Hot };
+        return Some((entry, role));
+    }
+    real_tables::is_cold_partition(relation).then(|| Some((real_tables::entry(relation)?, Role::Cold)))?
+}
+
+/// Raises the error for a statement that would separate a partition from its tiered table.
+pub fn refuse_for_part(what: &str, part: pg_sys::Oid, entry: &Entry) -> ! {
+    Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!(
+            "coldfront: cannot {what} {}, because it is a tier of {}",
+            catalog::qualified_name(part),
+            entry.relation()
+        ),
+        format!("Name {} instead. To end tiering, call coldfront.drop_iceberg_table().", entry.relation()),
+    )
+    .raise()
+}
+
+/// Raises the error for a statement that needs a tiered table to have been converted from its view.
+pub fn refuse_view(entry: &Entry) -> ! {
+    let message = format!("coldfront: cannot alter tiered table {} while it is still a view", entry.relation());
+    Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, tier::CONVERSION_HINT).raise()
+}
+
+fn name_of(relation: pg_sys::Oid) -> *mut RangeVar {
+    let (schema, name) = catalog::schema_and_name(relation);
+    // SAFETY: both names are palloc'd.
+    unsafe { pg_sys::makeRangeVar(node::c_string(&schema), node::c_string(&name), -1) }
+}
+
+/// Returns the name of the tiered table if `range` names its hot table, without ONLY.
+unsafe fn whole_for_hot(range: *mut RangeVar) -> Option<*mut RangeVar> {
+    // SAFETY: `range` is null or a RangeVar.
+    let (entry, _) = unsafe { role(catalog::resolve(range)).filter(|(_, role)| *role == Role::Hot && (*range).inh)? };
+    if catalog::relation_kind(entry.view()) == b'v' {
+        refuse_view(&entry);
+    }
+    Some(name_of(entry.view()))
+}
+
+/// Returns the name of the hot table if `range` names a tiered table.
+unsafe fn hot_for_whole(range: *mut RangeVar) -> Option<*mut RangeVar> {
+    // SAFETY: `range` is null or a RangeVar.
+    let (entry, _) = role(unsafe { catalog::resolve(range) }).filter(|(_, role)| *role == Role::Whole)?;
+    entry.hot().map(name_of)
+}
+
+/// # Safety
+/// The plan's statement is a PlannedStmt with a utility statement.
+pub unsafe fn redirect(plan: &mut Plan) {
+    // A dump names each relation of the tree itself.
+    if table::is_loading_dump() || config::is_binary_upgrade() {
+        return;
+    }
+    // SAFETY: each cast follows a check of the tag, and the statement is changed only in a copy.
+    unsafe {
+        let statement = (*plan.statement).utilityStmt;
+        match (*statement).type_ {
+            Tag::T_CreateStmt => {
+                let create = &*statement.cast::<pg_sys::CreateStmt>();
+                let Some(&parent) = node::members::<RangeVar>(create.inhRelations).first() else { return };
+                let Some((entry, _)) = role(catalog::resolve(parent)).filter(|_| !create.partbound.is_null()) else {
+                    return;
+                };
+                let create = edit::<pg_sys::CreateStmt>(plan);
+                create.inhRelations = node::list(entry.hot().map(name_of));
+                // The default access method may be iceberg.
+                if create.accessMethod.is_null() && create.partspec.is_null() {
+                    create.accessMethod = node::c_string("heap");
+                }
+            }
+            Tag::T_AlterTableStmt => redirect_alter(plan),
+            Tag::T_RenameStmt => {
+                let rename = &*statement.cast::<pg_sys::RenameStmt>();
+                let kinds = [pg_sys::ObjectType::OBJECT_COLUMN, pg_sys::ObjectType::OBJECT_TABCONSTRAINT];
+                if let Some(whole) =
+                    kinds.contains(&rename.renameType).then(|| whole_for_hot(rename.relation)).flatten()
+                {
+                    edit::<pg_sys::RenameStmt>(plan).relation = whole;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+unsafe fn redirect_alter(plan: &mut Plan) {
+    // SAFETY: the statement is an AlterTableStmt, and the subtype of a command determines the type of its definition.
+    unsafe {
+        let alter = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
+        let (relation, commands) =
+            (catalog::resolve(alter.relation), node::members::<pg_sys::AlterTableCmd>(alter.cmds));
+        let has = |is_wanted: &dyn Fn(At::Type) -> bool| commands.iter().any(|command| is_wanted((**command).subtype));
+        let target = match commands[..] {
+            [attach] if (*attach).subtype == At::AT_AttachPartition && catalog::relation_kind(relation) == b'I' => {
+                hot_index(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name)).map(name_of)
+            }
+            _ if !has(&|command| !is_about_partitions(command)) => hot_for_whole(alter.relation),
+            _ if has(&|command| command == At::AT_SetAccessMethod) && real_tables::is_cold_partition(relation) => {
+                role(relation).map(|(entry, _)| refuse_for_part("change the access method of", relation, &entry))
+            }
+            _ if has(&is_about_rows) => whole_for_hot(alter.relation),
+            _ => None,
+        };
+        if let Some(target) = target {
+            edit::<pg_sys::AlterTableStmt>(plan).relation = target;
+        }
+    }
+}
+
+fn is_about_partitions(command: At::Type) -> bool {
+    [At::AT_AttachPartition, At::AT_DetachPartition, At::AT_DetachPartitionFinalize, At::AT_SetTableSpace]
+        .contains(&command)
+}
+
+fn is_about_rows(command: At::Type) -> bool {
+    let columns =
+        [At::AT_AddColumn, At::AT_DropColumn, At::AT_AlterColumnType, At::AT_ColumnDefault, At::AT_DropExpression];
+    let constraints = [At::AT_SetNotNull, At::AT_DropNotNull, At::AT_AddConstraint, At::AT_DropConstraint];
+    let others = [
+        At::AT_ValidateConstraint,
+        At::AT_AddIdentity,
+        At::AT_SetIdentity,
+        At::AT_DropIdentity,
+        At::AT_EnableRowSecurity,
+    ];
+    [&columns[..], &constraints, &others].concat().contains(&command) || compat::sets_expression(command)
+}
+
+/// Returns the index of the hot table to which the index of a partition must be attached instead of `parent`. An index
+/// that was created with ONLY gets its indexes on both tiers here.
+fn hot_index(parent: pg_sys::Oid, index: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    // SAFETY: the lookup accepts any OID.
+    let [table, partition] = [parent, index].map(|index| unsafe { pg_sys::IndexGetRelation(index, true) });
+    let (entry, _) = role(table).filter(|(_, role)| *role == Role::Whole)?;
+    let hot = entry.hot().filter(|hot| partition::parent(partition) == Some(*hot))?;
+    let arguments = [parent.into(), hot.into(), real_tables::of_foreign_table(entry.cold())?.into()];
+    Spi::get_one_with_args("SELECT coldfront._hot_index($1, $2, $3)", &arguments)
+        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not index {}: {e}", entry.relation())))
+        .or_raise()
+}

@@ -1,0 +1,75 @@
+//! Lookups in the tree of a partitioned table. None of them takes a lock.
+
+use pgrx::pg_sys;
+
+use super::node;
+
+/// The attribute number of `pg_partitioned_table.partattrs`.
+const KEY_COLUMNS: i16 = 5;
+
+unsafe extern "C-unwind" {
+    /// `catalog/partition.h`; not part of the generated bindings.
+    fn get_partition_ancestors(relation: pg_sys::Oid) -> *mut pg_sys::List;
+    /// `catalog/pg_inherits.h`; not part of the generated bindings.
+    fn find_inheritance_children(parent: pg_sys::Oid, lock: i32) -> *mut pg_sys::List;
+}
+
+/// Returns the table of which a relation is a partition.
+pub fn parent(partition: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    // SAFETY: both lookups accept any OID, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        pg_sys::get_rel_relispartition(partition).then_some(())?;
+        node::oids(pg_sys::ffi::pg_guard_ffi_boundary(|| get_partition_ancestors(partition))).first().copied()
+    }
+}
+
+/// Returns the direct partitions of a table.
+pub fn children(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
+    // SAFETY: the lookup accepts any OID, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        node::oids(pg_sys::ffi::pg_guard_ffi_boundary(|| find_inheritance_children(table, pg_sys::NoLock as i32)))
+    }
+}
+
+/// Returns the attribute number of the first column of a table's partition key.
+pub fn key_column(table: pg_sys::Oid) -> Option<i16> {
+    // SAFETY: the attribute is an int2vector with at least one element.
+    let first = |columns: pg_sys::Datum| unsafe { *(*columns.cast_mut_ptr::<pg_sys::int2vector>()).values.as_ptr() };
+    with_attribute(pg_sys::SysCacheIdentifier::PARTRELID as i32, table, KEY_COLUMNS, first)
+}
+
+/// Returns a copy of the bounds of a partition.
+pub fn bounds(partition: pg_sys::Oid) -> Option<*mut pg_sys::PartitionBoundSpec> {
+    // SAFETY: the attribute is the text of a PartitionBoundSpec.
+    let parse =
+        |text: pg_sys::Datum| unsafe { pg_sys::stringToNode(pg_sys::text_to_cstring(text.cast_mut_ptr())).cast() };
+    with_attribute(
+        pg_sys::SysCacheIdentifier::RELOID as i32,
+        partition,
+        pg_sys::Anum_pg_class_relpartbound as i16,
+        parse,
+    )
+}
+
+/// Returns the first value of a range bound, unless that is MINVALUE or MAXVALUE.
+///
+/// # Safety
+/// `bound` is NIL or a list of PartitionRangeDatum nodes.
+pub unsafe fn first_value(bound: *mut pg_sys::List) -> Option<*mut pg_sys::Const> {
+    // SAFETY: the value of a bound is null or a Const.
+    unsafe {
+        node::cast((**node::members::<pg_sys::PartitionRangeDatum>(bound).first()?).value, pg_sys::NodeTag::T_Const)
+    }
+}
+
+fn with_attribute<T>(cache: i32, key: pg_sys::Oid, attribute: i16, read: impl FnOnce(pg_sys::Datum) -> T) -> Option<T> {
+    // SAFETY: the tuple is pinned until it is released.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache1(cache, key.into()).as_mut()?;
+        let mut is_null = false;
+        let value = pg_sys::SysCacheGetAttr(cache, tuple, attribute, &raw mut is_null);
+        let result = (!is_null).then(|| read(value));
+        pg_sys::ReleaseSysCache(tuple);
+        result
+    }
+}

@@ -1,0 +1,116 @@
+//! SQL functions that the archiver uses to change a tiered table.
+
+use coldfront_core::sqlstate;
+use pgrx::{Spi, pg_extern, pg_guard, pg_sys};
+
+use crate::{
+    catalog::tiers::Parts,
+    ddl::guard,
+    error::{Error, OrRaise},
+    pg::{catalog, internals, locks, node, partition, privilege, xact},
+};
+
+/// Changes the bound between the two partitions of a tiered table. The caller has moved the rows.
+#[pg_extern]
+fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
+    require_ownership(table);
+    locks::relation_xact(table);
+    let Some(Parts { hot, cold }) = Parts::of(table) else {
+        Error::value("42809", format!("coldfront: {} is not a tiered table", catalog::qualified_name(table))).raise()
+    };
+    // Each partition caches the bounds of its ancestors.
+    let tree = catalog::with_descendants(table, pg_sys::AccessExclusiveLock);
+    // SAFETY: both partitions are locked, and have range bounds of which one is a constant of the key's type.
+    unsafe {
+        for part in [hot, cold] {
+            let bounds = partition::bounds(part).expect("a partition has bounds");
+            let bound = if part == hot { (*bounds).lowerdatums } else { (*bounds).upperdatums };
+            let value = &mut *partition::first_value(bound).expect("the partitions meet at the cutoff");
+            let (mut input, mut parameter) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+            pg_sys::getTypeInputInfo(value.consttype, &raw mut input, &raw mut parameter);
+            value.constvalue = pg_sys::OidInputFunctionCall(input, node::c_string(cutoff), parameter, -1);
+            internals::set_partition_bounds(part, bounds);
+        }
+        tree.into_iter().for_each(|part| pg_sys::CacheInvalidateRelcacheByRelid(part));
+    }
+    xact::see_last_command();
+}
+
+/// Runs a statement that evaluates the expressions of a table as its owner, and returns the number of its rows.
+#[pg_extern]
+fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
+    require_ownership(table);
+    Spi::connect_mut(|client| {
+        // A query is analyzed first, because the owner may lack access to the schema.
+        let prepared = client.prepare_mut(statement, &[])?;
+        privilege::as_restricted_owner(catalog::owner(table), || {
+            client.update(&prepared, None, &[]).map(|rows| rows.len() as i64)
+        })
+    })
+    .map_err(failed)
+    .or_raise()
+}
+
+/// Lets the owner of a table call one of the functions that need a superuser.
+#[pg_extern]
+fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
+    require_ownership(table);
+    let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass)::pg_catalog.text");
+    let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into()]));
+    match function {
+        "_split_tiers" | "_join_tiers" | "_release_references" => {
+            refuse_stale_catalogs(table);
+            guard::while_suspended(run)
+        }
+        "_delete_expired" => run(),
+        _ => Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: permission denied for {function}"))
+            .raise(),
+    }
+    .map_err(failed)
+    .or_raise()
+}
+
+/// Fails if the queries of this transaction would miss partitions, indexes or other objects that a locked table has gained.
+fn refuse_stale_catalogs(table: pg_sys::Oid) {
+    let tree: Vec<_> =
+        catalog::with_descendants(table, pg_sys::NoLock).iter().map(|part| part.to_u32().to_string()).collect();
+    let query = format!(
+        "SELECT pg_catalog.sum(objid::pg_catalog.int8)::pg_catalog.text FROM pg_catalog.pg_depend \
+         WHERE refobjid OPERATOR(pg_catalog.=) ANY ('{{{}}}')",
+        tree.join(",")
+    );
+    if xact::uses_transaction_snapshot()
+        && Spi::get_one(&query).map_err(failed).or_raise() != xact::latest_value(&query)
+    {
+        let message = format!("coldfront: {} was altered after this transaction began", catalog::qualified_name(table));
+        Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction.").raise();
+    }
+}
+
+fn require_ownership(table: pg_sys::Oid) {
+    if !privilege::owns_relation(table, privilege::current_user()) {
+        let message = format!("coldfront: must be owner of {}", catalog::qualified_name(table));
+        Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
+    }
+}
+
+fn failed(error: pgrx::spi::Error) -> Error {
+    Error::value(sqlstate::INTERNAL, format!("coldfront: could not execute internal statement: {error}"))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_need_parents() -> &'static pg_sys::Pg_finfo_record {
+    &crate::sqlfn::VERSION_1
+}
+
+/// The triggers with which release 0.2.0 enforced foreign keys. Its scripts and dumps name this function.
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn coldfront_need_parents(_info: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        "coldfront: cannot check a foreign key of a tiered table that is still a view",
+        crate::tier::CONVERSION_HINT,
+    )
+    .raise()
+}
