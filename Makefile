@@ -69,8 +69,8 @@ bench: ## compare performance with heap tables, postgres_fdw and a plain server;
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)
 	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_trino.py
 .PHONY: clients
-clients: install ## run dbt, Django, Alembic and pandas on real tables
-	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_clients.py
+clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
+	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py
 model: deps ## model-check the write lock and commit protocols (takes minutes)
 	@source ops/dev/env.sh && cargo test --locked --release -p coldfront-bakery --test model -p coldfront-core --test commit_model -- --ignored --nocapture
 .PHONY: smoke

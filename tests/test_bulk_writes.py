@@ -340,7 +340,7 @@ def test_tiered_table(bare, db, tmp_path):
         "INSERT INTO {t} (id, ts, v) SELECT id + 10000, ts, v FROM {t} RETURNING id",
         f"DELETE FROM {{t}} WHERE ts < '{bound(db, -3)} 00:00+00'",
         "UPDATE {t} SET v = v || '!' WHERE id % 2 = 0",
-        f"UPDATE {{t}} SET id = id + 20000, ts = ts + interval '40 days' WHERE ts < '{bound(db, -1)} 00:00+00'",
+        f"UPDATE {{t}} SET id = id + 20000, ts = ts - interval '40 days' WHERE ts < '{bound(db, -1)} 00:00+00'",
         "DELETE FROM {t}",
     ):
         both(db, "BEGIN", statement, tables=("twin", name))

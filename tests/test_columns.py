@@ -33,7 +33,7 @@ def seen(env, name: str) -> tuple[list[str], int]:
 
 def path(db, schema: str) -> str:
     return db.execute(
-        "SELECT CASE WHEN coldfront._delta(foreign_table) IS NULL THEN 'lake' ELSE 'wal' END FROM coldfront.tiered_views WHERE schema_name = %s", [schema]
+        "SELECT coldfront._write_path(foreign_table) FROM coldfront.tiered_views WHERE schema_name = %s", [schema]
     ).fetchone()[0]
 
 
@@ -88,8 +88,8 @@ def test_who_may(db, schema, table):
 def test_what_stands_in_the_way(db, env, table):
     for statement, state in {
         "ALTER TABLE t ADD PRIMARY KEY (id)": "0A000", "ALTER TABLE t ADD k bigint GENERATED ALWAYS AS IDENTITY": "0A000",
-        "ALTER TABLE t ALTER v TYPE integer USING 1": "0A000",
-        "ALTER TABLE t ALTER n TYPE smallint": "0A000", 'ALTER TABLE t ADD "V" int': "42701", "ALTER TABLE t ADD filename text": "42939",
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY": "0A000", "ALTER TABLE t ADD x int, SET ACCESS METHOD heap": "0A000",
+        'ALTER TABLE t ADD "V" int': "42701", "ALTER TABLE t ADD filename text": "42939",
         "ALTER TABLE t RENAME v TO filename": "42939",
         "ALTER TABLE t ADD x money": "0A000", "ALTER TABLE t DROP id": "0A000",
     }.items():  # fmt: skip
@@ -99,6 +99,12 @@ def test_what_stands_in_the_way(db, env, table):
     assert "above" in fails(db, "ALTER TABLE t DROP v", "2BP01").diag.message_primary
     db.execute("ALTER TABLE t ADD w text; DROP VIEW above")
     assert db.execute("SELECT * FROM t WHERE id = 1").fetchall() == [(1, "v1", 1, None)]
+
+
+def test_any_change_of_type_keeps_the_order_of_the_columns(db, table):
+    db.execute("ALTER TABLE t ALTER v TYPE integer USING length(v), ALTER n TYPE smallint; INSERT INTO t VALUES (99, 5, 6)")
+    assert db.execute("SELECT * FROM t WHERE id IN (1, 99) ORDER BY id").fetchall() == [(1, 2, 1), (99, 5, 6)]
+    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 't'::regclass").fetchone() == ("v",)
 
 
 def test_privileges_comments_and_sequences_stay(db, schema, table):
@@ -167,13 +173,13 @@ def test_collations_are_looked_at_first(db, schema, table):
 
 
 def test_a_foreign_key_is_refused_as_at_creation(db, table):
-    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY); SET coldfront.real_tables = off")
+    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY); INSERT INTO parent SELECT id FROM t; SET coldfront.real_tables = off")
     due = fails(db, "CREATE TABLE made (id bigint REFERENCES parent) USING iceberg", "0A000").diag
     for statement in (
         "ADD FOREIGN KEY (id) REFERENCES parent", "ADD CONSTRAINT x FOREIGN KEY (id) REFERENCES parent NOT VALID", "ADD p bigint REFERENCES parent",
     ):  # fmt: skip
         error = fails(db, f"ALTER TABLE t {statement}", "0A000").diag
-        assert (error.message_primary, error.message_hint) == (due.message_primary.replace("made", table), due.message_hint)
+        assert (error.message_primary, error.message_hint) == (due.message_primary.replace("made", "t"), due.message_hint)
     db.execute("ALTER TABLE t ADD IF NOT EXISTS id bigint REFERENCES parent")
 
 

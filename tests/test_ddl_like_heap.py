@@ -373,9 +373,15 @@ def test_ddl_does_not_overlook_rows_that_are_newer_than_its_snapshot(view, drain
             side.step("DRAIN")
 
     side.db.execute("CREATE DOMAIN amount AS int; ALTER TABLE a ADD x amount")
-    for statement in "ALTER TABLE a ADD CHECK (v > 0)", "ALTER DOMAIN amount ADD CHECK (VALUE > 0)", "ALTER TABLE a ADD w int DEFAULT 1":
+    for statement in "ALTER TABLE a ADD CHECK (v > 0)", "ALTER DOMAIN amount ADD CHECK (VALUE > 0)":
         begin()
-        fails(side.db, statement, "40001")
+        fails(side.db, statement, "40001", "23514")
+    begin()
+    if drained:
+        fails(side.db, "ALTER TABLE a ADD w int DEFAULT 1", "40001")
+    else:
+        side.db.execute("ALTER TABLE a ADD w int DEFAULT 1; COMMIT")
+        assert side.db.execute("SELECT DISTINCT w FROM a").fetchall() == [(1,)]
     begin()
     if drained:
         fails(side.db, "TRUNCATE a", "40001")

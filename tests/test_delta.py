@@ -115,7 +115,7 @@ def test_what_the_lake_cannot_hold_is_refused_at_once(db, t):
 
 def test_rows_in_the_delta_are_kept(db, t):
     insert(db, t, 1, 3)
-    fails(db, f'DROP TABLE coldfront_delta."{t}"', "55000")
+    fails(db, f'DROP TABLE coldfront_delta."{t}"', "0A000")
     fails(db, f"BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT coldfront.drain('{t}')", "25001")
     db.execute("ROLLBACK")
     assert db.execute(f"SELECT count(*) FROM {t}").fetchone() == (3,)

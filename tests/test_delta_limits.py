@@ -64,8 +64,10 @@ def test_the_archiver_identifies_a_row_that_is_too_large(bare, db, tmp_path):
     assert db.execute("SELECT count(*) FROM events").fetchone() == (20,)
 
 
-def test_the_column_limit_is_named(db):
-    columns = ", ".join(f"c{number} int" for number in range(1598))
-    error = fails(db, f"SET LOCAL coldfront.real_tables = off; CREATE TABLE wide ({columns}) USING iceberg", "54011")
-    assert "at most 1597 columns on the write path wal" in str(error)
-    assert db.execute("SELECT to_regclass('wide')").fetchone() == (None,)
+def test_a_view_with_as_many_columns_as_a_heap_table(db):
+    columns = ", ".join(f"c{number} int" for number in range(1600))
+    db.execute(f"SET LOCAL coldfront.real_tables = off; CREATE TABLE wide ({columns}) USING iceberg")
+    db.execute("INSERT INTO wide (c0, c1599) VALUES (1, 2)")
+    db.execute("SELECT coldfront.drain('wide')")
+    db.execute("UPDATE wide SET c1599 = 3")
+    assert db.execute("SELECT c0, c1599 FROM wide").fetchall() == [(1, 3)]

@@ -29,26 +29,16 @@ def db(bare):
         yield connection
 
 
-@pytest.mark.parametrize("name", ["base_types", "as_released"])
+@pytest.mark.parametrize("name", ["real", "view"])
 def test_domains_that_refuse_null(db, name):
-    db.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
+    db.execute(f"CREATE SCHEMA of_{name}; SET search_path = of_{name}")
     db.execute("CREATE DOMAIN required AS int NOT NULL; CREATE DOMAIN code AS char(4) CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS code")
-    db.execute(f"SET LOCAL coldfront.real_tables = {name != 'as_released'}; CREATE TABLE d (x required, c nested) USING iceberg")
-    delta = f'coldfront_delta."{name}.d"'
-    if name == "as_released":
-        db.execute(f"ALTER TABLE {delta} ALTER x TYPE required, ALTER c TYPE nested")
+    db.execute(f"SET LOCAL coldfront.real_tables = {name == 'real'}; CREATE TABLE d (x required, c nested) USING iceberg")
     db.execute("INSERT INTO d VALUES (1, 'a'), (2, 'b'), (3, 'c'); SELECT coldfront.drain('d')")
     assert db.execute("DELETE FROM d WHERE x = 1").rowcount == 1
     assert db.execute("UPDATE d SET c = 'z' WHERE x = 2").rowcount == 1
     assert db.execute("SELECT x FROM d WHERE x = 3 FOR UPDATE").fetchall() == [(3,)]
     fails(db, "UPDATE d SET x = NULL", "23502")
-    if name == "base_types":
-        # A dump restores the delta with COPY, which checks domains.
-        with db.cursor().copy(f"COPY {delta} TO STDOUT") as copy:
-            dumped = b"".join(bytes(block) for block in copy)
-        db.execute(f"DELETE FROM {delta}")
-        with db.cursor().copy(f"COPY {delta} FROM STDIN") as copy:
-            copy.write(dumped)
     for _ in range(2):
         assert db.execute("SELECT * FROM d ORDER BY x").fetchall() == [(2, "z   "), (3, "c   ")]
         db.execute("SELECT coldfront.drain('d')")

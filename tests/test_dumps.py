@@ -240,17 +240,6 @@ def test_a_dump_without_the_registry(source: Bare, expected: dict, way: str | No
         assert len(re.findall("without its registry entry", str(sample.errors(db)))) == (1 if way else 4)
 
 
-def test_check_finds_rows_that_were_restored_twice(source: Bare) -> None:
-    with source.connect() as db:
-        delta = 'coldfront_delta."public.twice"'
-        db.execute("BEGIN; SET LOCAL coldfront.real_tables = off; CREATE TABLE twice USING iceberg AS SELECT 1 AS id")
-        db.execute(f"INSERT INTO {delta} TABLE {delta}")
-        [(problem, remedy)] = sample.errors(db)
-        db.execute(remedy)
-        assert "restored twice" in problem and db.execute("TABLE twice").fetchall() == [(1,)]
-        db.rollback()
-
-
 def test_dumps_that_would_not_restore_are_refused(source: Bare) -> None:
     cases = [("", [OPTION, "--inserts"], "as INSERT"), (SETTING, ["--inserts"], "as INSERT"), (SETTING, [OPTION], "twice")]
     for setting, options, message in cases:

@@ -23,7 +23,7 @@ READS = [
     "SELECT row_number() OVER (ORDER BY id) FROM e.t", "SELECT DISTINCT v FROM e.t", "SELECT id FROM e.t WHERE id = ANY ('{1,2}')",
 ]  # fmt: skip
 WRITES = [
-    "INSERT INTO e.t VALUES (1, 'x')", "INSERT INTO e.t SELECT * FROM e.u", "INSERT INTO e.t SELECT * FROM e.heap RETURNING id", "UPDATE e.t SET v = 'x' WHERE id = 1",
+    "INSERT INTO e.t SELECT * FROM e.u RETURNING id", "UPDATE e.t SET v = 'x' WHERE id = 1",
     "UPDATE e.t SET v = u.v FROM e.u WHERE u.id = t.id", "DELETE FROM e.t WHERE id = 1 RETURNING *", "DELETE FROM e.t USING e.u WHERE u.id = t.id",
     "WITH gone AS (DELETE FROM e.t RETURNING *) INSERT INTO e.u SELECT * FROM gone", "CREATE TABLE e.made AS SELECT * FROM e.t",
 ]  # fmt: skip
@@ -75,16 +75,16 @@ def test_every_statement_in_every_form(db, form):
     for statement in READS + WRITES:
         if "FORMAT" not in form:
             lines = [line for (line,) in db.execute(f"EXPLAIN {form} {statement}")]
-            assert any("Engine SQL" in line or "Engine Write" in line for line in lines), lines
+            assert any("Engine SQL" in line for line in lines), lines
             continue
         ((found,),) = db.execute(f"EXPLAIN {form} {statement}").fetchall()
         if "XML" in form:
             tags = {element.tag.split("}")[-1] for element in xml.fromstring(found).iter()}
-            assert {"Engine-SQL", "Engine-Write"} & tags, found
+            assert "Engine-SQL" in tags, found
         elif "JSON" in form:
-            assert nodes(found[0], "Engine SQL") + nodes(found[0], "Engine Write"), json.dumps(found)
+            assert nodes(found[0], "Engine SQL"), json.dumps(found)
         else:
-            assert "Engine SQL: " in found or "Engine Write: " in found, found
+            assert "Engine SQL: " in found, found
 
 
 def test_plain_explain_runs_nothing(pg, gates, db):
@@ -118,7 +118,7 @@ def test_plain_explain_of_a_lake_that_is_away(pg, gates):
         with pg.connect() as db, within(10, "explaining without a lake"):
             for statement in (READS[0], READS[5], WRITES[0], WRITES[3]):
                 found = plan(db, statement)
-                assert nodes(found, "Engine SQL") + nodes(found, "Engine Write")
+                assert nodes(found, "Engine SQL")
     finally:
         gates.reset()
 
@@ -164,10 +164,10 @@ def test_estimates_come_from_the_lake(db):
     assert plan(db, "SELECT * FROM e.t WHERE id = 1")["Plan"]["Plan Rows"] < 1000
 
 
-def test_writes_are_named(db):
-    assert nodes(plan(db, "INSERT INTO e.t SELECT * FROM e.u"), "Engine Write") == ['INSERT INTO "ice"."e"."t"']
-    assert nodes(plan(db, "UPDATE e.t SET v = ''"), "Engine Write") == ['UPDATE "ice"."e"."t"']
-    assert nodes(plan(db, "DELETE FROM e.t"), "Engine Write") == ['DELETE FROM "ice"."e"."t"']
+def test_the_conditions_of_a_write_are_pushed_down(db):
+    for statement in ("UPDATE e.t SET v = '' WHERE id = 7", "DELETE FROM e.t WHERE id = 7", "SELECT FROM e.t WHERE id = 7 FOR UPDATE"):
+        (sql,) = nodes(plan(db, statement), "Engine SQL")
+        assert '"id" = 7' in sql, sql
 
 
 def test_parameters(db):

@@ -163,7 +163,7 @@ SAME_ROW = "DELETE FROM {t} AS a USING {t} AS b WHERE a.id = b.id AND "
     "change, statement, deleted",
     [
         ("SET d = -1 WHERE id = {cold}", SAME_ROW + "a.d < b.d AND a.id = (SELECT min(id) FROM {t} WHERE ts < '{until}')", 0),
-        ("SET d = -1 WHERE id = {cold}", "DELETE FROM {t} WHERE d < {t}_d(id)", 0),
+        ("SET d = -1 WHERE id = {cold}", "DELETE FROM {t} WHERE d < {t}_d(id) OR id = {cold} + 1", 1),
         ("SET d = -1, ts = '{old}' WHERE id = {hot}", SAME_ROW + "(a.d < b.d AND a.id = {hot} OR a.id = {hot} + 1)", 1),
     ],
     ids=["value of a sub-select", "stable function", "became cold meanwhile"],
@@ -186,14 +186,15 @@ def test_rows_of_now_are_not_compared_with_old_ones(own_stack, db, other, name, 
 
 
 def test_a_row_that_became_cold_while_another_was_waited_for(own_stack, db, other, name):
-    """PostgreSQL looks at the other one again, with all sub-plans of the statement."""
+    """As on a partitioned heap table, the statement cannot follow a row to another partition."""
     first = db.execute(f"SELECT min(id) FROM {name} WHERE ts >= '{bound(db, 0)}'").fetchone()[0]
     with other.transaction():
         other.execute(f"UPDATE {name} SET v = 'x' WHERE id = {first + 1}; UPDATE {name} SET ts = '{bound(db, -2)} 12:00+00' WHERE id = {first}")
         waiting = Running(db, f"UPDATE {name} SET n = 7 WHERE id IN ({first}, {first + 1})")
         with own_stack.connect() as watcher:
             waits_for(watcher, waiting.pid, "Lock")
-    assert waiting.works().rowcount == 2
+    waiting.fails("40001")
+    assert db.execute(f"UPDATE {name} SET n = 7 WHERE id IN ({first}, {first + 1})").rowcount == 2
 
 
 @pytest.mark.parametrize("statement", ["UPDATE {t} SET v = 'x' WHERE id = {id}", "DELETE FROM {t} WHERE id = {id}", "SELECT FROM {t} WHERE id = {id} FOR UPDATE"], ids=["update", "delete", "lock"])

@@ -8,7 +8,7 @@ import pytest
 from archive import Archiver, make, month
 from bare import Bare
 from conftest import SCRATCH
-from probe import Running, fails, waits_for
+from probe import Running, waits_for
 
 pytestmark = pytest.mark.coldfront
 

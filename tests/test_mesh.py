@@ -464,9 +464,9 @@ def waiting(db, table):
 
 def set_path(db, table: str, path: str) -> None:
     db[0].execute("SELECT coldfront.set_write_path('m', %s, %s)", [table.partition(".")[2], path])
-    delta = f'coldfront_delta."{table}"'
+    present = "SELECT coldfront._write_path(%s)"
     for session in db:
-        wait_until(f"{table} to be on the path {path}", lambda session=session: there(session, delta) == (path == "wal"))
+        wait_until(f"{table} to be on the path {path}", lambda session=session: session.execute(present, [table]).fetchone() == (path,))
 
 
 def test_two_servers_with_one_number(mesh, db):

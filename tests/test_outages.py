@@ -20,7 +20,7 @@ from probe import (
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
-SPILL_MB = 24
+SPILL_MB = 12
 STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "128", "coldfront.engine_spill_limit_mb": str(SPILL_MB)}
 NUMBERS = itertools.count(1)
 
@@ -308,10 +308,12 @@ def test_a_read_only_key_writes_nothing(pg, gates, db):
 
 # --- the spill directory
 
+# The subquery runs after the first row has been fetched, so the engine has to set the other rows aside.
+SPILL = "SELECT max(id || v || (SELECT v FROM o.big WHERE random() < 2 LIMIT 1) || random()) FROM o.big"
+
 
 def test_the_spill_directory_reaches_its_limit(pg, db):
-    """An UPDATE of many rows sets its new rows aside until it has read all old ones."""
-    error = fails(db, "UPDATE o.big SET v = v || '!'", "53100")
+    error = fails(db, SPILL, "53100")
     text = error.diag.message_primary
     assert "spill" in text and f"{SPILL_MB} MiB" in text, describe(error)
     assert "coldfront.engine_spill_limit_mb" in error.diag.message_hint, describe(error)
@@ -336,7 +338,7 @@ def test_the_disk_of_the_spill_directory_is_full(pg, gates, db):
     if mounted.returncode != 0:
         pytest.skip(f"this machine does not let us mount: {mounted.stderr.strip()}")
     try:
-        error = fails(db, "UPDATE o.big SET v = v || '!'", "53100")
+        error = fails(db, SPILL, "53100")
         assert "full" in error.diag.message_primary and "spill" in error.diag.message_primary, describe(error)
         works(db)
     finally:

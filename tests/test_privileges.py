@@ -153,7 +153,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         " JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid"
         " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE') ORDER BY 1"
     ).fetchall()
-    as_caller = ["_check_cold_rows(regclass,regclass,regclass)", "_columns(regclass)", "_constraint_changes(regclass,regclass)", "_check_definition(oid,regclass)", "_is_cold_row(regclass)", "_refuse_for_iceberg(regclass,text)", "_refuse_part(text,text)"]
+    as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)",
@@ -163,7 +163,6 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "rollback_table(regclass,bigint,timestamp with time zone,boolean)", "_rollback_table(oid,bigint,timestamp with time zone,boolean)",
         "table_size(regclass)", "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip
-    as_caller += ["_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)"]
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
     operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
     pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
@@ -354,7 +353,7 @@ def test_drops_are_refused(superuser, registered, statement):
     superuser.execute("BEGIN")
     error = fails(superuser, statement, REFUSED, "2BP01")
     if error.sqlstate == REFUSED:
-        assert "p.t" in error.diag.message_primary or "p_" in error.diag.message_primary, describe(error)
+        assert "EXTENSION" in statement or "p.t" in error.diag.message_primary or "p_" in error.diag.message_primary, describe(error)
         assert "coldfront.drop_iceberg_table" in error.diag.message_hint, describe(error)
     else:  # PostgreSQL itself refuses, whatever CASCADE says: a member of the extension
         assert "extension coldfront requires it" in str(error), describe(error)
@@ -362,7 +361,7 @@ def test_drops_are_refused(superuser, registered, statement):
 
 def test_truncate_of_the_foreign_table_is_refused(superuser, registered):
     error = fails(superuser, 'TRUNCATE coldfront_cold."p.t"', REFUSED)
-    assert "p.t" in error.diag.message_primary and "DELETE" in error.diag.message_hint, describe(error)
+    assert "p.t" in error.diag.message_primary and "table itself" in error.diag.message_hint, describe(error)
 
 
 @pytest.mark.parametrize("statement", [

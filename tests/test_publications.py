@@ -62,7 +62,7 @@ def test_a_table_stays_published_under_its_name(db, schema, archiver):
 
 def test_a_partition_that_a_subscription_writes_to_is_refused(stack, db, schema, archiver):
     name = make(db, schema, "events", [-2, 0], KEYED, rows=0)
-    (leaf,) = db.execute("SELECT min(relid::text) FROM pg_partition_tree(%s) WHERE isleaf", [name]).fetchone()
+    (leaf,) = db.execute("SELECT min((pg_identify_object('pg_class'::regclass, relid, 0)).identity) FROM pg_partition_tree(%s) WHERE isleaf", [name]).fetchone()
     db.execute("CREATE DATABASE publisher")
     try:
         with stack.connect(dbname="publisher") as there:

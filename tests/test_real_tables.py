@@ -161,7 +161,7 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
 @pytest.mark.parametrize(
     "sql",
     [
-        "CREATE UNIQUE INDEX ON t ((v + 1))",
+        "CREATE UNIQUE INDEX ON t ((t IS NULL))",
         "CREATE UNIQUE INDEX ON t (v) WHERE t IS NOT NULL",
         "ALTER TABLE t ADD EXCLUDE (v WITH =)",
         "ALTER TABLE t SET UNLOGGED",
@@ -169,7 +169,6 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
         "SELECT * FROM t WHERE ctid >= '(0,0)' AND ctid < '(9,0)'",
         "CREATE TRIGGER repack_trigger AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
         "CREATE TEMPORARY TABLE u (id integer) USING iceberg",
-        "CREATE TABLE u (id integer) USING heap; SET coldfront.real_tables = off; ALTER TABLE u SET ACCESS METHOD iceberg",
     ],
 )
 def test_what_cannot_cover_cold_rows_is_refused(connect, sql):

@@ -210,15 +210,9 @@ def test_a_table_that_was_renamed_back_by_hand_does_not_expire(db, catalog) -> N
     assert not catalog.table_exists("public.rescued")
 
 
-def test_undrop_is_refused_if_undrained_rows_were_discarded(server, db) -> None:
+def test_undrop_is_refused_if_undrained_rows_were_discarded(db) -> None:
     fill(db, "partial")
     db.execute("SELECT coldfront.set_write_path('public', 'partial', 'wal')")
-    with db.transaction(), server.connect() as other:
-        # A drain cannot move a row that its snapshot does not see.
-        db.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-        other.execute("INSERT INTO partial VALUES (1)")
-        with pytest.raises(psycopg.errors.SerializationFailure), db.transaction():
-            db.execute("DROP TABLE partial")
     db.execute("""INSERT INTO coldfront_delta."public.partial" (filename, file_row_number) VALUES ('rewritten.parquet', 0)""")
     db.execute("DROP TABLE partial")
     refusal = fails(db, "SELECT coldfront.undrop_table('public', 'partial')", "55000")

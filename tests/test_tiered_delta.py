@@ -6,7 +6,6 @@ import lake
 import psycopg
 import pytest
 from archive import Archiver, bound, content, make
-from probe import fails
 
 pytestmark = pytest.mark.coldfront
 # Rows are drained when a test says so.

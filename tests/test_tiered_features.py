@@ -55,8 +55,10 @@ SELECT coldfront._create_cold_tier('s', 't', 's._t', 'monthly', '"ice"."s"."t"',
 CREATE VIEW s.t AS SELECT * FROM s._t WHERE ts >= '{m1}' UNION ALL SELECT * FROM coldfront_cold."s.t" WHERE ts < '{m1}';
 ALTER VIEW s.t OWNER TO tier_owner;
 ALTER FOREIGN TABLE coldfront_cold."s.t" ALTER id SET NOT NULL, ADD CONSTRAINT t_name_check CHECK (name <> 'bad'), OWNER TO tier_owner;
-INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table, is_iceberg_only) VALUES ('s', 't', '"ice"."s"."t"', 's.t', '_t', false);
+INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table, is_iceberg_only)
+    VALUES ('s', 't', '"ice"."s"."t"', 's.t', '_t', false);
 INSERT INTO coldfront.archive_watermark VALUES ('s', 't', 'ts', '{m1} 00:00:00+00');
+SELECT coldfront._changes_are_unseen('"ice"."s"."t"');
 INSERT INTO coldfront_cold."s.t" TABLE s.t_old;
 DELETE FROM s.t_old WHERE id > 1;
 CREATE TRIGGER coldfront_parents AFTER INSERT OR UPDATE ON coldfront_cold."s.t" FOR EACH ROW EXECUTE FUNCTION coldfront._need_parents();
@@ -141,7 +143,8 @@ def use_features(twins: Twins) -> None:
         "DELETE FROM {s}.t WHERE id = 1",
     ) == ["23505"] * 5 + ["23514"] + ["23503"] * 3
     assert not twins.run(
-        "INSERT INTO {s}.t (id, ts, name) VALUES (2, '{m3}', 'a'), (32, '{m0}', 'b'), (50, '{m3}', 'c') ON CONFLICT (id, ts) DO UPDATE SET name = excluded.name RETURNING *",
+        "INSERT INTO {s}.t (id, ts, name) VALUES (2, '{m3}', 'a'), (32, '{m0}', 'b'), (50, '{m3}', 'c')"
+        " ON CONFLICT (id, ts) DO UPDATE SET name = excluded.name RETURNING *",
         "INSERT INTO {s}.t (ts, name) VALUES ('{m3}', 'ROW 4') ON CONFLICT (lower(name), ts) DO NOTHING",
         "INSERT INTO {s}.t (ts, usr) VALUES ('{m3}', 3), ('{m0}', 3) RETURNING *",
         "INSERT INTO {s}.child VALUES (3, '{m3}')",
@@ -291,3 +294,40 @@ def test_a_change_of_hot_rows_does_not_wait_for_a_writer_of_cold_rows(twins, pg)
         first.commit()
         waiting.works()
         assert second.execute("SELECT name FROM s.t WHERE id = 2").fetchone() == ("first second",)
+
+
+def test_foreign_keys_to_a_partitioned_table_and_from_two_tables(untiered):
+    untiered.create("""
+        CREATE TABLE {s}.kinds (id int PRIMARY KEY) PARTITION BY HASH (id);
+        CREATE TABLE {s}.all_kinds PARTITION OF {s}.kinds FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+        INSERT INTO {s}.kinds SELECT generate_series(0, 9);
+        ALTER TABLE {s}.t ADD FOREIGN KEY (usr) REFERENCES {s}.kinds, ADD FOREIGN KEY (id, ts) REFERENCES {s}.t;
+        CREATE TABLE {s}.child (id bigint, ts timestamptz, FOREIGN KEY (id, ts) REFERENCES {s}.t);
+        INSERT INTO {s}.child SELECT id, ts FROM {s}.t WHERE id IN (1, 31)""")
+    untiered.archiver.call("register", "--table", "s.t", "--period", "monthly", "--hot-period", "1 month", "--premake", "0")
+    untiered.archiver.run("s.t")
+    assert untiered.hot_rows() == 20
+    refused = "DELETE FROM {s}.t WHERE id = 1", "DELETE FROM {s}.kinds WHERE id = 2"
+    assert untiered.run(*refused) == ["23503", "23503"]
+    untiered.db.execute("RESET ROLE")
+    fails(untiered.db, "SELECT coldfront.drop_iceberg_table('s', 't', true)", "23503")
+    untiered.archiver.call("set", "--table", "s.t", "--enabled", "false")
+    untiered.archiver.call("restore", "--table", "s.t", "--from=-infinity")
+    untiered.db.execute("SELECT coldfront.drop_iceberg_table('s', 't', false)")
+    assert untiered.run(*refused) == ["23503", "23503"]
+
+
+def test_a_list_partition_does_not_leave_its_cold_rows_behind(untiered):
+    db, names = untiered.db, untiered.names
+    db.execute("CREATE TABLE s.l (tenant text, ts timestamptz NOT NULL) PARTITION BY LIST (tenant)")
+    for branch, values in {"x": "'x', 'it''s'", "y": "'y', NULL", "z": "'z'"}.items():
+        db.execute(f"""CREATE TABLE s.l{branch} PARTITION OF s.l FOR VALUES IN ({values}) PARTITION BY RANGE (ts);
+                       CREATE TABLE s.l{branch}_old PARTITION OF s.l{branch} FOR VALUES FROM ('{names["m3"]}') TO ('{names["m1"]}')""")
+    db.execute(f"INSERT INTO s.l VALUES ('it''s', '{names['m3']}'), (NULL, '{names['m3']}')")
+    untiered.archiver.call("register", "--table", "s.l", "--period", "monthly", "--hot-period", "1 month", "--premake", "0")
+    untiered.archiver.run("s.l")
+    for statement in "TRUNCATE s.lx", "DROP TABLE s.ly", "ALTER TABLE s.l DETACH PARTITION s.lx":
+        hint = fails(db, statement, "55000").diag.message_hint
+    db.execute(hint[hint.index("DELETE") : -len(" first.")])
+    db.execute("DROP TABLE s.lx, s.lz")
+    assert db.execute("SELECT tenant FROM s.l").fetchall() == [(None,)]

@@ -52,8 +52,8 @@ def before_the_update(server, db: psycopg.Connection, release: str, archiver: Ar
     for statement in ("DROP TABLE kept.undrained", "TRUNCATE kept.undrained", "ALTER TABLE kept.direct ADD x int", "CREATE TABLE t (id int) USING iceberg"):
         assert UPDATE in fails(db, statement, "55000").diag.message_hint, statement
     assert (f"{UPDATE};",) in db.execute("SELECT remedy FROM coldfront.check()").fetchall()
-    # The write path wal accepts new rows, and the worker leaves them in the delta.
-    change(db, "kept.undrained", "INSERT INTO {} (id) VALUES (1000)")
+    assert UPDATE in fails(db, "INSERT INTO kept.undrained (id) VALUES (1000)", "55000").diag.message_hint
+    # The worker leaves the undrained rows in the delta.
     set_drain_ms(db, 200)
     trouble = "SELECT trouble FROM coldfront.stat_relations WHERE table_name = 'undrained'"
     assert UPDATE in wait_until("a drain to be refused", lambda: db.execute(trouble).fetchone()[0], tail=server.pg.log)

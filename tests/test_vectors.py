@@ -312,7 +312,7 @@ def test_adoption_hides_the_clusters_of_another_program(bare, db):
             return {row["id"]: row["_cf_vec_list_e"] for row in catalog.load_table("public.theirs").scan().to_arrow().to_pylist()}
 
         db.execute("UPDATE theirs SET e = '{-1,0}' WHERE id = 1; UPDATE theirs SET id = 20 WHERE id = 2")
-        assert clusters() == {0: 0, 1: None, 20: 2, 3: 3}
+        assert clusters() == {0: 0, 1: None, 20: None, 3: 3}
         train(db, "theirs")
         nearest = "SELECT centroid_id FROM coldfront.vector_centroids WHERE table_name = 'theirs' ORDER BY centroid <=> t.e LIMIT 1"
         assert clusters() == dict(db.execute(f"SELECT t.id, ({nearest}) FROM theirs AS t").fetchall())

@@ -197,7 +197,7 @@ def test_a_session_never_goes_back(own_stack, db, standby, t):
     readers = [threading.Thread(target=read, args=(server,)) for server in (own_stack, standby)]
     for reader in readers:
         reader.start()
-    is_drained = value(db, "SELECT coldfront._delta(%s) IS NOT NULL", t)
+    is_drained = value(db, "SELECT coldfront._write_path(%s) = 'wal'", t)
     for number in range(30):
         db.execute(f"INSERT INTO {t} VALUES ({number})")
         if is_drained and number % 5 == 0:
@@ -221,7 +221,7 @@ def test_tokens_of_the_first_format(db, standby, t):
     """They name no tables, so another server cannot wait for their undrained rows."""
     db.execute(f"INSERT INTO {t} VALUES (1)")
     _, server, timeline, position, *_, place = value(db, LAST).split("-")
-    assert place == ("wal" if value(db, "SELECT coldfront._delta(%s) IS NOT NULL", t) else "lake")
+    assert place == value(db, "SELECT coldfront._write_path(%s)", t)
     released = f"cf1-{server}-{timeline}-{position}-{place}"
     assert value(db, "SELECT coldfront.watermark_covers(%s, %s)", value(db, LAST), released)
     with standby.connect(options=f"-c coldfront.min_watermark={released}") as reader:

@@ -14,6 +14,8 @@ CREATE SCHEMA IF NOT EXISTS coldfront;
 COMMENT ON SCHEMA coldfront IS 'ColdFront: functions and registry';
 CREATE SCHEMA IF NOT EXISTS coldfront_cold;
 COMMENT ON SCHEMA coldfront_cold IS 'ColdFront: foreign tables behind cold relations';
+CREATE SCHEMA IF NOT EXISTS coldfront_base;
+COMMENT ON SCHEMA coldfront_base IS 'ColdFront: real tables behind views';
 DO $$
 BEGIN
     -- If pg_duckdb is installed, it owns this schema.

@@ -267,6 +267,7 @@ BEGIN
                       FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'default' IS NOT NULL LOOP
         EXECUTE format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s', p_schema, p_table, v_column.name, v_column.expression);
     END LOOP;
+    PERFORM coldfront._for_owner(format('%I.%I', p_schema, p_table)::regclass, '_add_base_table');
 END
 $$;
 
@@ -327,7 +328,8 @@ BEGIN
     -- The view comes first (see _use_view). The other two locks wait for the compactor, which does not lock the view.
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
     v_is_view := NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v_entry) AND relkind = 'r');
-    IF NOT v_is_view AND NOT p_purge THEN
+    PERFORM coldfront._lock_relation(coldfront._base_table(v_entry.foreign_table));
+    IF NOT p_purge THEN
         PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
     END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
@@ -343,13 +345,14 @@ BEGIN
     END IF;
     -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
+    IF v_is_view THEN
+        PERFORM coldfront._drop_view(v_entry, v_behavior, false);
     -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
-    IF v_is_view OR p_purge IS NOT NULL THEN
-        EXECUTE format('DROP %s %I.%I %s', CASE WHEN v_is_view THEN 'VIEW' ELSE 'TABLE' END, p_schema, p_table, v_behavior);
+    ELSIF p_purge IS NOT NULL THEN
+        EXECUTE format('DROP TABLE %I.%I %s', p_schema, p_table, v_behavior);
     END IF;
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I %s', v_entry.foreign_table, v_behavior);
-    PERFORM coldfront._drop_delta(v_entry.foreign_table, p_purge IS NOT FALSE OR NOT v_is_view), coldfront._forget_drains(v_entry.iceberg_table);
+    PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept', p_schema, p_table, v_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(v_entry.iceberg_table, v_purge) THEN

@@ -167,7 +167,9 @@ BEGIN
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
     END LOOP;
     EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table, v_select, v_foreign);
-    IF NOT p_writable THEN
+    IF p_writable THEN
+        PERFORM coldfront._for_owner(format('%I.%I', p_schema, p_table)::regclass, '_add_base_table');
+    ELSE
         PERFORM coldfront._make_read_only(v_foreign);
     END IF;
 END
@@ -177,8 +179,7 @@ COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS 'Registers an existing Iceb
 CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry   coldfront.tiered_views;
-    v_is_real boolean;
+    v_entry coldfront.tiered_views;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -190,7 +191,6 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
-    v_is_real := coldfront._heap_part(v_entry.foreign_table) IS NOT NULL;
     IF coldfront._is_lost(v_entry.iceberg_table) THEN
         PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
         PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
@@ -200,8 +200,11 @@ BEGIN
     PERFORM coldfront._disown(v_entry.iceberg_table);
     -- The DDL guard allows the relation to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
-    EXECUTE format('DROP %s %I.%I', CASE WHEN v_is_real THEN 'TABLE' ELSE 'VIEW' END, p_schema, p_table);
+    IF coldfront._is_real(coldfront._view_of(v_entry)) THEN
+        EXECUTE format('DROP TABLE %I.%I', p_schema, p_table);
+    ELSE
+        PERFORM coldfront._drop_view(v_entry, 'RESTRICT', false);
+    END IF;
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
 END

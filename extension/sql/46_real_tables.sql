@@ -1,28 +1,54 @@
--- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, like a view on the
--- write path "wal", whichever path it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate
--- expressions that the table's owner has written.
+-- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, whichever write path
+-- it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate expressions that the
+-- table's owner has written.
+
+CREATE OR REPLACE FUNCTION coldfront._iceberg_method(internal) RETURNS table_am_handler
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_iceberg_method';
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_am WHERE amname = 'iceberg') THEN
+        CREATE ACCESS METHOD iceberg TYPE TABLE HANDLER coldfront._iceberg_method;
+    END IF;
+END
+$$;
+
+-- The engine needs at least one column. The Iceberg table and the foreign table of a table without columns have this one, of
+-- type text.
+CREATE OR REPLACE FUNCTION coldfront._filler_column() RETURNS name
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'coldfront_no_columns'::name;
+$$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_real(p_relation regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_class AS c JOIN pg_am AS m ON m.oid = c.relam WHERE c.oid = p_relation AND c.relkind = 'r' AND m.amname = 'iceberg');
 $$;
 
+-- Returns the real table behind the view of a relation, or NULL if there is none. See 71_base_tables.sql.
+CREATE OR REPLACE FUNCTION coldfront._base_table(p_foreign_table name) RETURNS regclass
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_regclass(format('coldfront_base.%I', p_foreign_table));
+$$;
+
 -- Returns the real table whose cold rows a foreign table reads, or NULL.
 CREATE OR REPLACE FUNCTION coldfront._heap_part(p_foreign_table name) RETURNS regclass
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN (SELECT part FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
-                   LATERAL (SELECT t UNION ALL SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
-             WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part));
+    RETURN coalesce(coldfront._base_table(p_foreign_table), (
+        SELECT part FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
+               LATERAL (SELECT t UNION ALL SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
+         WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part)));
 END
 $$;
 
--- Returns the registry entry of a relation, which for a cold partition is that of its tiered table.
+-- Returns the registry entry of a relation, which for a cold partition is that of its tiered table, and for a base table
+-- that of its view.
 CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
      WHERE c.oid IN (p_relation, (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
-       AND n.oid = c.relnamespace AND (v.schema_name, v.table_name) = (n.nspname, c.relname) AND (c.oid = p_relation OR NOT v.is_iceberg_only);
+       AND n.oid = c.relnamespace AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
+       AND (c.oid = p_relation OR NOT v.is_iceberg_only);
 $$;
 
 -- Returns the columns that the lake has for a real table.
@@ -126,12 +152,14 @@ BEGIN
         RETURN false;
     END IF;
     PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(v_ref, v_cold), coldfront._claim_iceberg_lock(v_ref);
-    IF NOT p_is_obsolete THEN
-        -- The stubs name rows by their positions, which filling a column changes.
+    IF NOT p_is_obsolete OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table)) THEN
+        -- The stubs name rows by their positions, which filling a column changes. A token may also wait for a drain of this delta.
         PERFORM coldfront._drain(v_cold);
     END IF;
-    -- An older snapshot would see neither the stubs nor the new columns.
-    PERFORM coldfront._note_cutover(v_ref, pg_current_xact_id()::xid::text::bigint);
+    -- An older snapshot would miss the stubs, which on the path "lake" never outlast a transaction, and the values of new columns.
+    PERFORM coldfront._note_cutover(v_ref, pg_current_xact_id()::xid::text::bigint)
+      WHERE coldfront._write_path(v_entry.foreign_table) = 'wal' OR (p_is_obsolete AND v_differs)
+         OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = p_table AND attname = ANY (p_added) AND atthasmissing);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, false), coldfront._forget_drains(v_ref);
     IF p_is_obsolete THEN
         PERFORM coldfront._write_lake_table(v_ref, '["truncate"]');
@@ -164,7 +192,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._awaits_registry(p_table regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_foreign_table, pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-                    WHERE c.oid IN (p_table, pg_partition_root(p_table)) AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions));
+                    WHERE c.oid IN (p_table, pg_partition_root(p_table))
+                      AND (format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
+                           OR (n.nspname = 'coldfront_base' AND ftrelid = to_regclass(format('coldfront_cold.%I', c.relname)))));
 $$;
 
 -- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom filter.

@@ -104,6 +104,7 @@ BEGIN
     IF FOUND THEN
         DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
         DELETE FROM coldfront.restore_step WHERE iceberg_table = v_entry.iceberg_table;
+        PERFORM coldfront._unguarded(format('DROP TABLE %s', t)) FROM coldfront._base_table(v_entry.foreign_table) AS t WHERE t IS NOT NULL;
         PERFORM coldfront._drop_delta(v_entry.foreign_table, true);
         PERFORM coldfront._forget_lake_table(v_entry.iceberg_table);
         PERFORM coldfront._note_step(v_entry.iceberg_table, 'clean',
@@ -373,6 +374,8 @@ BEGIN
     IF p_table = v_foreign THEN
         PERFORM coldfront._begin_restore(v_foreign);
         RETURN NULL;
+    ELSIF p_table = coldfront._base_table(v_name) THEN
+        RETURN CASE WHEN coldfront._restored_rows(v_foreign) IS NULL THEN format('coldfront._refuse_existing_relation(%L) IS NOT NULL', v_foreign) END;
     ELSIF p_table = coldfront._delta(v_name) THEN
         -- This waits for a concurrent _begin_restore, which truncates the delta.
         EXECUTE format('LOCK %s IN ROW EXCLUSIVE MODE', p_table);

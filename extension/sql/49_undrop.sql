@@ -26,7 +26,7 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
         (SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname, format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
                    'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname, pg_get_constraintdef(k.oid))
           FROM pg_constraint AS k LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
-                                                               AND NOT coldfront._is_real(p_relation)
+                                                               AND (NOT coldfront._is_real(p_relation) OR p_relation::text LIKE 'coldfront\_base.%')
          WHERE k.conrelid = p_relation AND k.contype NOT IN ('f', 't') ORDER BY k.contype)
         UNION ALL
         SELECT tableoid, oid, 'RULE', rulename, pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_class = p_relation AND rulename <> '_RETURN'
@@ -43,11 +43,13 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
                   WHERE (d.classoid, d.objoid) = ('pg_class'::regclass, p_relation));
 $$;
 
--- Returns the statements that re-create a decoupled table, given its result of _describe_relation.
+-- Returns the statements that re-create a decoupled table, given its result of _describe_relation. The base table of a
+-- view is created as a foreign table, which _restore_definition converts.
 CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_cold regclass, p_description jsonb) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_sequences regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(p_view));
+    v_source    regclass := coldfront._view_source((coldfront._entry_of(p_view)).foreign_table);
     v_object    regclass;
     v_state     record;
     v_all       text[];
@@ -58,17 +60,19 @@ BEGIN
                        || format('SELECT setval(%L, %L, %L)', v_object, v_state.last_value, v_state.is_called);
     END LOOP;
     v_all := v_all
-        || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', p_cold, p_description ->> 'columns', p_description ->> 'options')
+        || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', v_source, p_description ->> 'columns', p_description ->> 'options')
         || CASE WHEN coldfront._is_real(p_view) THEN ARRAY[coldfront._table_statement(p_view)]
                 ELSE format('CREATE VIEW %s %s AS %s', p_view,
-                            (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view), p_description ->> 'query')
+                            (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view), pg_get_viewdef(p_view))
                      || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
                                 FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null'))) END;
-    FOREACH v_object IN ARRAY v_sequences || p_cold || p_view LOOP
+    FOREACH v_object IN ARRAY v_sequences || v_source || p_view LOOP
         v_all := v_all || coldfront._attachment_statements(v_object) || coldfront._privilege_statements(v_object);
     END LOOP;
     IF coldfront._is_real(p_view) THEN
         v_all := v_all || coldfront._real_table_statements(p_view);
+    ELSIF v_source <> p_cold THEN
+        v_all := v_all || format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_cold', v_source);
     END IF;
     RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column") FROM coldfront._sequences_of(p_view));
 END
@@ -84,6 +88,7 @@ DECLARE
                                               WHERE k.table_uuid = p_uuid AND k.definition IS NULL);
     v_view        regclass := format('%I.%I', v_entry.schema_name, v_entry.table_name);
     v_cold        regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_base        regclass := coldfront._base_table(v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
     v_parts       regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_view));
@@ -92,8 +97,8 @@ DECLARE
 BEGIN
     BEGIN
         PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', object, name))
-           FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder)
-                 UNION ALL SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name);
+           FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_base, v_placeholder)
+                 UNION ALL SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name) WHERE object IS NOT NULL;
         UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder WHERE iceberg_table = v_entry.iceberg_table;
         v_statements := coldfront._definition_statements(v_view, v_cold, coldfront._describe_relation(v_entry.iceberg_table));
         -- Undo the renames, so that the messages and event triggers of the drop see the real names.
@@ -104,7 +109,7 @@ BEGIN
        SET definition = jsonb_build_object('statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
                'vectors', coldfront._describe_vectors(v_entry),
-               'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold]))
+               'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_base]))
      WHERE table_uuid = p_uuid;
 END
 $$;
@@ -183,6 +188,7 @@ BEGIN
      WHERE m.table_name IS NOT NULL;
     PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
     IF coldfront._heap_part(v_foreign) IS NULL THEN
+        PERFORM coldfront._for_owner(format('%I.%I', p.schema_name, p_name)::regclass, '_add_base_table');
         PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
     ELSE
         PERFORM coldfront._create_stubs(coldfront._heap_part(v_foreign));

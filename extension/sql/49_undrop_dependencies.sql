@@ -47,7 +47,8 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
         UNION SELECT d.tableoid, d.oid, true, a.attgenerated <> ''
                 FROM pg_attrdef AS d JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
                WHERE d.adrelid = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, coldfront._is_real(conrelid) FROM pg_constraint WHERE conrelid = ANY (p_relations)
+        UNION SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND connamespace <> 'coldfront_base'::regnamespace
+                FROM pg_constraint WHERE conrelid = ANY (p_relations)
         UNION SELECT 'pg_class'::regclass, indexrelid, true, true FROM pg_index WHERE indrelid = ANY (p_relations)
         UNION SELECT tableoid, oid, true, false FROM pg_policy WHERE polrelid = ANY (p_relations)
         UNION SELECT tableoid, oid, true, false FROM pg_rewrite WHERE ev_class = ANY (p_relations)

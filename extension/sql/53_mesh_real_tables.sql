@@ -42,7 +42,7 @@ CREATE OR REPLACE FUNCTION coldfront._local_tie(p_table regclass) RETURNS text
     ORDER BY 1 LIMIT 1;
 $$;
 
--- Returns NULL for any other relation.
+-- Returns NULL for a view.
 CREATE OR REPLACE FUNCTION coldfront._describe_real_table(p_table regclass) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -50,7 +50,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_real_table(p_table regclass) RETU
                'parts', (SELECT coalesce(jsonb_agg(jsonb_build_object('kind', kind, 'name', name, 'creation', creation) ORDER BY kind, name), '[]')
                            FROM coldfront._table_parts(p_table)),
                'has_row_security', relrowsecurity, 'forces_row_security', relforcerowsecurity, 'local_tie', coldfront._local_tie(p_table))
-      FROM pg_class WHERE oid = p_table AND coldfront._is_real(p_table);
+      FROM pg_class WHERE oid = p_table AND relkind <> 'v';
 $$;
 
 -- Whether all writers of a table on this server drain it at COMMIT, without counting the index p_new.
@@ -203,7 +203,7 @@ BEGIN
       WHERE p_was -> 'foreign_table' <> p_is -> 'foreign_table';
     IF EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
         PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
-        PERFORM coldfront._mirror_owner(p_is ->> 'schema', p_is ->> 'table', v_table);
+        PERFORM coldfront._mirror_owner(schema_name, table_name, v_table) FROM coldfront.tiered_views WHERE foreign_table = p_is ->> 'foreign_table';
     ELSIF coldfront._runs_code(p_is -> 'real', p_was -> 'real', pg_relation_size(v_table) > 0) THEN
         -- The owner's code would run as a superuser.
         RAISE EXCEPTION 'there is no role %', quote_ident(p_is ->> 'owner');
@@ -211,5 +211,24 @@ BEGIN
     PERFORM coldfront._follow_real_columns(v_table, p_is -> 'real', jsonb_object_agg(value, v_now -> key))
        FROM jsonb_each_text(p_columns) WHERE value IS DISTINCT FROM v_now ->> key AND value <> coldfront._filler_column();
     RETURN coldfront._follow_real_parts(v_table, p_is -> 'real');
+END
+$$;
+
+-- Like _follow_real_table, for a view whose base table has stayed. The new foreign table has the definition.
+CREATE OR REPLACE FUNCTION coldfront._follow_base_table(p_is jsonb, p_was jsonb, p_columns jsonb) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold    regclass := format('coldfront_cold.%I', p_is ->> 'foreign_table');
+    v_table   regclass := coldfront._base_table(p_was ->> 'foreign_table');
+    v_real    jsonb := coldfront._describe_real_table(v_cold);
+    v_trouble text;
+BEGIN
+    v_real['columns'] := jsonb_path_query_array(v_real, '$.columns[*] ? (@.name != $filler)', jsonb_build_object('filler', coldfront._filler_column()));
+    PERFORM coldfront._strip_definition(v_cold);
+    -- The table is altered in the schema of its view, to which its owner has access.
+    v_trouble := coldfront._follow_real_table(p_is || jsonb_build_object('table', p_is -> 'foreign_table', 'real', v_real),
+        p_was || jsonb_build_object('schema', 'coldfront_base', 'table', p_was -> 'foreign_table', 'real', coldfront._describe_real_table(v_table)), p_columns);
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET SCHEMA coldfront_base', v_table)), coldfront._make_view(p_is, 'coldfront_base');
+    RETURN v_trouble;
 END
 $$;

@@ -45,8 +45,7 @@ BEGIN
                'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o
                             WHERE o.option_name <> 'write_path'),
                'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
-                                      || coalesce((SELECT format(' OPTIONS (%s)', string_agg(format('%I %L', o.option_name, o.option_value), ', '))
-                                                     FROM pg_options_to_table(a.attfdwoptions) AS o HAVING count(*) > 0), '')
+                                      || coalesce(coldfront._options_clause(a.attfdwoptions), '')
                                       || coldfront._collate(a.atttypid, a.attcollation), ', ' ORDER BY a.attnum)
                              FROM pg_attribute AS a WHERE a.attrelid = v_cold AND a.attnum > 0 AND NOT a.attisdropped),
                'query', format('SELECT %s FROM coldfront_cold.%I WHERE %I < %L::%s',
@@ -57,7 +56,8 @@ BEGIN
 END
 $$;
 
--- Returns the definition of a relation, or NULL if it does not exist.
+-- Returns the definition of a relation, or NULL if it does not exist. A view and its base table are described as a view over a
+-- foreign table with all defaults and constraints, which release 0.2.0 can apply too.
 CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     -- pg_get_viewdef() keeps its lock on the foreign table but not on the view, which everyone else locks first.
@@ -65,20 +65,21 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
     SELECT jsonb_build_object('schema', t.schema_name, 'table', t.table_name, 'foreign_table', t.foreign_table, 'is_writable', t.is_writable,
                'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
-               'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid), 'query', pg_get_viewdef(v.oid),
+               'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid),
+               'query', regexp_replace(pg_get_viewdef(v.oid), '\n   FROM coldfront_base\.(?="(?:[^"]|"")*"[^"]*;$|\w+;$)', E'\n   FROM coldfront_cold.'),
                'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ') FROM pg_options_to_table(f.ftoptions) AS o
                             WHERE o.option_name <> 'write_path'),
                'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
-                                      || coalesce((SELECT format(' OPTIONS (%s)', string_agg(format('%I %L', o.option_name, o.option_value), ', '))
-                                                     FROM pg_options_to_table(a.attfdwoptions) AS o HAVING count(*) > 0), '')
+                                      || coalesce(coldfront._options_clause(a.attfdwoptions), '')
                                       || coldfront._collate(a.atttypid, a.attcollation)
-                                      || CASE WHEN a.attgenerated <> '' THEN format(' GENERATED ALWAYS AS (%s) STORED', pg_get_expr(d.adbin, d.adrelid))
-                                              WHEN a.atthasdef THEN format(' DEFAULT %s', pg_get_expr(d.adbin, d.adrelid)) ELSE '' END
-                                      || CASE WHEN a.attnotnull THEN ' NOT NULL' ELSE '' END, ', ' ORDER BY a.attnum)
-                             FROM pg_attribute AS a LEFT JOIN pg_attrdef AS d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+                                      || CASE WHEN s.attgenerated <> '' THEN format(' GENERATED ALWAYS AS (%s) STORED', pg_get_expr(d.adbin, d.adrelid))
+                                              WHEN s.atthasdef THEN format(' DEFAULT %s', pg_get_expr(d.adbin, d.adrelid)) ELSE '' END
+                                      || CASE WHEN s.attnotnull THEN ' NOT NULL' ELSE '' END, ', ' ORDER BY s.attnum)
+                             FROM pg_attribute AS a LEFT JOIN pg_attribute AS s ON (s.attrelid, s.attname) = (source, a.attname)
+                             LEFT JOIN pg_attrdef AS d ON (d.adrelid, d.adnum) = (s.attrelid, s.attnum)
                             WHERE a.attrelid = f.ftrelid AND a.attnum > 0 AND NOT a.attisdropped),
                'checks', (SELECT string_agg(format(', CONSTRAINT %I %s', n.conname, pg_get_constraintdef(n.oid)), '' ORDER BY n.conname)
-                            FROM pg_constraint AS n WHERE n.conrelid = f.ftrelid AND n.contype = 'c'),
+                            FROM pg_constraint AS n WHERE n.conrelid = source AND n.contype = 'c'),
                'defaults', (SELECT jsonb_object_agg(a.attname, pg_get_expr(d.adbin, d.adrelid))
                               FROM pg_attrdef AS d JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE d.adrelid = v.oid),
                'sequences', coldfront._describe_sequences(v.oid),
@@ -87,7 +88,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
            || jsonb_strip_nulls(jsonb_build_object('vectors', coldfront._describe_vectors(t), 'real', coldfront._describe_real_table(v.oid)))
       FROM coldfront.tiered_views AS t
       JOIN pg_foreign_table AS f ON f.ftrelid = to_regclass(format('coldfront_cold.%I', t.foreign_table))
-      JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name))
+      JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name)), coldfront._view_source(t.foreign_table) AS source
      WHERE t.iceberg_table = p_ref AND t.is_iceberg_only
     UNION ALL SELECT coldfront._describe_cold_rows(t) FROM coldfront.tiered_views AS t WHERE t.iceberg_table = p_ref AND NOT t.is_iceberg_only;
 $$;
@@ -217,11 +218,18 @@ BEGIN
         BEGIN
             SELECT array_agg(iceberg_table) INTO v_changed FROM coldfront.tiered_views AS t JOIN coldfront.mesh_relations AS m USING (iceberg_table)
              WHERE CASE WHEN m.description IS NULL OR to_regclass(format('%I.%I', t.schema_name, t.table_name)) = ANY (v_busy) THEN false
+                        -- The end of tiering renames and drops the hot table.
+                        WHEN NOT t.is_iceberg_only AND to_regclass(quote_ident(t.schema_name) || '.' || quote_ident(t.hot_table)) IS NULL THEN false
                         ELSE m.description IS DISTINCT FROM coldfront._news_of_relation(iceberg_table, m.description, m.trouble) END;
             -- Only the rollback of this block releases the locks that the comparison has taken on all relations.
             RAISE no_data_found;
         EXCEPTION WHEN no_data_found THEN
-            UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = ANY (v_changed);
+            BEGIN
+                UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = ANY (v_changed);
+            EXCEPTION WHEN insufficient_privilege THEN
+                -- A step that the extension runs as a table's owner cannot queue a deferred trigger. Its statement does that.
+                NULL;
+            END;
         END;
     END IF;
 END
@@ -244,9 +252,8 @@ BEGIN
     -- The DDL guard allows the view to be dropped once its registry row is gone.
     DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND is_iceberg_only RETURNING * INTO v_entry;
     IF FOUND THEN
-        PERFORM coldfront._let_sequences_go(v_entry.foreign_table);
         IF NOT coldfront._is_real(coldfront._view_of(v_entry)) THEN
-            EXECUTE format('DROP VIEW %s', coldfront._view_of(v_entry));
+            PERFORM coldfront._drop_view(v_entry, 'RESTRICT', p_keeps_table);
         ELSIF NOT p_keeps_table THEN
             PERFORM coldfront._unguarded(format('DROP TABLE %s', coldfront._view_of(v_entry)));
         END IF;
@@ -265,12 +272,25 @@ CREATE OR REPLACE FUNCTION coldfront._follow_tokens(p_ref text, p_is jsonb) RETU
     SELECT p_ref, ARRAY(SELECT jsonb_array_elements_text(p_is -> 'tokens')) WHERE jsonb_typeof(p_is -> 'tokens') = 'array';
 $$;
 
+-- Creates the view of a definition over the relation in p_schema that has the name of its foreign table.
+CREATE OR REPLACE FUNCTION coldfront._make_view(p_is jsonb, p_schema text) RETURNS regclass
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_view   text := format('%I.%I', p_is ->> 'schema', p_is ->> 'table');
+    v_source text := format('%I.%I', p_schema, p_is ->> 'foreign_table');
+BEGIN
+    EXECUTE format('CREATE VIEW %s AS %s', v_view, replace(p_is ->> 'query', format('FROM coldfront_cold.%I;', p_is ->> 'foreign_table'), 'FROM ' || v_source));
+    PERFORM coldfront._allow_empty_rows(v_view::regclass, v_source::regclass);
+    PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, key, value)) FROM jsonb_each_text(nullif(p_is -> 'defaults', 'null'));
+    RETURN v_view;
+END
+$$;
+
+-- Creates the registry entry and the foreign table of a definition, and its view if that is read-only.
 CREATE OR REPLACE FUNCTION coldfront._make_relation(p_ref text, p_is jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view text := format('%I.%I', p_is ->> 'schema', p_is ->> 'table');
-    v_name text;
-    v_default text;
 BEGIN
     EXECUTE format('CREATE SCHEMA IF NOT EXISTS %I', p_is ->> 'schema');
     -- A server's stamps are named after created_at, and two peers can apply a definition in the same microsecond. The low
@@ -281,10 +301,7 @@ BEGIN
     PERFORM coldfront._follow_tokens(p_ref, p_is);
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s%s) SERVER coldfront OPTIONS (%s)',
         p_is ->> 'foreign_table', p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
-    IF NOT p_is ? 'real' THEN
-        EXECUTE format('CREATE VIEW %s AS %s', v_view, p_is ->> 'query');
-        PERFORM coldfront._allow_empty_rows(v_view::regclass, p_is ->> 'foreign_table');
-    END IF;
+    PERFORM coldfront._make_view(p_is, 'coldfront_cold') WHERE NOT (p_is ->> 'is_writable')::boolean;
     IF p_is ? 'home' THEN
         EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT
             EXECUTE FUNCTION coldfront._refuse_away_from_home(%L, %L)', p_is ->> 'foreign_table', v_view, p_is ->> 'home');
@@ -292,9 +309,6 @@ BEGIN
     ELSIF NOT (p_is ->> 'is_writable')::boolean THEN
         PERFORM coldfront._make_read_only((p_is ->> 'foreign_table')::name);
     END IF;
-    FOR v_name, v_default IN SELECT * FROM jsonb_each_text(nullif(p_is -> 'defaults', 'null')) WHERE NOT p_is ? 'real' LOOP
-        PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, v_name, v_default));
-    END LOOP;
     IF jsonb_typeof(p_is -> 'maintenance') = 'object' THEN
         DELETE FROM coldfront.maintenance_config WHERE (schema_name, table_name) = (p_is ->> 'schema', p_is ->> 'table');
         INSERT INTO coldfront.maintenance_config SELECT (jsonb_populate_record(NULL::coldfront.maintenance_config,
@@ -350,52 +364,6 @@ BEGIN
 END
 $$;
 
--- Returns the default with which a new column is filled in existing rows. Returns NULL if the default calls
--- user-defined code, because replicated definitions are applied with superuser privileges.
-CREATE OR REPLACE FUNCTION coldfront._own_default(p_relation regclass, p_column smallint) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    -- A delta has the base type of a domain, so the domain's default has to be stated too.
-    SELECT coalesce(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(y.typdefaultbin, 0))
-      FROM pg_attribute AS a JOIN pg_type AS y ON y.oid = a.atttypid LEFT JOIN pg_attrdef AS d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-     WHERE a.attrelid = p_relation AND a.attnum = p_column AND a.attgenerated = ''
-       AND NOT EXISTS (SELECT FROM pg_depend AS u LEFT JOIN pg_type AS t ON u.refclassid = 'pg_type'::regclass AND t.oid = u.refobjid
-                        WHERE u.classid = CASE WHEN d.oid IS NULL THEN 'pg_type'::regclass ELSE 'pg_attrdef'::regclass END AND u.objid = coalesce(d.oid, y.oid)
-                          AND (u.refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass) OR t.typtype <> 'e'));
-$$;
-
--- Gives a delta the name and columns of its re-created relation, keeping its rows. p_before is the previous name, and
--- p_columns maps column IDs to the previous column names.
-CREATE OR REPLACE FUNCTION coldfront._follow_columns(p_before name, p_now name, p_columns jsonb) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_delta   text := format('coldfront_delta.%I', p_now);
-    v_renamed record;
-    v_changes text;
-BEGIN
-    IF p_before <> p_now THEN
-        EXECUTE format('ALTER TABLE coldfront_delta.%I RENAME TO %I', p_before, p_now);
-    END IF;
-    -- Use temporary names, because two columns may have swapped names.
-    FOR v_renamed IN SELECT b.value AS before, n.value AS now, b.key AS aside FROM jsonb_each_text(p_columns) AS b
-                       JOIN jsonb_each_text(coldfront._columns_by_number(p_now)) AS n USING (key) WHERE b.value <> n.value LOOP
-        EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, v_renamed.before, v_renamed.aside);
-    END LOOP;
-    FOR v_renamed IN SELECT a.attname AS aside, n.value AS now FROM jsonb_each_text(coldfront._columns_by_number(p_now)) AS n
-                       JOIN pg_attribute AS a ON a.attrelid = v_delta::regclass AND a.attname = n.key LOOP
-        EXECUTE format('ALTER TABLE %s RENAME COLUMN %I TO %I', v_delta, v_renamed.aside, v_renamed.now);
-    END LOOP;
-    SELECT string_agg(CASE WHEN n.name IS NULL THEN format('DROP COLUMN %I', d.name)
-                           WHEN d.name IS NULL THEN format('ADD COLUMN %I %s', n.name, n.type)
-                               || coalesce(' DEFAULT ' || coldfront._own_default(format('coldfront_cold.%I', p_now)::regclass, n."position"), '')
-                           ELSE format('ALTER COLUMN %I TYPE %s', n.name, n.type) END, ', ') INTO v_changes
-      FROM coldfront._delta_columns(v_delta::regclass, 3) AS d FULL JOIN coldfront._delta_columns(format('coldfront_cold.%I', p_now)::regclass, 0) AS n USING (name)
-     WHERE d.type IS DISTINCT FROM n.type;
-    IF v_changes IS NOT NULL THEN
-        EXECUTE format('ALTER TABLE %s %s', v_delta, v_changes);
-    END IF;
-END
-$$;
-
 -- Switches to the write path that the other servers use, draining first if necessary. Returns the reason if the switch
 -- has to wait.
 CREATE OR REPLACE FUNCTION coldfront._follow_write_path(p_ref text, p_is jsonb, p_may_drain boolean) RETURNS text
@@ -412,7 +380,7 @@ BEGIN
         END IF;
         PERFORM coldfront._lock_relation(coldfront._heap_part(v_table)), coldfront._lock_relation(format('coldfront_cold.%I', v_table)::regclass);
     END IF;
-    PERFORM coldfront._switch_write_path(v_table, p_ref, p_is ->> 'write_path');
+    PERFORM coldfront._switch_write_path(v_table, p_is ->> 'write_path');
     RETURN NULL;
 END
 $$;
@@ -425,6 +393,7 @@ DECLARE
     v_was     jsonb := coldfront._describe_relation(p_ref);
     v_version bigint;
     v_trouble text;
+    v_keeps_table boolean;
     v_columns jsonb := coldfront._columns_by_number(v_was ->> 'foreign_table');
     -- This server's stamps are named after this time, so it must outlast a change of the definition.
     v_created timestamptz := (SELECT created_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
@@ -461,7 +430,13 @@ BEGIN
             -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
             DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
              WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name) AND (v_is IS NULL OR NOT v.is_writable);
-            PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref, v_is IS NOT NULL);
+            IF v_was ->> 'write_path' = 'wal' AND NOT v_was ? 'real' THEN
+                PERFORM coldfront._convert_if_view(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
+            END IF;
+            -- A base table stays only if it can have undrained rows.
+            v_keeps_table := v_is IS NOT NULL AND (v_was ? 'real' OR v_is ? 'real' OR v_was ->> 'write_path' = 'wal') IS TRUE;
+            PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref, v_keeps_table);
+            PERFORM coldfront._drop_delta(v_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref) WHERE NOT v_keeps_table;
             IF v_is IS NOT NULL THEN
                 PERFORM coldfront._make_relation(p_ref, v_is);
                 UPDATE coldfront.tiered_views SET created_at = v_created WHERE iceberg_table = p_ref AND v_created IS NOT NULL;
@@ -470,12 +445,10 @@ BEGIN
                 v_trouble := coldfront._follow_real_table(v_is, v_was, v_columns);
                 -- Neither a new table nor one that was on the path "lake" has rows to drain first.
                 PERFORM coldfront._mark_write_path(v_is ->> 'foreign_table', 'lake') WHERE coalesce(v_was, v_is) ->> 'write_path' = 'lake';
-            ELSIF coldfront._delta(v_was ->> 'foreign_table') IS NULL THEN
-                NULL;
-            ELSIF v_is IS NULL THEN
-                PERFORM coldfront._drop_delta(v_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref);
-            ELSE
-                PERFORM coldfront._follow_columns(v_was ->> 'foreign_table', v_is ->> 'foreign_table', v_columns);
+            ELSIF v_keeps_table THEN
+                v_trouble := coldfront._follow_base_table(v_is, v_was, v_columns);
+            ELSIF (v_is ->> 'is_writable')::boolean THEN
+                PERFORM coldfront._for_owner(coldfront._make_view(v_is, 'coldfront_cold'), '_add_base_table');
             END IF;
         END IF;
         IF v_is IS NOT NULL THEN

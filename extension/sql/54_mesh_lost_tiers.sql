@@ -38,6 +38,7 @@ BEGIN
     -- The first statement lets this server publish the table, and the second does so at COMMIT.
     UPDATE coldfront.mesh_relations SET description = description - 'home', trouble = NULL WHERE iceberg_table = v_entry.iceberg_table;
     UPDATE coldfront.tiered_views SET is_writable = true WHERE iceberg_table = v_entry.iceberg_table;
+    PERFORM coldfront._unguarded(format('SELECT coldfront._add_base_table(%L)', v_view));
     RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %', v_view, v_news.description ->> 'home'
         USING HINT = 'Add its defaults, constraints and write privileges again. It also has the rows of any archive pass that was interrupted.';
 END

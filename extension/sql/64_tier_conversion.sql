@@ -191,9 +191,10 @@ BEGIN
     END IF;
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     DELETE FROM coldfront.partition_config WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
+    -- Autovacuum may have the delta, and yields only after deadlock_timeout.
+    PERFORM set_config('lock_timeout', v_lock_timeout, true);
     PERFORM coldfront._drop_delta(p_entry.foreign_table, true), coldfront._forget_drains(p_entry.iceberg_table);
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', p_entry.foreign_table);
-    PERFORM set_config('lock_timeout', v_lock_timeout, true);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept', v_name, p_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN

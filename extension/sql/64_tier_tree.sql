@@ -199,6 +199,53 @@ BEGIN
 END
 $$;
 
+-- Rejects the removal of a partition if a foreign key refers to one of its rows. DETACH fails to check that for a real table with
+-- more than one such key.
+CREATE OR REPLACE FUNCTION coldfront._refuse_referenced_rows(p_partition regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_key   record;
+    v_found boolean;
+BEGIN
+    FOR v_key IN SELECT p.conname, k.conrelid::regclass AS child,
+                        (SELECT string_agg(format('p.%I OPERATOR(%s.%s) c.%I', a.attname, o.oprnamespace::regnamespace, o.oprname, b.attname), ' AND ')
+                           FROM unnest(k.confkey, k.conpfeqop, k.conkey) AS u (parent, operator, child), pg_attribute AS a, pg_operator AS o, pg_attribute AS b
+                          WHERE (a.attrelid, a.attnum, o.oid, b.attrelid, b.attnum) = (k.confrelid, u.parent, u.operator, k.conrelid, u.child)) AS condition
+                   FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid WHERE k.confrelid = p_partition LOOP
+        EXECUTE format('LOCK %s IN SHARE MODE', v_key.child);
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)', p_partition, v_key.child, v_key.condition) INTO v_found;
+        IF v_found THEN
+            RAISE EXCEPTION 'coldfront: cannot remove % because foreign key % of % refers to its rows', p_partition, quote_ident(v_key.conname), v_key.child
+                USING ERRCODE = '23503', HINT = 'Restore the cold rows first, or delete the rows that refer to them.';
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Rejects the removal of a list partition of a hot table, or of its rows, while it has cold rows, which would stay.
+CREATE OR REPLACE FUNCTION coldfront._refuse_cold_branch(p_branch regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
+DECLARE
+    v_table  regclass := pg_partition_root(p_branch);
+    v_entry  coldfront.tiered_views := coldfront._entry_of(v_table);
+    v_hot    regclass := coldfront._hot_table(v_entry.schema_name, v_entry.table_name);
+    v_column name := (coldfront._range_key(v_hot)).list_column;
+    v_rows   text;
+BEGIN
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_table);
+    -- A DEFAULT partition has the rows that no other one has.
+    SELECT format(CASE WHEN bool_or(oid = p_branch) THEN '%s' ELSE '(%s) IS NOT TRUE' END, coalesce(min(test) FILTER (WHERE oid = p_branch), string_agg(test, ' OR '), 'false'))
+      INTO v_rows
+      FROM pg_inherits JOIN pg_class ON oid = inhrelid, substring(pg_get_expr(relpartbound, oid) FROM '^FOR VALUES IN (\(.*\))$') AS list,
+           concat(quote_ident(v_column), ' IN ', list, CASE WHEN relpartbound::text LIKE '%:constisnull true%' THEN format(' OR %I IS NULL', v_column) END) AS test
+     WHERE inhparent = v_hot AND list IS NOT NULL;
+    IF v_column IS NOT NULL AND coldfront._as_owner(v_table, format('SELECT FROM %s WHERE %s LIMIT 1', coldfront._heap_part(v_entry.foreign_table), v_rows)) > 0 THEN
+        RAISE EXCEPTION 'coldfront: partition % of % has cold rows, which this statement would leave in the table', p_branch, v_table
+            USING ERRCODE = '55000', HINT = format('To delete all its rows, run DELETE FROM %s WHERE %s first.', v_table, v_rows);
+    END IF;
+END
+$$;
+
 -- Reverses _split_tiers. The cold partition is dropped, unless a foreign key refers to one of its rows.
 CREATE OR REPLACE FUNCTION coldfront._join_tiers(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
@@ -207,6 +254,7 @@ DECLARE
     v_hot    regclass := coldfront._hot_table(v_entry.schema_name, v_entry.table_name);
     v_key    pg_partitioned_table := (SELECT p FROM pg_partitioned_table AS p WHERE partrelid = v_hot);
     v_column name := (SELECT attname FROM pg_attribute WHERE (attrelid, attnum) = (v_hot, v_key.partattrs[0]));
+    v_cold   regclass := coldfront._heap_part(v_entry.foreign_table);
     v_links  pg_inherits[];
     v_local  name := (SELECT min(conname) FROM pg_constraint WHERE conrelid = v_hot AND contype = 'x' AND conparentid = 0);
 BEGIN
@@ -214,7 +262,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot end tiering of % because of the constraint % of %', p_table, quote_ident(v_local), v_hot
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
-    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, coldfront._heap_part(v_entry.foreign_table));
+    PERFORM coldfront._refuse_referenced_rows(v_cold), coldfront._release_references(v_cold);
+    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_cold);
     v_links := coldfront._hide_partitions(v_hot);
     PERFORM coldfront._lift_definition(v_hot, p_table);
     PERFORM coldfront._reparent(v_links, p_table);

@@ -54,7 +54,7 @@ BEGIN
         PERFORM coldfront._for_owner(v_leaf, '_release_references');
         EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
         -- Drop the foreign keys, or referential actions would keep modifying the detached rows.
-        FOR v_key IN SELECT conname FROM pg_constraint WHERE conrelid = v_leaf AND contype = 'f' LOOP
+        FOR v_key IN SELECT conname FROM pg_constraint WHERE conrelid = v_leaf AND contype = 'f' AND conparentid = 0 LOOP
             EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I', v_leaf::regclass, v_key);
         END LOOP;
     END LOOP;

@@ -39,8 +39,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_restore() RETURNS TABLE (severity te
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     c_restore_again constant text := 'pg_restore --clean --if-exists --dbname ' || coldfront._shell_quote(current_database()) || ' <complete dump>';
-    v_entry         record;
-    v_copies        bigint;
 BEGIN
     RETURN QUERY
         SELECT 'error', format('%s was restored without its registry entry, so it cannot be used', c.oid::regclass), c_restore_again
@@ -50,16 +48,6 @@ BEGIN
         SELECT 'error', format('%I.%I is registered, but its view or its foreign table was not restored', schema_name, table_name), c_restore_again
           FROM coldfront.tiered_views
          WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL OR to_regclass(format('coldfront_cold.%I', foreign_table)) IS NULL;
-    FOR v_entry IN SELECT schema_name, table_name, delta FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta WHERE delta IS NOT NULL LOOP
-        BEGIN
-            EXECUTE format('SELECT count(*) - count(DISTINCT rowid) FROM %s WHERE rowid <> 0', v_entry.delta) INTO v_copies;
-        EXCEPTION WHEN lock_not_available THEN
-            CONTINUE;
-        END;
-        RETURN QUERY SELECT 'error', format('%s undrained rows of %I.%I were restored twice', v_copies, v_entry.schema_name, v_entry.table_name),
-            format('DELETE FROM %1$s AS a USING %1$s AS b WHERE a.rowid = b.rowid AND a.ctid > b.ctid AND ROW(a.*)::text = ROW(b.*)::text;', v_entry.delta)
-             WHERE v_copies > 0;
-    END LOOP;
 END
 $$;
 

@@ -72,16 +72,16 @@ BEGIN
 END
 $$;
 
--- Finds views that do not read their foreign table, which can result from a restore that continued after an error.
+-- Finds views that do not read their table, which can result from a restore that continued after an error.
 CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', format('the view %I.%I does not read its table in the lake, so its rows are missing', e.schema_name, e.table_name),
            format('CREATE OR REPLACE VIEW %I.%I AS %s;', e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
       FROM coldfront.tiered_views AS e
      WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
-       AND coldfront._heap_part(e.foreign_table) IS NULL AND e.is_iceberg_only
+       AND NOT coldfront._is_real(coldfront._view_of(e)) AND e.is_iceberg_only
        AND NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
-                        WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass AND d.refobjid = format('coldfront_cold.%I', e.foreign_table)::regclass)
+                        WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass AND d.refobjid = coldfront._view_source(e.foreign_table))
      ORDER BY e.schema_name, e.table_name;
 $$;
 

@@ -9,7 +9,8 @@ $$;
 -- Whether the database comes from a backup of 0.2.0 whose undrained rows the original has drained since.
 CREATE OR REPLACE FUNCTION coldfront._lacks_legacy_drain(p_ref text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN EXISTS (SELECT FROM coldfront.lake_state WHERE iceberg_table = p_ref) OR coldfront._wal_table(p_ref) IS NULL THEN false
+    SELECT CASE WHEN EXISTS (SELECT FROM coldfront.lake_state WHERE iceberg_table = p_ref)
+                     OR NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND coldfront._write_path(foreign_table) = 'wal') THEN false
                 ELSE EXISTS (SELECT FROM coldfront._legacy_drain(p_ref, coldfront._node()) AS d WHERE d IS NOT NULL
                                 AND NOT EXISTS (SELECT FROM coldfront.joint_commit WHERE iceberg_table = p_ref AND ordinal = 0 AND settled_by = d[1]::bigint)) END;
 $$;

@@ -10,8 +10,14 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_parent_truncate() RETURNS trigger L
 
 CREATE OR REPLACE FUNCTION coldfront._tiered_views_left() RETURNS SETOF coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.* FROM coldfront.tiered_views AS v
-     WHERE NOT is_iceberg_only AND (SELECT relkind FROM pg_class WHERE oid = coldfront._view_of(v)) = 'v' ORDER BY schema_name, table_name;
+    SELECT * FROM coldfront._views_left() WHERE NOT is_iceberg_only;
+$$;
+
+-- Lists the views that still select from a foreign table although they may be written.
+CREATE OR REPLACE FUNCTION coldfront._views_left() RETURNS SETOF coldfront.tiered_views
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v.* FROM coldfront.tiered_views AS v JOIN pg_class AS c ON c.oid = coldfront._view_of(v)
+     WHERE c.relkind = 'v' AND is_writable AND coldfront._base_table(foreign_table) IS NULL ORDER BY schema_name, table_name;
 $$;
 
 -- Drops those triggers, except on the tables to which a remaining view refers.
@@ -96,7 +102,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._convert_if_view(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF p_entry.foreign_table IN (SELECT foreign_table FROM coldfront._tiered_views_left()) THEN
+    IF p_entry.is_iceberg_only THEN
+        PERFORM coldfront._for_owner(coldfront._view_of(p_entry), '_add_base_table') WHERE coldfront._heap_part(p_entry.foreign_table) IS NULL;
+    ELSIF p_entry.foreign_table IN (SELECT foreign_table FROM coldfront._tiered_views_left()) THEN
         EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg', coldfront._view_of(p_entry));
     END IF;
 END
@@ -108,11 +116,11 @@ CREATE OR REPLACE FUNCTION coldfront._convert_restored_views() RETURNS void
 DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
-    FOR v_entry IN SELECT * FROM coldfront._tiered_views_left() LOOP
+    FOR v_entry IN SELECT * FROM coldfront._views_left() LOOP
         BEGIN
             PERFORM coldfront._convert_if_view(v_entry) WHERE NOT coldfront._is_being_restored(NULL);
         EXCEPTION WHEN OTHERS THEN
-            RAISE DEBUG 'coldfront: % remains a view: %', v_entry.table_name, SQLERRM;
+            RAISE DEBUG 'coldfront: could not convert the view %: %', v_entry.table_name, SQLERRM;
         END;
     END LOOP;
 END

@@ -1,7 +1,7 @@
--- Turns the view of a decoupled table into a real table, and that of a tiered table into a partitioned one.
--- The relation keeps its OID, and with it its privileges, comments,
--- row type and dependent objects. PostgreSQL has no statement for that, so this changes its catalogs directly, and must be
--- checked against every new major version. Neither the lake nor the engine is needed.
+-- Turns the view of a decoupled table or its foreign table into a real table, and the view of a tiered table into a partitioned
+-- one. The relation keeps its OID, and with it its privileges, comments, row type and dependent objects. PostgreSQL has no
+-- statement for that, so this changes its catalogs directly, and must be checked against every new major version.
+-- Neither the lake nor the engine is needed.
 
 CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_adopt_delta_wrapper';
@@ -13,16 +13,24 @@ CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tier
     SELECT CASE WHEN NOT p_entry.is_iceberg_only THEN NULL
                 WHEN NOT p_entry.is_writable OR EXISTS (SELECT FROM pg_foreign_table WHERE ftrelid = cold AND 'padded=true' = ANY (ftoptions))
                 THEN 'another program or server has created its Iceberg table'
-                WHEN EXISTS (SELECT FROM coldfront._column_renames(view, cold)) THEN 'its columns have other names in the lake'
+                WHEN EXISTS (SELECT FROM coldfront._column_renames(view, coldfront._view_source(p_entry.foreign_table))) THEN 'its columns have other names in the lake'
                 ELSE coalesce((SELECT format('its view has the trigger %I', min(tgname)) FROM pg_trigger WHERE tgrelid = view HAVING count(*) > 0),
                               (SELECT format('its view has the rule %I', min(rulename)) FROM pg_rewrite
                                 WHERE ev_class = view AND rulename NOT IN ('_RETURN', 'empty_rows') HAVING count(*) > 0)) END
       FROM parts;
 $$;
 
--- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same column numbers. The
--- model becomes a view, so that only one relation removes its file. That file is named after the model, so the table must be
--- rewritten.
+-- Gives a relation without storage the kind and the empty file of p_model. The model becomes a view, so that only one relation
+-- removes that file. The file is named after the model, so the table must be rewritten.
+CREATE OR REPLACE FUNCTION coldfront._take_storage(p_relation regclass, p_model regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE pg_class AS c
+       SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
+         = (CASE c.oid WHEN p_model THEN 'v' ELSE m.relkind END, m.relam, m.relfilenode, m.reltablespace, m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
+      FROM pg_class AS m WHERE (c.oid, m.oid) IN ((p_relation::oid, p_model::oid), (p_model::oid, p_relation::oid));
+$$;
+
+-- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same column numbers.
 CREATE OR REPLACE FUNCTION coldfront._view_to_heap(p_view regclass, p_model regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -43,14 +51,11 @@ BEGIN
       FROM pg_attribute AS m
      WHERE m.attrelid = p_model AND m.attnum = a.attnum AND a.attnum > 0
        AND (a.attrelid = p_view OR (a.attrelid = p_model AND a.attnum IN (SELECT adnum FROM moved)));
-    UPDATE pg_class AS c
-       SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
-         = (m.relkind, m.relam, m.relfilenode, m.reltablespace, m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
-      FROM pg_class AS m WHERE (c.oid, m.oid) IN ((p_view::oid, p_model::oid), (p_model::oid, p_view::oid));
+    PERFORM coldfront._take_storage(p_view, p_model);
 END
 $$;
 
--- Moves the constraints, triggers and identity columns of a foreign table to its new real table, which is still empty.
+-- Moves the constraints, triggers and identity columns of a view's source to the new real table, which is still empty.
 CREATE OR REPLACE FUNCTION coldfront._move_definition(p_cold regclass, p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
@@ -60,11 +65,9 @@ BEGIN
     PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)', p_cold, p_table), false);
     PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname, coldfront._check_definition(oid, p_table)), true)
        FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c' AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
-    FOR v_item IN SELECT i.*, a.attnum FROM coldfront._identities(p_table, p_cold) AS i JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (p_table, i."column") LOOP
-        PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I DROP DEFAULT; COMMENT ON SEQUENCE %s IS NULL; REVOKE USAGE ON SEQUENCE %3$s FROM PUBLIC',
-                                                        p_table, v_item."column", v_item.sequence), false);
-        UPDATE pg_attribute SET attidentity = 'd' WHERE (attrelid, attnum) = (p_table, v_item.attnum);
-        UPDATE pg_depend SET deptype = 'i' WHERE (classid, objid, refobjid, deptype) = ('pg_class'::regclass, v_item.sequence, p_table, 'a');
+    FOR v_item IN SELECT * FROM coldfront._identities(p_table, p_cold) LOOP
+        EXECUTE format('COMMENT ON SEQUENCE %1$s IS NULL; REVOKE USAGE ON SEQUENCE %1$s FROM PUBLIC', v_item.sequence);
+        PERFORM coldfront._serial_to_identity(p_table, v_item."column", v_item.sequence);
     END LOOP;
     -- The table's name follows the first ON that is not part of a quoted name.
     FOR v_item IN SELECT tgname, tgenabled, definition, length(substring(definition FROM '^(?:"[^"]*"|[^" ]| (?!ON ))* ON ')) AS head
@@ -73,12 +76,17 @@ BEGIN
         UPDATE pg_trigger SET tgenabled = v_item.tgenabled WHERE (tgrelid, tgname) = (p_table, v_item.tgname);
         PERFORM coldfront._unguarded(format('DROP TRIGGER %I ON %s', v_item.tgname, p_cold));
     END LOOP;
-    -- The planner would go on trusting the constraints of the foreign table after the real table has dropped them.
-    PERFORM coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s', p_cold, name,
-                                        CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
-       FROM coldfront._columns(p_cold) WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 END
+$$;
+
+-- Removes the constraints and defaults of a foreign table. The planner would go on trusting its constraints after the real
+-- table has dropped them.
+CREATE OR REPLACE FUNCTION coldfront._strip_definition(p_cold regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
+    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s', p_cold, name,
+                                       CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
+      FROM coldfront._columns(p_cold) WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 $$;
 
 -- An update of the extension would make a new table one of its members, which dumps leave out.
@@ -90,26 +98,107 @@ CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass) RETURNS 
     DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_class'::regclass, p_table);
 $$;
 
+-- Gives a new real table its delta. Up to release 0.2.0, a view on the write path "wal" had a delta with whole rows, which
+-- move to the table, and a view on the path "lake" had none.
+CREATE OR REPLACE FUNCTION coldfront._replace_delta(p_entry coldfront.tiered_views, p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_former regclass := coldfront._delta(p_entry.foreign_table);
+BEGIN
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, 'coldfront_' || v_former::oid)) WHERE v_former IS NOT NULL;
+    PERFORM coldfront._create_stubs(p_table);
+    IF v_former IS NULL THEN
+        PERFORM coldfront._mark_write_path(p_entry.foreign_table, 'lake');
+    ELSE
+        PERFORM coldfront._adopt_delta(p_table, v_former);
+        PERFORM setval(pg_get_serial_sequence(coldfront._delta(p_entry.foreign_table)::text, 'rowid'), last)
+           FROM pg_sequence_last_value(pg_get_serial_sequence(v_former::text, 'rowid')) AS last WHERE last IS NOT NULL;
+        PERFORM coldfront._unguarded(format('DROP TABLE %s', v_former));
+        -- An older snapshot would not see the undrained rows.
+        PERFORM coldfront._note_cutover(p_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
+    END IF;
+    PERFORM coldfront._leave_extension(coldfront._delta(p_entry.foreign_table));
+END
+$$;
+
+-- Gives the view of a writable decoupled table its base table, unless it has one. The foreign table becomes that table, with
+-- its OID and its definition, and a new one takes its name. The DDL guards must be suspended.
+CREATE OR REPLACE FUNCTION coldfront._add_base_table(p_view regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
+DECLARE
+    v_entry coldfront.tiered_views := coldfront._entry_of(p_view);
+    v_name  text := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_model text := format('coldfront_base.coldfront_%s', p_view::oid);
+    v_table regclass;
+    v_cold  regclass;
+BEGIN
+    IF NOT (v_entry.is_iceberg_only AND v_entry.is_writable) THEN
+        RETURN;
+    END IF;
+    PERFORM coldfront._lock_relation(p_view);
+    -- Another session may have converted the view during the wait.
+    IF coldfront._heap_part(v_entry.foreign_table) IS NOT NULL THEN
+        RETURN;
+    END IF;
+    v_table := v_name;
+    IF NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid) WHERE (ev_class, refobjid) = (p_view, v_table))
+            -- The delta of a real table has two indexes.
+            OR (SELECT count(*) FROM pg_index WHERE indrelid = coldfront._delta(v_entry.foreign_table)) > 1 THEN
+        RAISE EXCEPTION 'coldfront: the view % has lost its table', p_view USING ERRCODE = '55000', HINT = 'Restore it from a complete dump. See coldfront.check().';
+    END IF;
+    PERFORM coldfront._lock_relation(v_table);
+    PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_table) WHERE coldfront._delta(v_entry.foreign_table) IS NOT NULL;
+    EXECUTE format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_base', v_table);
+    -- Writes that name the foreign table are redirected only if its columns have the same numbers.
+    EXECUTE (SELECT format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront %s; %s', v_name,
+                        string_agg(CASE WHEN attisdropped THEN format('%I integer', attname)
+                                        ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname), coldfront._options_clause(attfdwoptions),
+                                                    coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
+                        (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
+                        string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ') FILTER (WHERE attisdropped))
+               FROM pg_attribute WHERE attrelid = v_table AND attnum > 0);
+    v_cold := v_name;
+    PERFORM coldfront._copy_properties(v_table, v_cold), coldfront._copy_statistics_settings(v_table, v_cold);
+    EXECUTE format('COMMENT ON FOREIGN TABLE %s IS NULL', v_table);
+    UPDATE pg_statistic SET starelid = v_cold WHERE starelid = v_table;
+    UPDATE pg_class AS c SET (relpages, reltuples) = (t.relpages, t.reltuples) FROM pg_class AS t WHERE (c.oid, t.oid) = (v_cold, v_table);
+
+    EXECUTE format('CREATE TABLE %s () USING heap', v_model);
+    DELETE FROM pg_foreign_table WHERE ftrelid = v_table;
+    DELETE FROM pg_depend WHERE (classid, objid, refclassid) = ('pg_class'::regclass, v_table, 'pg_foreign_server'::regclass);
+    UPDATE pg_attribute SET attfdwoptions = NULL WHERE attrelid = v_table AND attfdwoptions IS NOT NULL;
+    PERFORM coldfront._take_storage(v_table, v_model::regclass);
+    -- A publication of all tables needs a replica identity.
+    EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL, SET ACCESS METHOD iceberg; DROP VIEW %s', v_table, v_model);
+    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = v_table;
+    IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
+        PERFORM coldfront._allow_empty_rows(p_view, v_table);
+        EXECUTE format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column());
+    END IF;
+    PERFORM coldfront._replace_delta(v_entry, v_table), coldfront._leave_extension(v_cold);
+END
+$$;
+
 -- The DDL guards must be suspended.
 CREATE OR REPLACE FUNCTION coldfront._convert_view(p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_view);
     v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_source   regclass := coldfront._view_source(v_entry.foreign_table);
     v_scratch  name := 'coldfront_' || p_view::oid;
     v_model    regclass;
     v_table    regclass := p_view;
-    v_former   regclass;
     v_obstacle text;
 BEGIN
-    PERFORM coldfront._lock_relation(p_view), coldfront._lock_relation(v_cold), coldfront._lock_changes(v_entry.iceberg_table, v_cold);
+    PERFORM coldfront._lock_relation(p_view), coldfront._lock_relation(v_source), coldfront._lock_relation(v_cold);
+    PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_cold);
     v_obstacle := coldfront._conversion_obstacle(v_entry);
     IF v_obstacle IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle USING ERRCODE = '0A000';
     END IF;
-    v_former := coldfront._delta(v_entry.foreign_table);
     IF v_entry.is_iceberg_only THEN
-        EXECUTE format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_cold);
+        EXECUTE format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_source);
         v_model := format('coldfront_cold.%I', v_scratch);
         PERFORM coldfront._view_to_heap(p_view, v_model);
         EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model);
@@ -117,20 +206,14 @@ BEGIN
     ELSE
         v_table := coldfront._view_to_tiers(p_view, v_scratch);
     END IF;
-    PERFORM coldfront._move_definition(v_cold, v_table);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, v_scratch)) WHERE v_former IS NOT NULL;
-    PERFORM coldfront._create_stubs(v_table);
-    IF v_former IS NULL THEN
-        PERFORM coldfront._mark_write_path(v_entry.foreign_table, 'lake');
+    PERFORM coldfront._move_definition(v_source, v_table);
+    IF v_source = v_cold THEN
+        PERFORM coldfront._strip_definition(v_cold), coldfront._replace_delta(v_entry, v_table);
     ELSE
-        PERFORM coldfront._adopt_delta(v_table, v_former);
-        PERFORM setval(pg_get_serial_sequence(coldfront._delta(v_entry.foreign_table)::text, 'rowid'), last)
-           FROM pg_sequence_last_value(pg_get_serial_sequence(v_former::text, 'rowid')) AS last WHERE last IS NOT NULL;
-        PERFORM coldfront._unguarded(format('DROP TABLE %s', v_former));
-        -- An older snapshot would not see the undrained rows.
+        PERFORM coldfront._adopt_delta(v_table, v_source), coldfront._unguarded(format('DROP TABLE %s', v_source));
         PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
     END IF;
-    PERFORM coldfront._leave_extension(coldfront._delta(v_entry.foreign_table)), coldfront._leave_extension(v_table);
+    PERFORM coldfront._leave_extension(v_table);
     PERFORM coldfront._forget_plans(v_cold);
     -- This publishes the change in a mesh.
     UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;

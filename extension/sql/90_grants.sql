@@ -1,7 +1,7 @@
 -- Privileges. Only superusers and coldfront_admin may call functions that access the engine directly.
 
 GRANT USAGE ON SCHEMA coldfront TO PUBLIC;
-GRANT USAGE, CREATE ON SCHEMA coldfront_cold TO coldfront_admin;
+GRANT USAGE, CREATE ON SCHEMA coldfront_cold, coldfront_base TO coldfront_admin;
 GRANT USAGE ON FOREIGN SERVER coldfront TO coldfront_admin;
 GRANT INSERT, DELETE, UPDATE ON coldfront.tiered_views TO coldfront_admin;
 
@@ -19,10 +19,7 @@ GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_sna
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
-GRANT EXECUTE ON FUNCTION coldfront._refuse_for_iceberg(regclass, text), coldfront._refuse_part(text, text), coldfront._check_definition(oid, regclass),
-    coldfront._check_cold_rows(regclass, regclass, regclass), coldfront._constraint_changes(regclass, regclass),
-    coldfront._columns(regclass), coldfront._column_expression, coldfront._is_cold_row(regclass),
-    coldfront._hot_index, coldfront._index_statement TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index, coldfront._index_statement TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

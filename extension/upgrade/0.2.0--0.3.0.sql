@@ -9,6 +9,11 @@ DROP FUNCTION IF EXISTS coldfront._tier_query, coldfront._defaults, coldfront._r
     coldfront._stranded, coldfront._attempt, coldfront._mirror_columns, coldfront._mirror_rename, coldfront._renew_delta, coldfront._references,
     coldfront._as_owner, coldfront._parents_of, coldfront._settle_children, coldfront._is_of_this_database, coldfront._guard_references,
     coldfront._unguard_parents;
+DROP FUNCTION IF EXISTS coldfront._refuse_part, coldfront._refuse_for_iceberg, coldfront._let_sequences_go, coldfront._create_delta,
+    coldfront._made_of, coldfront._tier_view_aside, coldfront._tier_view_return, coldfront._mirror_defaults, coldfront._constraint_changes,
+    coldfront._fill_cold_columns, coldfront._check_cold_rows, coldfront._mirror_constraints, coldfront._agree_on_names, coldfront._make_shape,
+    coldfront._keep_sequences, coldfront._mirror_shape, coldfront._end_shape, coldfront._truncate, coldfront._identity_to_serial,
+    coldfront._own_default, coldfront._follow_columns, coldfront._alter_foreign_columns;
 
 -- Earlier releases accepted statement triggers on decoupled tables. Bit 1 of tgtype is FOR EACH ROW, and 28 are the events.
 DO $$

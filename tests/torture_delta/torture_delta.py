@@ -168,7 +168,7 @@ class Table:
         def drain() -> bool:
             with self.stack.connect() as db:
                 db.execute("SELECT coldfront.drain(%s)", [TABLE])
-                return not db.execute(f'SELECT count(*) FROM coldfront_delta."{TABLE}"').fetchone()[0]
+                return not db.execute("SELECT coldfront._has_rows(coldfront._delta(%s))", [TABLE]).fetchone()[0]
 
         wait_until("the last drain", drain)
         table = lake.load(lake.catalog(self.stack.environment()), self.reference).scan().to_arrow()

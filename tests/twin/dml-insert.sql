@@ -30,7 +30,6 @@ INSERT INTO t (id, ts, a) SELECT 70, '2025-01-01', s FROM t;
 INSERT INTO t (id, ts, d) VALUES (80, '2025-01-01', 1), (81, '2025-01-01', 1234567.89), (82, '2025-01-01', 2);
 INSERT INTO t (id, ts, a) SELECT i, '2025-01-01', 10 / (i - 95) FROM generate_series(90, 99) i;
 SELECT count(*) FROM t WHERE id BETWEEN 70 AND 99;
--- refuse-ok: 0A000 23514
 INSERT INTO t SELECT id, ts, a, s, d FROM t WHERE id > 100 ON CONFLICT DO NOTHING;
 INSERT INTO t (id, ts, s) OVERRIDING SYSTEM VALUE VALUES (200, '2025-01-01', 'o');
 -- unordered

@@ -14,7 +14,6 @@ MERGE INTO t USING u ON t.id = -u.id WHEN MATCHED AND (SELECT d FROM u) = 1 THEN
 MERGE INTO t USING u ON t.id = u.id WHEN MATCHED AND (SELECT x.id FROM u AS x WHERE x.d = u.d AND x.id > 1) = 3 THEN UPDATE SET s = 'subquery';
 MERGE INTO t USING (VALUES (4)) AS f (id) ON t.id = f.id WHEN MATCHED AND 100 / t.a > 1 THEN DELETE;
 CREATE SEQUENCE calls;
--- refuse-ok: 0A000
 MERGE INTO t USING u ON t.id = u.id WHEN MATCHED AND nextval('calls') + a < 0 THEN DELETE;
 SELECT nextval('calls');
 SELECT * FROM t ORDER BY id;

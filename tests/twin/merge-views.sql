@@ -1,5 +1,4 @@
 -- columns: id integer, v integer DEFAULT 25, s text
--- modes: decoupled
 -- load: INSERT INTO t SELECT i, i * 10, 's' || i FROM generate_series(0, 9) AS i
 -- Rows that a view does not show do not exist for any action of a MERGE on it.
 CREATE TABLE allowed AS SELECT i AS id FROM generate_series(1, 99, 2) AS i;

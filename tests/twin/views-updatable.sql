@@ -1,5 +1,4 @@
 -- columns: id bigint, ts timestamptz, a integer, s text
--- modes: decoupled
 -- load: INSERT INTO t SELECT i, '2025-12-20'::timestamptz + i * interval '1 day', i % 5, 's' || i FROM generate_series(1, 30) i
 CREATE VIEW simple AS SELECT id, ts, s FROM t WHERE id > 10;
 UPDATE simple SET s = 'by view' WHERE id = 12;

@@ -6,7 +6,7 @@ use sqlx::PgConnection;
 use crate::db::During;
 use crate::error::Result;
 
-/// A held lock. Its key derives from the hot table's OID, which survives a rename and the conversion to a view.
+/// A held lock. Its key derives from the table's OID, which survives a rename and the conversion to a tiered table.
 pub struct Lock {
     key: i64,
 }
@@ -14,13 +14,14 @@ pub struct Lock {
 /// Takes the lock, or returns `None` if another session holds it.
 pub async fn take(connection: &mut PgConnection, table: &Table) -> Result<Option<Lock>> {
     let what = format!("locking {table} against other archivers");
-    let key: i64 =
-        sqlx::query_scalar("SELECT hashtextextended('coldfront_archiver:' || coldfront._hot_table($1, $2)::oid, 0)")
-            .bind(&table.schema)
-            .bind(&table.name)
-            .fetch_one(&mut *connection)
-            .await
-            .during(&what)?;
+    let key: i64 = sqlx::query_scalar(
+        "SELECT hashtextextended('coldfront_archiver:' || pg_partition_root(coldfront._hot_table($1, $2))::oid, 0)",
+    )
+    .bind(&table.schema)
+    .bind(&table.name)
+    .fetch_one(&mut *connection)
+    .await
+    .during(&what)?;
     let taken: bool =
         sqlx::query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection).await.during(&what)?;
     Ok(taken.then_some(Lock { key }))

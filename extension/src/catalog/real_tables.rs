@@ -1,6 +1,7 @@
 //! Recognizes real tables, which use the access method `iceberg`, and pairs each with its foreign table.
 //!
-//! The registry pairs them by name, which for a cold partition is that of its tiered table. A pair lasts until one of the two is dropped, so it is cached by OID.
+//! The registry pairs them by name, which for a cold partition is that of its tiered table. The base table of a view has the
+//! name of its foreign table. A pair lasts until one of the two is dropped, so it is cached by OID.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,13 +11,17 @@ use std::{
 use pgrx::pg_sys;
 
 use super::registry;
-use crate::pg::{catalog, partition};
+use crate::pg::{catalog, inval, partition};
+
+/// The schema of the base tables.
+pub const BASE_SCHEMA: &str = "coldfront_base";
 
 thread_local! {
     /// The routine of the access method, or null until this process has opened a real table.
     static ROUTINE: Cell<*const pg_sys::TableAmRoutine> = const { Cell::new(std::ptr::null()) };
-    /// The relation that the registry names for each foreign table, which is usually a view.
-    static RELATIONS: RefCell<HashMap<pg_sys::Oid, pg_sys::Oid>> = RefCell::default();
+    static REAL_TABLES: RefCell<HashMap<pg_sys::Oid, pg_sys::Oid>> = RefCell::default();
+    /// The foreign tables that have no real table. Each entry is valid until any relation changes.
+    static UNPAIRED: RefCell<HashMap<pg_sys::Oid, u64>> = RefCell::default();
     static FOREIGN_TABLES: RefCell<HashMap<pg_sys::Oid, pg_sys::Oid>> = RefCell::default();
 }
 
@@ -60,30 +65,50 @@ pub fn is_real_table(relation: pg_sys::Oid) -> bool {
     }
 }
 
+/// Whether a relation is the real table behind a view.
+pub fn is_base_table(table: pg_sys::Oid) -> bool {
+    is_real_table(table) && catalog::schema_and_name(table).0 == BASE_SCHEMA
+}
+
 /// Returns the foreign table of a real table, unless the registry lacks it.
 pub fn foreign_table(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     cached(&FOREIGN_TABLES, table, || {
         let owners: Vec<_> =
             [table].into_iter().chain(partition::parent(table)).map(catalog::schema_and_name).collect();
-        let [_, _, foreign, _] =
-            registered(|names| owners.iter().any(|(schema, name)| names[0] == *schema && names[1] == *name))?;
+        let [_, _, foreign, _] = registered(|names| {
+            owners.iter().any(|(schema, name)| match schema == BASE_SCHEMA {
+                true => names[2] == *name,
+                false => names[0] == *schema && names[1] == *name,
+            })
+        })?;
         Some(catalog::relation_oid("coldfront_cold", &foreign).into())
     })
 }
 
 /// Returns the real table whose cold rows a foreign table reads.
 pub fn of_foreign_table(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    let relation = cached(&RELATIONS, foreign_table, || {
-        let (_, foreign) = catalog::schema_and_name(foreign_table);
-        let [schema, name, ..] = registered(|names| names[2] == foreign)?;
-        Some(catalog::relation_oid(&schema, &name).into())
-    });
-    if let Some(tiered) = relation.filter(|relation| catalog::relation_kind(*relation) == b'p') {
-        let cold = partition::children(tiered).into_iter().find(|child| is_real_table(*child))?;
-        RELATIONS.with_borrow_mut(|cache| cache.insert(foreign_table, cold));
-        return Some(cold);
+    let changes = inval::changes();
+    if UNPAIRED.with_borrow(|all| all.get(&foreign_table) == Some(&changes)) {
+        return None;
     }
-    relation.filter(|relation| is_real_table(*relation))
+    let relation = cached(&REAL_TABLES, foreign_table, || {
+        let (_, foreign) = catalog::schema_and_name(foreign_table);
+        if let base @ 1.. = catalog::relation_oid(BASE_SCHEMA, &foreign) {
+            return Some(base.into());
+        }
+        let [schema, name, ..] = registered(|names| names[2] == foreign)?;
+        match catalog::relation_oid(&schema, &name).into() {
+            tiered if catalog::relation_kind(tiered) == b'p' => {
+                partition::children(tiered).into_iter().find(|child| is_real_table(*child))
+            }
+            relation => Some(relation),
+        }
+    })?;
+    is_real_table(relation).then_some(relation).or_else(|| {
+        REAL_TABLES.with_borrow_mut(|all| all.remove(&foreign_table));
+        UNPAIRED.with_borrow_mut(|all| all.insert(foreign_table, changes));
+        None
+    })
 }
 
 /// Whether a relation is the real table that holds the cold rows of a tiered table.
@@ -93,6 +118,12 @@ pub fn is_cold_partition(table: pg_sys::Oid) -> bool {
             let (_, foreign) = catalog::schema_and_name(foreign_table);
             registered(|names| names[2] == foreign && !names[3].is_empty()).is_some()
         })
+}
+
+/// Returns the schema and the name of the view of a base table. This runs no query.
+pub fn view_name(table: pg_sys::Oid) -> Option<(String, String)> {
+    let (_, name) = catalog::schema_and_name(table);
+    registered(|names| names[2] == name).map(|[schema, view, ..]| (schema, view))
 }
 
 /// Returns the registry entry of a real table.

@@ -5,7 +5,7 @@
 
 use pgrx::pg_sys;
 
-use super::{columns::registered, dispatch::Plan};
+use super::{dispatch::Plan, views::registered};
 use crate::{
     catalog::real_tables,
     pg::{catalog, compat, locks, node, privilege, xact},

@@ -1,5 +1,5 @@
 //! COPY on a registered view or a tiered table. COPY TO is rewritten to use a query, and COPY FROM on a view is redirected to
-//! its foreign table.
+//! its base table.
 //!
 //! PostgreSQL supports none of these itself. Privileges are checked on the view, as for INSERT and SELECT.
 
@@ -8,9 +8,9 @@ use std::ffi::{CString, c_char};
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::CopyCold, dispatch::Plan};
+use super::{copy_cold::CopyCold, dispatch::Plan, older_views};
 use crate::{
-    catalog::registry,
+    catalog::{real_tables, registry},
     error::Error,
     pg::{catalog, node::c_string, privilege},
 };
@@ -36,12 +36,11 @@ pub unsafe fn handle(plan: &mut Plan) {
         let statement = pg_sys::copyObjectImpl(plan.statement.cast()).cast::<pg_sys::PlannedStmt>();
         let copy = (*statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         if (*copy).is_from {
-            if entry.hot_table.is_some() {
-                super::tiers::refuse_view(&entry);
-            }
             require_insert(copy, view, || default_columns(&entry));
-            (*copy).attlist = to_foreign_names((*copy).attlist, view, &entry.foreign_table);
-            plan.copy_cold = Some(CopyCold { statement: copy, view, foreign_table: entry.cold() });
+            // The foreign table of a read-only view raises the error.
+            let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
+            (*copy).attlist = to_stored_names((*copy).attlist, view, table);
+            plan.copy_cold = Some(CopyCold { statement: copy, view, table });
         } else {
             let columns = match names((*copy).attlist) {
                 listed if listed.is_empty() => default_columns(&entry),
@@ -61,7 +60,11 @@ pub unsafe fn handle(plan: &mut Plan) {
 /// Returns the columns of a COPY without a column list, which are all except generated columns.
 fn default_columns(entry: &registry::Entry) -> Vec<String> {
     let shown = catalog::column_names(entry.view());
-    let relation = if catalog::relation_kind(entry.view()) == b'p' { entry.view() } else { entry.cold() };
+    let relation = if catalog::relation_kind(entry.view()) == b'p' {
+        entry.view()
+    } else {
+        real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold())
+    };
     // Dropped columns leave gaps in the numbers.
     let number = |name: String| catalog::column_number(relation, &CString::new(name).ok()?);
     let attributes = catalog::column_names(relation).into_iter().filter_map(number);
@@ -95,12 +98,11 @@ pub(super) unsafe fn names(list: *mut pg_sys::List) -> Vec<String> {
     unsafe { PgList::<pg_sys::String>::from_pg(list).iter_ptr().map(|node| catalog::text((*node).sval)).collect() }
 }
 
-/// Maps view column names to those of the foreign table by position, because view columns may have been renamed.
-unsafe fn to_foreign_names(list: *mut pg_sys::List, view: pg_sys::Oid, foreign_table: &str) -> *mut pg_sys::List {
+/// Maps view column names to those of its table by position, because view columns may have been renamed.
+unsafe fn to_stored_names(list: *mut pg_sys::List, view: pg_sys::Oid, table: pg_sys::Oid) -> *mut pg_sys::List {
     // SAFETY: the list holds String nodes; new ones are palloc'd beside the copied statement.
     unsafe {
-        let foreign = pg_sys::Oid::from(catalog::relation_oid("coldfront_cold", foreign_table));
-        let (shown, stored) = (catalog::column_names(view), catalog::column_names(foreign));
+        let (shown, stored) = (catalog::column_names(view), catalog::column_names(table));
         let mut out = PgList::<pg_sys::Node>::new();
         for name in names(list) {
             let stored_name = shown.iter().position(|s| *s == name).and_then(|at| stored.get(at)).unwrap_or(&name);

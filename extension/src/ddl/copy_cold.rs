@@ -1,7 +1,7 @@
-//! COPY FROM into a decoupled table: PostgreSQL's COPY runs on the foreign table, which is opened by OID.
+//! COPY FROM into a view: PostgreSQL's COPY runs on its base table, which is opened by OID.
 //!
-//! Users have no access to the schema `coldfront_cold`, because an owner could attach code to the foreign table there that
-//! maintenance roles would run. As for INSERT, the user needs privileges on the view, and its owner on the foreign table.
+//! Users have no access to the schema of that table. As for INSERT, the user needs privileges on the view, and its owner on
+//! the table.
 
 use std::{ffi::c_char, ptr::null_mut};
 
@@ -21,10 +21,10 @@ unsafe extern "C-unwind" {
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct CopyCold {
-    /// A private copy of the statement, with the foreign table's column names.
+    /// A private copy of the statement, with the table's column names.
     pub statement: *mut pg_sys::CopyStmt,
     pub view: pg_sys::Oid,
-    pub foreign_table: pg_sys::Oid,
+    pub table: pg_sys::Oid,
 }
 
 /// Runs the COPY and returns the number of rows.
@@ -52,7 +52,7 @@ unsafe extern "C-unwind" fn begin(
     unsafe {
         pg_sys::PreventCommandIfReadOnly(c"COPY FROM".as_ptr());
         let (statement, lock) = (&*copy.statement, pg_sys::RowExclusiveLock as i32);
-        let relation = pg_sys::table_open(copy.foreign_table, lock);
+        let relation = pg_sys::table_open(copy.table, lock);
         *opened = relation;
         let parse = pg_sys::make_parsestate(null_mut());
         (*parse).p_sourcetext = query_string;
@@ -66,7 +66,7 @@ unsafe extern "C-unwind" fn begin(
             (*permissions).insertedCols = pg_sys::bms_add_member((*permissions).insertedCols, member);
         }
         pg_sys::addNSItemToQuery(parse, item, false, true, true);
-        let filter = filter(parse, statement.whereClause, copy.foreign_table);
+        let filter = filter(parse, statement.whereClause, copy.table);
         pg_sys::ExecCheckPermissions((*parse).p_rtable, (*parse).p_rteperminfos, true);
         let pg_sys::CopyStmt { filename, is_program, attlist, options, .. } = *statement;
         pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, None, attlist, options)

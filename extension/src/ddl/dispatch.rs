@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, columns, copy, copy_cold::CopyCold, decoupled, dump, former_names, guard, late_locks, layout::Layout,
-    like, real_statements, rename, table_only, tiers, triggers, types, using_iceberg,
+    analyze, copy, copy_cold::CopyCold, dump, former_names, guard, late_locks, like, owner::NewOwner, real_statements,
+    rename, tiers, triggers, types, using_iceberg, views,
 };
 use crate::{
     engine::session,
@@ -28,17 +28,15 @@ pub struct Plan {
     /// A COPY into a decoupled table that is run in place of the statement.
     pub copy_cold: Option<CopyCold>,
     /// A new owner to give to the other parts of a relation afterwards.
-    pub owner: Option<columns::NewOwner>,
-    /// Changes to apply to a decoupled table afterwards.
-    pub shape: Option<decoupled::Pending>,
-    /// The new partitioning and sort order of that table.
-    layout: Layout,
+    owner: Option<NewOwner>,
+    /// A change of a view to apply to its base table afterwards.
+    pub view: Option<views::Pending>,
     /// The statement itself must not be run, because the handlers do all of its work.
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
-    /// A new table to convert to a decoupled table afterwards.
-    pub becomes_iceberg: Option<using_iceberg::Pending>,
+    /// Null, or the name of a real table to put behind a view at the very end.
+    pub to_hide: *mut pg_sys::RangeVar,
     /// Decoupled tables to drop.
     pub drops: using_iceberg::Drops,
     /// The statement sets `coldfront.min_watermark`.
@@ -58,7 +56,8 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
         && plan.analyze.is_none()
         && plan.domain.is_none()
         && plan.owner.is_none()
-        && plan.shape.is_none()
+        && plan.view.is_none()
+        && plan.to_hide.is_null()
         && plan.renamed.is_none()
         && plan.drops.entries.is_empty()
         && !plan.is_block
@@ -88,17 +87,11 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         if let Some(owner) = &(*plan).owner {
             owner.propagate();
         }
-        if let Some(shape) = &(*plan).shape {
-            shape.propagate();
-            if let decoupled::Pending::Columns { entry, .. } = shape {
-                (*plan).layout.apply(&entry.schema, &entry.table);
-            }
+        if let Some(pending) = &(*plan).view {
+            pending.complete();
         }
         if let Some(renamed) = &(*plan).renamed {
             rename::propagate(renamed);
-        }
-        if let Some(pending) = &(*plan).becomes_iceberg {
-            using_iceberg::convert(pending);
         }
         using_iceberg::drop(&(*plan).drops);
         if (*plan).sets_watermark && watermark::must_wait() {
@@ -120,11 +113,10 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         domain: None,
         copy_cold: None,
         owner: None,
-        shape: None,
-        layout: Layout::default(),
+        view: None,
         is_done: false,
         renamed: None,
-        becomes_iceberg: None,
+        to_hide: std::ptr::null_mut(),
         drops: using_iceberg::Drops::default(),
         sets_watermark: false,
         is_block: false,
@@ -138,6 +130,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         if dump::handle(&mut plan) {
             return plan;
         }
+        views::handle(&mut plan);
         former_names::redirect(&mut plan);
         tiers::redirect(&mut plan);
         let node = (*plan.statement).utilityStmt;
@@ -175,22 +168,13 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             types::refuse_renamed_value(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
             plan.domain = types::AlteredDomain::new(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_TruncateStmt) {
-            decoupled::before_truncate(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {
             guard::refuse_alter(node.cast());
-            columns::before_alter(&mut plan);
-            if plan.shape.is_some() {
-                plan.layout.take_from_alter((*plan.statement).utilityStmt.cast());
-            }
+            plan.owner = NewOwner::of(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
             analyze::handle(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_CommentStmt) {
-            table_only::comment(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_RenameStmt) {
-            if !decoupled::before_rename(&mut plan) {
-                plan.renamed = rename::before_rename(node.cast());
-            }
+            plan.renamed = rename::before_rename(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterObjectSchemaStmt) {
             plan.renamed = rename::before_move(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_ViewStmt) {

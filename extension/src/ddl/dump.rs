@@ -159,7 +159,7 @@ unsafe fn filter_rows(plan: &mut Plan) -> bool {
     unsafe {
         let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         let relation = catalog::resolve(original.relation);
-        let schemas = ["coldfront", "coldfront_catalog", "coldfront_cold", "coldfront_delta"];
+        let schemas = ["coldfront", "coldfront_catalog", "coldfront_cold", "coldfront_delta", real_tables::BASE_SCHEMA];
         if !original.is_from
             || !original.whereClause.is_null()
             || relation == pg_sys::InvalidOid
@@ -205,14 +205,14 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
                 if drop.removeType == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
                     return false;
                 }
-                // The delta goes with its foreign table, whose DROP fails if the relation was renamed after the dump.
-                if is_registered_delta(relation) {
+                // These go with the foreign table, whose DROP fails if the relation was renamed after the dump.
+                if is_registered_part(relation) {
                     (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
                     return true;
                 }
                 if catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation) {
                     // Its real table does not depend on it, and stays if it was renamed after the dump.
-                    if real_tables::of_foreign_table(relation).is_some() {
+                    if real_tables::of_foreign_table(relation).is_some_and(|table| !real_tables::is_base_table(table)) {
                         SPARED.with_borrow_mut(|spared| spared.push(relation));
                         (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
                         return true;
@@ -255,12 +255,14 @@ fn refuse_taken_storage(name: &str, entry: &registry::Entry) -> ! {
     .raise()
 }
 
-fn is_registered_delta(relation: pg_sys::Oid) -> bool {
+/// Whether a relation is the delta or the base table of a registered relation.
+fn is_registered_part(relation: pg_sys::Oid) -> bool {
     if catalog::relation_kind(relation) != b'r' {
         return false;
     }
     let (schema, name) = catalog::schema_and_name(relation);
-    schema == "coldfront_delta" && registry::find(catalog::relation_oid("coldfront_cold", &name).into()).is_some()
+    ["coldfront_delta", real_tables::BASE_SCHEMA].contains(&schema.as_str())
+        && registry::find(catalog::relation_oid("coldfront_cold", &name).into()).is_some()
 }
 
 /// Rejects a view that would show the rows of a relation that was renamed after the dump.
@@ -270,8 +272,9 @@ unsafe fn refuse_alias(statement: *mut pg_sys::ViewStmt) {
         let view = &*(*statement).view;
         let name = format!("{}.{}", catalog::text(view.schemaname), catalog::text(view.relname));
         for range in node::range_vars((*statement).query) {
-            if catalog::text((*range).schemaname) == "coldfront_cold"
-                && let Some(entry) = registry::find(catalog::resolve(range))
+            if ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
+                && let Some(entry) =
+                    registry::find(catalog::relation_oid("coldfront_cold", &catalog::text((*range).relname)).into())
                 && entry.relation() != name
             {
                 refuse_taken_storage(&name, &entry);

@@ -9,16 +9,13 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{dispatch::Plan, tiers};
+use super::{dispatch::Plan, tiers, views};
 use crate::{
     catalog::real_tables,
     delta,
     engine::session,
     pg::{catalog, compat, config, node},
 };
-
-/// These have no meaning for a table, which checks the privileges of its user and has no query.
-const VIEW_OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_invoker"];
 
 /// Returns the real table behind a foreign table, unless ALTER TABLE or a restore is writing its cold rows.
 fn behind(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
@@ -124,7 +121,7 @@ unsafe fn remove_view_options(command: &mut pg_sys::AlterTableCmd) {
         // SAFETY: the definition of these commands is a list of DefElems.
         unsafe {
             let is_kept =
-                |option: &*mut pg_sys::DefElem| !VIEW_OPTIONS.contains(&catalog::text((**option).defname).as_str());
+                |option: &*mut pg_sys::DefElem| !views::OPTIONS.contains(&catalog::text((**option).defname).as_str());
             command.def = node::list(node::members(command.def.cast()).into_iter().filter(is_kept)).cast();
         }
     }

@@ -119,7 +119,7 @@ fn delete_lifecycle(relation: pg_sys::Oid) {
         .or_raise();
 }
 
-/// Rejects column changes made directly to a cold foreign table, because they would not reach the Iceberg table.
+/// Rejects column changes made directly to a cold foreign table or a base table, because the other parts would not follow.
 ///
 /// # Safety
 /// `statement` is an AlterTableStmt.
@@ -127,7 +127,7 @@ pub unsafe fn refuse_alter(statement: *mut pg_sys::AlterTableStmt) {
     // SAFETY: cmds is a list of AlterTableCmds.
     unsafe {
         let relation = catalog::resolve((*statement).relation);
-        if catalog::relation_kind(relation) != b'f' {
+        if catalog::relation_kind(relation) != b'f' && !real_tables::is_base_table(relation) {
             return;
         }
         let changes_columns = PgList::<pg_sys::AlterTableCmd>::from_pg((*statement).cmds).iter_ptr().any(|command| {
@@ -138,9 +138,10 @@ pub unsafe fn refuse_alter(statement: *mut pg_sys::AlterTableStmt) {
                     | pg_sys::AlterTableType::AT_AlterColumnType
                     | pg_sys::AlterTableType::AT_AddInherit
                     | pg_sys::AlterTableType::AT_GenericOptions
+                    | pg_sys::AlterTableType::AT_SetAccessMethod
             )
         });
-        if changes_columns && let Some(entry) = registry::find(relation) {
+        if changes_columns && let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) {
             refuse_columns(&entry);
         }
     }
@@ -167,11 +168,11 @@ pub unsafe fn refuse_replace(statement: *mut pg_sys::ViewStmt) {
 unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &registry::Entry) -> bool {
     // SAFETY: `query` is a raw parse tree. It is copied because parse analysis modifies its input.
     unsafe {
-        let reads_foreign_table = node::range_vars(query).into_iter().any(|range| {
-            catalog::text((*range).schemaname) == "coldfront_cold"
+        let reads_own_table = node::range_vars(query).into_iter().any(|range| {
+            ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
                 && catalog::text((*range).relname) == entry.foreign_table
         });
-        if !reads_foreign_table {
+        if !reads_own_table {
             return false;
         }
         let analyze = |parsed| {

@@ -1,11 +1,14 @@
-//! OVERRIDING USER VALUE for decoupled tables, whose identity columns are serial columns to PostgreSQL (`sql/47_identity.sql`).
+//! OVERRIDING USER VALUE for views, whose identity columns are serial columns to PostgreSQL (`sql/47_identity.sql`).
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag, OverridingKind::OVERRIDING_USER_VALUE},
 };
 
-use crate::pg::{catalog, node};
+use crate::{
+    catalog::real_tables,
+    pg::{catalog, node},
+};
 
 /// The comment that marks the sequence of an identity column.
 const MARK: &str = "Numbers an identity column.";
@@ -49,7 +52,7 @@ unsafe fn in_targets(query: *mut pg_sys::Query, targets: *mut pg_sys::List) {
     unsafe {
         let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
         let table = (*entries[(*query).resultRelation as usize - 1]).relid;
-        if !catalog::is_cold_schema(table) {
+        if !real_tables::is_base_table(table) {
             return;
         }
         let relation = pg_sys::table_open(table, pg_sys::NoLock as i32);

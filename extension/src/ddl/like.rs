@@ -5,7 +5,7 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{columns::registered, dispatch::Plan, guard};
+use super::{dispatch::Plan, guard, views::registered};
 use crate::{
     catalog::{extension_version, real_tables, registry::Entry},
     error::{Error, OrRaise},
@@ -66,8 +66,8 @@ fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
             })?;
         }
     } else {
-        let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];
-        as_superuser(|| Spi::run_with_args("SELECT coldfront._create_shape($1, $2, $3)", &arguments))?;
+        let query = "SELECT coldfront._create_like_source($1::pg_catalog.regclass, $2)";
+        as_superuser(|| Spi::run_with_args(query, &[entry.view().into(), name.into()]))?;
     }
     let finish = "SELECT coldfront._finish_like_source($1::pg_catalog.regclass, $2::pg_catalog.regclass)";
     as_superuser(|| Spi::run_with_args(finish, &[entry.view().into(), format!("pg_temp.{name}").into()]))

@@ -3,10 +3,9 @@
 //! Each handler starts with lookups that need no SQL, so statements on other tables are not slowed down.
 
 mod analyze;
-mod columns;
+pub mod base_names;
 mod copy;
 pub mod copy_cold;
-mod decoupled;
 pub mod dispatch;
 pub mod dump;
 pub mod former_names;
@@ -15,12 +14,14 @@ pub mod identity;
 mod late_locks;
 mod layout;
 mod like;
+pub mod older_views;
+mod owner;
 pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;
 mod rename;
-mod table_only;
 mod tiers;
 mod triggers;
 pub mod types;
 mod using_iceberg;
+pub mod views;

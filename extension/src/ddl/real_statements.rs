@@ -9,6 +9,7 @@ use super::{
     dispatch::Plan,
     dump,
     layout::Layout,
+    older_views,
     real_tables::{call, count_heap_part, require_shared_rows},
     using_iceberg,
 };
@@ -149,13 +150,7 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
         let message = format!("coldfront: cannot convert {} at this isolation level", entry.relation());
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use READ COMMITTED.").raise();
     }
-    locks::relation_xact(view);
-    // SAFETY: the foreign table is open.
-    let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
-    catalog::with_relation(entry.cold(), pg_sys::AccessExclusiveLock, check);
-    if let Some(delta) = delta::of(entry.cold()) {
-        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
-    }
+    older_views::prepare_conversion(&entry);
     call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
     real_tables::of_foreign_table(entry.cold()).and_then(count_heap_part);
     true
@@ -404,7 +399,10 @@ pub fn before_drop_of_schema(name: &std::ffi::CStr) {
 
 /// Removes the Iceberg tables of the real tables among a relation and its partitions. DROP TABLE then drops the rest.
 pub fn before_drop(relation: pg_sys::Oid) {
-    if !real_tables::is_real_table(relation) && catalog::relation_kind(relation) != b'p' {
+    // The guard rejects the drop of a base table.
+    if real_tables::is_base_table(relation)
+        || (!real_tables::is_real_table(relation) && catalog::relation_kind(relation) != b'p')
+    {
         return;
     }
     let tables = |lock: u32| {

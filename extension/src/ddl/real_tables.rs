@@ -68,16 +68,7 @@ fn relation_created(relation: pg_sys::Oid) {
         let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
         table_changes::note(table, Change::Rewritten(file));
     } else if is_real {
-        let options = real_statements::take_options();
-        if !(gucs::tables::creates_real_tables() || options.has_cold_rows) {
-            Error::refused(
-                sqlstate::FEATURE_NOT_SUPPORTED,
-                "coldfront: cannot change the access method of an existing table to iceberg",
-                "Use CREATE TABLE … USING iceberg AS SELECT …, or turn coldfront.real_tables on.",
-            )
-            .raise();
-        }
-        table_changes::note(table, Change::Created(options));
+        table_changes::note(table, Change::Created(real_statements::take_options()));
     } else if class.relkind as u8 == b'i' {
         // The index does not show its table yet.
         table_changes::note(relation, Change::IndexCreated);

@@ -51,8 +51,8 @@ pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Opti
     unsafe { pending((*statement).relation) }
 }
 
-/// Looks up the relation being renamed. Renaming a foreign table or its columns is rejected, because those names link
-/// the registry to the lake.
+/// Looks up the relation being renamed. Renaming a foreign table, a base table or their columns is rejected, because
+/// those names link the registry to the lake.
 unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
     // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
@@ -66,7 +66,7 @@ unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
         let (schema, table) = catalog::schema_and_name(relation);
         return Some(Pending::Partitioned { relation, schema, table });
     };
-    if catalog::relation_kind(relation) == b'f' {
+    if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
         guard::refuse_columns(&entry);
     }
     Some(Pending::Relation { relation, entry })
@@ -80,9 +80,9 @@ pub fn propagate(pending: &Pending) {
             if (schema.as_str(), name.as_str()) == (entry.schema.as_str(), entry.table.as_str()) {
                 return;
             }
-            if schema != entry.schema {
-                let cold = real_tables::of_foreign_table(entry.cold()).filter(|cold| cold != relation);
-                entry.hot().into_iter().chain(cold).for_each(|tier| move_tier(tier, &schema));
+            if let Some(hot) = entry.hot().filter(|_| schema != entry.schema) {
+                let cold = real_tables::of_foreign_table(entry.cold());
+                [hot].into_iter().chain(cold).for_each(|tier| move_tier(tier, &schema));
             }
             let names = vec![entry.schema.clone(), entry.table.clone(), schema.clone(), name];
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))

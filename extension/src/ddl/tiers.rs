@@ -9,15 +9,15 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, RangeVar},
 };
 
-use super::{dispatch::Plan, real_statements::edit};
+use super::{dispatch::Plan, older_views, real_statements::edit, real_tables::call};
 use crate::{
     catalog::{
         real_tables,
         registry::{self, Entry},
     },
     error::{Error, OrRaise},
-    pg::{catalog, compat, config, node, partition},
-    table, tier,
+    pg::{catalog, compat, config, node, partition, privilege, xact},
+    table,
 };
 
 /// The role of a relation in a tiered table.
@@ -52,12 +52,6 @@ pub fn refuse_for_part(what: &str, part: pg_sys::Oid, entry: &Entry) -> ! {
     .raise()
 }
 
-/// Raises the error for a statement that needs a tiered table to have been converted from its view.
-pub fn refuse_view(entry: &Entry) -> ! {
-    let message = format!("coldfront: cannot alter tiered table {} while it is still a view", entry.relation());
-    Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, tier::CONVERSION_HINT).raise()
-}
-
 fn name_of(relation: pg_sys::Oid) -> *mut RangeVar {
     let (schema, name) = catalog::schema_and_name(relation);
     // SAFETY: both names are palloc'd.
@@ -69,7 +63,7 @@ unsafe fn whole_for_hot(range: *mut RangeVar) -> Option<*mut RangeVar> {
     // SAFETY: `range` is null or a RangeVar.
     let (entry, _) = unsafe { role(catalog::resolve(range)).filter(|(_, role)| *role == Role::Hot && (*range).inh)? };
     if catalog::relation_kind(entry.view()) == b'v' {
-        refuse_view(&entry);
+        older_views::refuse_tiered(&entry);
     }
     Some(name_of(entry.view()))
 }
@@ -91,6 +85,7 @@ pub unsafe fn redirect(plan: &mut Plan) {
     // SAFETY: each cast follows a check of the tag, and the statement is changed only in a copy.
     unsafe {
         let statement = (*plan.statement).utilityStmt;
+        refuse_cold_branches(statement);
         match (*statement).type_ {
             Tag::T_CreateStmt => {
                 let create = &*statement.cast::<pg_sys::CreateStmt>();
@@ -116,6 +111,44 @@ pub unsafe fn redirect(plan: &mut Plan) {
                 }
             }
             _ => {}
+        }
+    }
+}
+
+/// The cold rows of a table with two partition levels belong to no list partition, so they cannot leave with one.
+unsafe fn refuse_cold_branches(statement: *mut pg_sys::Node) {
+    // SAFETY: each cast follows a check of the tag, and the object type or the subtype tells how a table is named.
+    let tables: Vec<_> = unsafe {
+        let ranges = match (*statement).type_ {
+            Tag::T_TruncateStmt => node::members((*statement.cast::<pg_sys::TruncateStmt>()).relations),
+            Tag::T_DropStmt
+                if (*statement.cast::<pg_sys::DropStmt>()).removeType == pg_sys::ObjectType::OBJECT_TABLE =>
+            {
+                let names = node::members((*statement.cast::<pg_sys::DropStmt>()).objects).into_iter();
+                names.map(|name| pg_sys::makeRangeVarFromNameList(name)).collect()
+            }
+            Tag::T_AlterTableStmt => {
+                node::members::<pg_sys::AlterTableCmd>((*statement.cast::<pg_sys::AlterTableStmt>()).cmds)
+                    .into_iter()
+                    .filter(|command| (**command).subtype == At::AT_DetachPartition)
+                    .map(|command| (*(*command).def.cast::<pg_sys::PartitionCmd>()).name)
+                    .collect()
+            }
+            _ => return,
+        };
+        ranges.into_iter().map(|range| catalog::resolve(range)).collect()
+    };
+    for table in tables.iter().copied().filter(|table| catalog::relation_kind(*table) == b'p') {
+        if let Some((entry, Role::Hot)) = partition::parent(table).and_then(role)
+            && catalog::relation_kind(entry.view()) == b'p'
+            && !tables.contains(&entry.view())
+        {
+            if !privilege::owns_relation(table, privilege::current_user()) {
+                privilege::require(table, pg_sys::ACL_TRUNCATE);
+            }
+            xact::with_snapshot(|| {
+                call::<()>(table, "SELECT coldfront._refuse_cold_branch($1::pg_catalog.regclass)", &[])
+            });
         }
     }
 }

@@ -4,7 +4,7 @@
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use super::columns::registered;
+use super::views::registered;
 use crate::{error::Error, pg::privilege};
 
 /// Refuses a statement trigger that would not fire.

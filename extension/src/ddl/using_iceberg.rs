@@ -1,13 +1,13 @@
 //! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. Applications that
 //! cannot emit USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`.
 //!
-//! The result is normally a real table ([`super::real_tables`]). Without `coldfront.real_tables`, PostgreSQL creates a heap
-//! table instead, which `sql/46_using_iceberg.sql` converts to a view.
+//! The result is a real table ([`super::real_tables`]). Without `coldfront.real_tables`, that table is then
+//! put behind a view.
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{analyze, dispatch::Plan, guard, layout::Layout, real_statements};
+use super::{analyze, dispatch::Plan, layout::Layout, older_views, real_statements};
 use crate::{
     catalog::{extension_version, registry},
     error::{Error, OrRaise},
@@ -21,12 +21,6 @@ use crate::{
 
 /// Name of the access method.
 const ICEBERG: &str = "iceberg";
-
-/// A table to convert after it has been created.
-pub struct Pending {
-    relation: *mut pg_sys::RangeVar,
-    layout: Layout,
-}
 
 /// Relations that a statement drops.
 #[derive(Default)]
@@ -75,51 +69,40 @@ pub unsafe fn handle(plan: &mut Plan) {
         let is_real =
             real_statements::has_mark(*options) || (gucs::tables::creates_real_tables() && !has_older_members());
         // A mesh cannot share partitions and inheritance children.
-        let takes_default = is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation);
-        if is_real && (!named.is_null() || takes_default) {
-            *method(utility) = named;
-            // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
-            if !is_parent {
-                *options = real_statements::before_create(*options);
-            }
-            plan.statement = statement;
-            return;
-        }
-        let mut layout = Layout::default();
-        *options = layout.take(*options, false);
-        let is_convertible = is_plain && is_permanent;
-        if named.is_null() && (!is_convertible || is_internal(relation)) {
-            // The default applies only to tables that can be converted. A partitioned table has no access method, and
-            // each of its partitions is considered when it is created.
-            if !is_parent {
-                plan.statement = statement;
-            }
-            return;
-        }
+        let takes_default = real_statements::has_mark(*options)
+            || (is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation));
         plan.statement = statement;
-        let created = relation;
-        // The search path may find a different table of this name, such as a temporary one.
-        let relation = pg_sys::makeRangeVar(pg_sys::get_namespace_name(schema), (*relation).relname, -1);
-        if if_not_exists && catalog::resolve(relation) != pg_sys::InvalidOid {
+        if named.is_null() && !(takes_default && (is_real || is_plain)) {
+            *options = Layout::default().take(*options, false);
+            // A partitioned table has no access method, and each of its partitions is considered when it is created.
+            if is_parent {
+                *method(utility) = named;
+            }
             return;
         }
-        if !is_convertible {
-            Error::refused(
-                sqlstate::FEATURE_NOT_SUPPORTED,
-                format!(
-                    "coldfront: {} must be an ordinary table to be created with USING iceberg",
-                    catalog::text((*relation).relname)
-                ),
-                "Omit TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. \
-                 To partition the Iceberg table, use WITH (partition_by = '…').",
-            )
-            .raise();
+        // The search path may find a different table of this name, such as a temporary one.
+        let created = pg_sys::makeRangeVar(pg_sys::get_namespace_name(schema), (*relation).relname, -1);
+        let is_skipped = if_not_exists && catalog::resolve(created) != pg_sys::InvalidOid;
+        if !is_real && !is_skipped {
+            if !(is_plain && is_permanent) {
+                Error::refused(
+                    sqlstate::FEATURE_NOT_SUPPORTED,
+                    format!(
+                        "coldfront: {} must be an ordinary table to be created with USING iceberg",
+                        catalog::text((*relation).relname)
+                    ),
+                    "Omit TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. \
+                     To partition the Iceberg table, use WITH (partition_by = '…').",
+                )
+                .raise();
+            }
+            plan.to_hide = created;
         }
-        if is_a(utility, pg_sys::NodeTag::T_CreateTableAsStmt) {
-            // The heap table holds the rows only until they have been copied, so it needs no WAL.
-            (*created).relpersistence = pg_sys::RELPERSISTENCE_UNLOGGED as _;
+        *method(utility) = named;
+        // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
+        if !is_parent {
+            *options = real_statements::before_create(*options);
         }
-        plan.becomes_iceberg = Some(Pending { relation, layout });
     }
 }
 
@@ -165,7 +148,7 @@ unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_c
     }
 }
 
-/// Removes decoupled tables from a DROP TABLE, because PostgreSQL sees them as views. [`drop`] drops them afterwards.
+/// Removes the views of decoupled tables from a DROP TABLE. [`drop`] drops them afterwards.
 ///
 /// # Safety
 /// The plan's statement is a PlannedStmt with a DropStmt.
@@ -188,7 +171,7 @@ pub unsafe fn before_drop(plan: &mut Plan) {
             real_statements::before_drop(relation);
             let entry = (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation)).flatten();
             if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
-                super::tiers::refuse_view(entry);
+                older_views::refuse_tiered(entry);
             }
             match entry {
                 Some(entry) => entries.push(entry),
@@ -222,30 +205,4 @@ pub fn drop(drops: &Drops) {
             })
             .or_raise();
     }
-}
-
-/// Converts the new table to a decoupled table. Accessing the lake requires administrator privileges, which the owner
-/// need not have.
-pub fn convert(pending: &Pending) {
-    extension_version::check().or_raise();
-    // SAFETY: the RangeVar belongs to the statement's memory context, which still exists.
-    let relation = unsafe { catalog::resolve(pending.relation) };
-    let terms = pending.layout.partition_by.clone();
-    let (schema, table) = catalog::schema_and_name(relation);
-    let run = || {
-        let prepare = "SELECT coldfront._refuse_for_iceberg(made, made::pg_catalog.text) FROM (SELECT $1::pg_catalog.regclass) AS r (made)";
-        Spi::run_with_args(prepare, &[relation.into()])?;
-        let sql = "SELECT coldfront._become_iceberg($1::pg_catalog.regclass, $2, $3)";
-        let arguments = [relation.into(), terms.into(), pending.layout.sort_by.clone().into()];
-        let run = || Spi::get_one_with_args::<Vec<String>>(sql, &arguments);
-        let remaining = match privilege::is_administrator() {
-            true => run(),
-            false => guard::while_suspended(|| privilege::as_bootstrap_superuser(run)),
-        }?;
-        Layout { partition_by: None, sort_by: pending.layout.sort_by.clone() }.apply(&schema, &table);
-        remaining.into_iter().flatten().try_for_each(|statement| Spi::run(&statement))
-    };
-    run()
-        .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not create the Iceberg table: {e}")))
-        .or_raise();
 }

@@ -1,9 +1,10 @@
-//! Moves the undrained rows of a view's delta to the real table that the view has become.
+//! Copies the undrained rows of a view to its new real table. They are in its base table, or in the delta of an earlier release.
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{FILE, OWN_COLUMNS, POSITION, column_map, heap_part, read, row_identity, stubs::Stubs};
 use crate::{
+    catalog::real_tables,
     error::Result,
     pg::{catalog, xact},
 };
@@ -14,20 +15,21 @@ pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) 
     // SAFETY: all relations are open. A delta has the base types of the table's columns, whose values are the same.
     catalog::with_relation(table, lock, |table| unsafe {
         catalog::with_relation(former_delta, lock, |former| {
-            let columns = column_map((*table).rd_att, (*former).rd_att, OWN_COLUMNS);
+            let is_base_table = real_tables::is_real(former);
+            let columns = column_map((*table).rd_att, (*former).rd_att, if is_base_table { 0 } else { OWN_COLUMNS });
             let (row, command) = (
                 pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsVirtual),
                 xact::writing_command(),
             );
             let adopt_row = |stubs: &Stubs, source: *mut pg_sys::TupleTableSlot| {
                 pg_sys::slot_getallattrs(source);
-                let successor = read::is_row(source).then(|| {
+                let successor = (is_base_table || read::is_row(source)).then(|| {
                     read::copy(source, row, &columns);
                     let tuple = pg_sys::heap_form_tuple((*table).rd_att, (*row).tts_values, (*row).tts_isnull);
                     pg_sys::heap_insert(table, tuple, command, 0, std::ptr::null_mut());
                     ((*tuple).t_self, row_identity::of(table, row).hash)
                 });
-                if read::is_change(source) {
+                if !is_base_table && read::is_change(source) {
                     let value = |at: usize| *(*source).tts_values.add(at);
                     let number = -(value(0).value() as i64).abs();
                     stubs.insert_tombstone((value(FILE), value(POSITION)), number, successor, command);

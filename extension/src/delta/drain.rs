@@ -41,10 +41,8 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     txn::refuse_read_only(&cold.relation);
     // DDL drains with the table locked, so it can verify that the snapshot misses nothing. Where every writer drains at
     // COMMIT, the transaction finds only its own rows.
-    if xact::uses_transaction_snapshot()
-        && !session::with(|s| s.txn.shared_tables().contains(&cold.table))
-        && !stale_snapshot::is_locked_exclusively(foreign_table)
-    {
+    let is_ddl = xact::uses_transaction_snapshot() && stale_snapshot::is_locked_exclusively(foreign_table);
+    if xact::uses_transaction_snapshot() && !is_ddl && !session::with(|s| s.txn.shared_tables().contains(&cold.table)) {
         return Err(Error::refused(
             sqlstate::ACTIVE_SQL_TRANSACTION,
             format!("coldfront: cannot drain {} at isolation level REPEATABLE READ or SERIALIZABLE", cold.relation),
@@ -61,7 +59,9 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     txn::lock_table(&cold.table);
     session::ensure_connected()?;
     session::with(|s| s.txn.mark_used());
-    stale_snapshot::refuse_stale_snapshot(foreign_table)?;
+    if is_ddl {
+        stale_snapshot::refuse_stale_snapshot(foreign_table)?;
+    }
     legacy_drains::refuse_drained_rows(&cold.table, foreign_table, delta)
 }
 

@@ -1,14 +1,14 @@
 //! Locks on rows in data files, which have no tuple header to store a lock in.
 //!
-//! They are tuple locks in PostgreSQL's lock manager. SELECT FOR UPDATE and FOR SHARE keep theirs until the transaction ends. A
-//! writer holds one only until it has added a row to the delta, which carries all locks from then on.
+//! They are tuple locks in PostgreSQL's lock manager. A transaction holds one only until it has added a stub to the delta,
+//! which carries all locks from then on.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{INDEX_COLUMNS, bulk::row_locks, tombstones};
-use crate::{engine::session, pg::index};
+use crate::pg::index;
 
 /// The lock of one row.
 pub struct FileLock<'a> {
@@ -16,18 +16,16 @@ pub struct FileLock<'a> {
     file: &'a str,
     position: i64,
     hash: u64,
-    mode: i32,
 }
 
 impl<'a> FileLock<'a> {
     /// # Safety
     /// `delta` stays open for as long as the value is used.
-    pub unsafe fn new(delta: pg_sys::Relation, file: &'a str, position: i64, is_shared: bool) -> Self {
+    pub unsafe fn new(delta: pg_sys::Relation, file: &'a str, position: i64) -> Self {
         // All backends of a server run the same library, so they compute the same hash.
         let mut hasher = DefaultHasher::new();
         (file, position).hash(&mut hasher);
-        let mode = if is_shared { pg_sys::RowShareLock } else { pg_sys::ExclusiveLock };
-        Self { delta, file, position, hash: hasher.finish(), mode: mode as i32 }
+        Self { delta, file, position, hash: hasher.finish() }
     }
 
     /// No real tuple has an offset this high.
@@ -39,7 +37,7 @@ impl<'a> FileLock<'a> {
     /// Waits for the lock, whatever has happened to the row.
     pub fn acquire_place(&self) {
         // SAFETY: the delta is open.
-        unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), self.mode) };
+        unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
 
     /// Returns the other transaction whose bulk write has locked the row.
@@ -78,22 +76,9 @@ impl<'a> FileLock<'a> {
         }
     }
 
-    /// Like [`Self::acquire`], for a lock that is kept. The shared lock table is small, so this also returns false once the
-    /// transaction has used half of `max_locks_per_transaction` for such locks.
-    pub fn acquire_to_keep(&self) -> bool {
-        // SAFETY: the setting is constant after server start.
-        let limit = unsafe { pg_sys::max_locks_per_xact } as usize / 2;
-        let has_room = session::with(|s| s.txn.has_room_for_file_lock(self.hash, limit));
-        let is_held = has_room && self.acquire();
-        if is_held {
-            session::with(|s| s.txn.add_file_lock(self.hash));
-        }
-        is_held
-    }
-
     /// Undoes one successful [`Self::acquire`].
     pub fn release(&self) {
         // SAFETY: the delta is open.
-        unsafe { pg_sys::UnlockTuple(self.delta, &mut self.tag(), self.mode) };
+        unsafe { pg_sys::UnlockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
 }

@@ -1,11 +1,10 @@
-//! The write path `wal`, on which a cold table consists of its Iceberg data files and a delta: a small heap table that
-//! holds recent changes.
+//! The recent changes of a real table, which PostgreSQL holds until a drain moves them to the lake.
 //!
-//! * **Layout.** The delta of the foreign table `coldfront_cold.x` is `coldfront_delta.x`, and a view uses this path
-//!   if and only if it has a delta. The delta starts with three internal columns (`rowid`, `filename` and
-//!   `file_row_number`, which are reserved names). The foreign table's columns follow and are matched by name.
-//! * **Writes** touch only the delta ([`writer`]), so PostgreSQL provides transactions, savepoints and concurrency. A
-//!   row in a data file is updated or deleted by a delta row that identifies it by file and position. Every row is
+//! * **Layout.** A real table keeps its undrained rows in its own storage ([`heap_part`]). The delta of the foreign table
+//!   `coldfront_cold.x` is `coldfront_delta.x`, which identifies the changed rows of data files by file and position
+//!   ([`stubs`]). Up to release 0.2.0, the delta of a view had the undrained rows too, after its three internal columns.
+//!   Such a delta is still read and drained until its view has been converted ([`adoption`]).
+//! * **Writes** touch only those two, so PostgreSQL provides transactions, savepoints and concurrency. Every row is
 //!   converted to its Iceberg types when it is written, so that an invalid value cannot block a drain.
 //! * **Large statements** write data files instead, which COMMIT adds to the table ([`bulk`]).
 //! * **Reads** scan the data files that match their snapshot, skip the rows that the delta replaces, and add the
@@ -19,7 +18,6 @@
 //! * **In a mesh** ([`crate::mesh`]), each server has its own delta. Inserted rows are buffered as usual. A transaction
 //!   that updates or deletes rows takes the mesh-wide write lock and drains at COMMIT, so that no delta refers to rows
 //!   that another server could change.
-//! * **A real table** keeps its undrained rows in its own storage ([`heap_part`]), and its delta holds only [`stubs`].
 //! * **Scheduling** depends on the age of the rows and on the state in [`shmem`]. A drain starts early if the delta is
 //!   large or a COMMIT is waiting for it ([`commit_wait`]).
 
@@ -35,7 +33,6 @@ pub mod epochs;
 mod file_lock;
 pub mod heap_part;
 mod legacy_drains;
-mod lock;
 mod overlay;
 pub mod read;
 mod read_check;
@@ -46,13 +43,11 @@ pub mod stale_snapshot;
 pub mod stubs;
 pub mod tokens;
 mod tombstones;
-mod writer;
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::real_tables,
     engine::{
         session,
         transaction::{Drain, Transaction},
@@ -63,13 +58,11 @@ use crate::{
 
 pub use completion::drain_after_ddl;
 pub use drain::drain_shared;
-pub use lock::Locker;
 pub use overlay::{Content, Overlay, Source};
 pub use read::Rows;
 pub use read_check::ReadCheck;
 pub use report::{collect_metrics, send_metrics};
 pub use tombstones::Tombstones;
-pub use writer::{Found, Writer};
 
 const SCHEMA: &str = "coldfront_delta";
 /// Number of internal columns in a delta: the row number, and the file and position of the replaced row, if any.
@@ -109,7 +102,12 @@ pub fn first_row_number(timeline: u32) -> i64 {
 
 /// Whether this primary is on a later timeline than the first.
 pub fn is_after_failover() -> bool {
-    writer::timeline_bits() != 0
+    timeline_bits() != 0
+}
+
+fn timeline_bits() -> i64 {
+    // SAFETY: rows are written only outside recovery, when the timeline is constant.
+    first_row_number(unsafe { pg_sys::GetWALInsertionTimeLine() })
 }
 
 /// Clears the drain requests of deltas that are empty or have been dropped, which releases their waiters.
@@ -127,7 +125,7 @@ pub fn forget_empty() {
     }
 }
 
-/// Returns the delta of a cold foreign table, or `None` for a view on the write path `lake`.
+/// Returns the delta of a cold foreign table, or `None` if it has no real table.
 pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let (_, name) = catalog::schema_and_name(foreign_table);
     match catalog::relation_oid(SCHEMA, &name) {
@@ -141,20 +139,11 @@ pub fn is_on_path_wal(foreign_table: pg_sys::Oid) -> bool {
     of(foreign_table).is_some() && !catalog::is_marked_for_lake(foreign_table)
 }
 
-/// Like [`of`], for a statement that changes or locks rows. Returns `None` if the transaction bypasses the delta, as it
-/// does to write above the cutoff, where no query reads.
-pub fn to_change(foreign_table: pg_sys::Oid, table: &TableRef) -> Option<pg_sys::Oid> {
-    match session::with(|s| s.txn.bypasses_delta(table)) {
-        true => None,
-        false => of(foreign_table).inspect(|_| refuse_real_table(foreign_table)),
-    }
-}
-
-/// A write to the foreign table of a real table would bypass its indexes.
-fn refuse_real_table(foreign_table: pg_sys::Oid) {
-    if let Some(table) = real_tables::of_foreign_table(foreign_table) {
-        let name = catalog::qualified_name(table);
-        let message = format!("coldfront: cannot change or lock rows of {name} through its foreign table");
+/// Rejects a statement that changes or locks rows through a foreign table, which would bypass the indexes and the delta of
+/// its real table. A restore and the archiver bypass them on purpose, to write where no query reads.
+pub fn refuse_direct_write(foreign_table: pg_sys::Oid, table: &TableRef, relation: &str) {
+    if of(foreign_table).is_some() && !session::with(|s| s.txn.bypasses_delta(table)) {
+        let message = format!("coldfront: cannot change or lock rows of {relation} through its foreign table");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use the table itself.").raise();
     }
 }
@@ -185,8 +174,12 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
     }
     let (schema, name) = catalog::schema_and_name(relation);
     if schema == SCHEMA && heap_part::of_delta(relation).is_some() {
-        Error::refused("2BP01", format!("coldfront: cannot drop the delta of {name}"), "Drop the table instead.")
-            .raise();
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot drop the delta of {name}"),
+            "Drop the table first, with DROP TABLE or coldfront.drop_iceberg_table().",
+        )
+        .raise();
     }
     if schema == SCHEMA && has_rows(relation) {
         Error::refused(

@@ -84,7 +84,7 @@ impl Overlay {
                 if read::is_change(slot) {
                     deletes.add(slot)?;
                 }
-                if with_rows && read::is_row(slot) && !view.has_original(slot) {
+                if with_rows && read::is_row(slot) {
                     rows.add(slot)?;
                 }
             }
@@ -92,7 +92,7 @@ impl Overlay {
             pg_sys::table_endscan(scan);
             if let Some(table) = table {
                 if !heap_part::is_dumping() {
-                    heap_part::for_each(table, snapshot, |row| match view.has_original_at((*row).tts_tid) {
+                    heap_part::for_each(table, snapshot, |row| match view.has_original((*row).tts_tid) {
                         true => Ok(()),
                         false => rows.add(row),
                     })?;

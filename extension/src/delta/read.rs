@@ -56,8 +56,8 @@ impl Rows {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(open.slot);
                 let is_skipped = match self.is_heap_part {
-                    true => self.view.has_original_at((*open.slot).tts_tid),
-                    false => !is_row(open.slot) || self.view.has_original(open.slot),
+                    true => self.view.has_original((*open.slot).tts_tid),
+                    false => !is_row(open.slot),
                 };
                 if is_skipped {
                     continue;

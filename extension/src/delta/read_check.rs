@@ -52,6 +52,8 @@ impl ReadCheck {
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
             found
         };
+        // On the path `lake`, no change outlasts its transaction.
+        let writes = writes && !catalog::is_marked_for_lake(foreign_table);
         let reads_uncommitted =
             version == Version::Head && scope == Scope::Write && session::with(|s| s.txn.changes_of(table)) > 0;
         Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, reads_uncommitted }

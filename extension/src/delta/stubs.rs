@@ -7,7 +7,7 @@
 
 use pgrx::{IntoDatum, pg_sys};
 
-use super::{FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, tombstones, writer};
+use super::{FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, timeline_bits, tombstones};
 use crate::{
     engine::{rowid, session},
     pg::{catalog, index, internals, interrupts, sequence, xact},
@@ -167,7 +167,7 @@ impl Stubs {
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         // SAFETY: the delta is open.
         unsafe {
-            let lock = FileLock::new(self.0, &file, position, false);
+            let lock = FileLock::new(self.0, &file, position);
             lock.acquire_place();
             let holder = lock.bulk_holder();
             if holder.is_none() && self.newest(id).is_none() {
@@ -210,7 +210,7 @@ impl Stubs {
     fn next_number(&self) -> i64 {
         // SAFETY: the delta is open, and owns one sequence.
         let numbers = unsafe { crate::pg::node::oids(pg_sys::getOwnedSequences((*self.0).rd_id)) }[0];
-        -(writer::timeline_bits() | sequence::next(numbers))
+        -(timeline_bits() | sequence::next(numbers))
     }
 
     /// Turns a stub that [`Self::lock`] has returned into a tombstone.
@@ -232,7 +232,7 @@ impl Stubs {
 
     /// Records that this session writes on the current timeline. See `_take_earlier_rows()`.
     pub fn mark_timeline(&self) {
-        let mut values = [0, 0, writer::timeline_bits(), 0, xact::current_id()].map(pg_sys::Datum::from);
+        let mut values = [0, 0, timeline_bits(), 0, xact::current_id()].map(pg_sys::Datum::from);
         let mut nulls: [bool; COLUMNS] = std::array::from_fn(|at| at == FILE);
         // SAFETY: the arrays have an entry of the right type for each column of the open delta.
         unsafe {

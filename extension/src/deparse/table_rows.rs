@@ -2,7 +2,10 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use crate::pg::{catalog, compat, node};
+use crate::{
+    catalog::real_tables,
+    pg::{catalog, compat, node},
+};
 
 /// Returns a query on a relation with an empty select list. It needs no privileges.
 pub fn empty_query(relation: pg_sys::Oid) -> *mut pg_sys::Query {
@@ -65,6 +68,56 @@ pub unsafe fn query(table: pg_sys::Relation, foreign_table: pg_sys::Oid) -> Opti
         }
     }
     Some(query)
+}
+
+/// Makes the query of a view select from the foreign table instead of the base table, with the same privileges. That saves a
+/// level of subquery. Returns `None`, and changes nothing, unless the query only selects columns.
+///
+/// # Safety
+/// The query is valid, and its relations are locked.
+pub unsafe fn bypass_base_table(query: *mut pg_sys::Query, foreign_table: pg_sys::Oid) -> Option<()> {
+    // SAFETY: the query has one entry, which is a relation with its permission entry, and each output is a column of it.
+    unsafe {
+        let [entry] = node::members::<pg_sys::RangeTblEntry>((*query).rtable)[..] else { return None };
+        ((*(*query).jointree).quals.is_null()
+            && (*query).havingQual.is_null()
+            && real_tables::is_base_table((*entry).relid))
+        .then_some(())?;
+        let cold = empty_query(foreign_table);
+        let targets = node::members::<pg_sys::TargetEntry>((*query).targetList);
+        let counterpart = |target: &*mut pg_sys::TargetEntry| {
+            let var = &*node::cast::<pg_sys::Var, _>((**target).expr, Tag::T_Var)?;
+            (var.varlevelsup == 0 && var.varattno > 0).then_some(())?;
+            column(foreign_table, &catalog::column_name((*entry).relid, var.varattno))
+                .filter(|cold| (**cold).vartype == var.vartype)
+        };
+        let columns = targets.iter().map(counterpart).collect::<Option<Vec<_>>>()?;
+        let (former, access) = (
+            &*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry),
+            &mut *node::members::<pg_sys::RTEPermissionInfo>((*cold).rteperminfos)[0],
+        );
+        (access.requiredPerms, access.checkAsUser) = (former.requiredPerms, former.checkAsUser);
+        for (target, column) in targets.into_iter().zip(columns) {
+            let member = i32::from((*column).varattno) - pg_sys::FirstLowInvalidHeapAttributeNumber;
+            ((*target).expr, access.selectedCols) =
+                (column.cast(), pg_sys::bms_add_member(access.selectedCols, member));
+        }
+        ((*query).rtable, (*query).rteperminfos) = ((*cold).rtable, (*cold).rteperminfos);
+        Some(())
+    }
+}
+
+/// Makes an entry a subquery. Like that of a view, it keeps its relation for privileges, locks and invalidation.
+///
+/// # Safety
+/// `rows` is the query that replaces the entry's relation.
+pub unsafe fn replace(entry: *mut pg_sys::RangeTblEntry, rows: *mut pg_sys::Query) {
+    // SAFETY: both nodes are valid.
+    unsafe {
+        ((*entry).rtekind, (*entry).relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
+        ((*entry).subquery, (*entry).inh) = (rows, false);
+        name_new_columns(entry, rows);
+    }
 }
 
 /// Names the columns that a table has gained since a stored query on it was parsed.

@@ -174,6 +174,7 @@ unsafe fn replace(
 
         let point = pg_sys::list_nth((*call).args, 1).cast::<pg_sys::Node>();
         pg_sys::IncrementVarSublevelsUp(point, 1, 0);
+        table_rows::bypass_base_table(rows, cold);
         let clause: *mut pg_sys::TableSampleClause = node::make(Tag::T_TableSampleClause);
         (*clause).tsmhandler = (*call).funcid;
         (*clause).args = node::list([point]);
@@ -181,13 +182,10 @@ unsafe fn replace(
         (*table.expect("a decoupled table's view reads its foreign table")).tablesample = clause;
         (*rows).hasSubLinks |= pg_sys::checkExprHasSubLink(point);
 
-        (*entry).rtekind = RTEKind::RTE_SUBQUERY;
         (*entry).functions = std::ptr::null_mut();
-        (*entry).subquery = rows;
         (*entry).relid = view;
-        (*entry).relkind = b'v' as std::ffi::c_char;
         (*entry).rellockmode = pg_sys::AccessShareLock as i32;
-        table_rows::name_new_columns(entry, rows);
+        table_rows::replace(entry, rows);
         let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
         (*access).selectedCols = selected_columns(query, index);

@@ -97,20 +97,6 @@ pub fn resolve<T>(id: u64, f: impl FnOnce(&str, i64) -> T) -> T {
     })
 }
 
-/// Where a row is stored.
-pub enum RowLocation {
-    File(String, i64),
-    Delta(pg_sys::ItemPointerData),
-}
-
-/// Decodes a row ID.
-pub fn locate(id: u64) -> RowLocation {
-    match id & IS_DELTA {
-        0 => resolve(id, |name, position| RowLocation::File(name.to_owned(), position)),
-        _ => RowLocation::Delta(to_item_pointer(id & !IS_DELTA)),
-    }
-}
-
 /// Returns the row ID of a delta row. This limits a delta to 2³¹ pages, or 16 TiB.
 pub fn of_delta(at: pg_sys::ItemPointerData) -> u64 {
     // SAFETY: the pointer refers to a local ctid.

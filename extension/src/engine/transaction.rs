@@ -1,7 +1,5 @@
 //! What the current transaction has done to cold tables. Modules outside `engine` use its methods, not its fields.
 
-use std::collections::HashSet;
-
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
@@ -35,10 +33,6 @@ pub struct Transaction {
     rows_locked: Vec<TableRef>,
     /// The tables among `rows_locked` that COMMIT drains: those that other servers write, and real tables on the path `lake`.
     shared_rows: Vec<TableRef>,
-    /// The delta rows, by table and TID, that exist only because their originals in data files were locked.
-    lock_copies: HashSet<(u32, u64)>,
-    /// The hashes of rows in data files that are locked in the lock manager instead.
-    file_locks: HashSet<u64>,
     /// The Iceberg snapshot in which each table was first read, at REPEATABLE READ or SERIALIZABLE.
     pub(super) heads: Vec<(TableRef, Option<i64>)>,
     /// The version in which each table is read, at REPEATABLE READ or SERIALIZABLE.
@@ -182,24 +176,6 @@ impl Transaction {
 
     pub fn add_shared_table(&mut self, table: TableRef) {
         self.shared_rows.push(table);
-    }
-
-    /// Whether a delta row exists only because this transaction locked its original in a data file.
-    pub fn is_lock_copy(&self, row: (u32, u64)) -> bool {
-        self.lock_copies.contains(&row)
-    }
-
-    pub fn add_lock_copy(&mut self, row: (u32, u64)) {
-        self.lock_copies.insert(row);
-    }
-
-    /// Whether the transaction can hold this lock without exceeding `limit` entries in the lock manager.
-    pub fn has_room_for_file_lock(&self, hash: u64, limit: usize) -> bool {
-        self.file_locks.len() < limit || self.file_locks.contains(&hash)
-    }
-
-    pub fn add_file_lock(&mut self, hash: u64) {
-        self.file_locks.insert(hash);
     }
 
     /// Whether the transaction has read a cold table at REPEATABLE READ or SERIALIZABLE.

@@ -38,16 +38,6 @@ impl Savepoint {
     pub fn id(&self) -> u32 {
         self.id
     }
-
-    pub fn writes(&self) -> u32 {
-        self.request.writes
-    }
-
-    /// Treats all writes so far as preceding the subtransaction.
-    pub fn exclude_writes(&mut self, session: &Session) {
-        self.request.writes = session.txn.writes;
-        self.dirty.clone_from(&session.txn.dirty);
-    }
 }
 
 impl Session {

@@ -4,10 +4,7 @@
 //! row or a write sends its first batch.
 
 mod analyze;
-mod constraints;
-mod epq;
 pub mod estimate;
-mod explain;
 mod modify;
 mod modify_plan;
 mod nested;
@@ -23,7 +20,7 @@ use crate::error::Error;
 
 pub use nested::Nested;
 pub use paths::{all_columns, select_list};
-pub use scan::{JoinSide, collect_join_keys, find_whole_files, join_side};
+pub use scan::{JoinSide, collect_join_keys, explain, find_whole_files, join_side};
 
 /// Reports that INSERT, UPDATE and DELETE are all supported.
 #[pg_guard]
@@ -51,16 +48,15 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     routine.AddForeignUpdateTargets = Some(modify_plan::add_update_targets);
     routine.PlanForeignModify = Some(modify_plan::plan);
     routine.BeginForeignModify = Some(modify::begin);
-    routine.ExecForeignInsert = Some(modify::exec_insert);
-    routine.ExecForeignUpdate = Some(modify::exec_update);
-    routine.ExecForeignDelete = Some(modify::exec_delete);
+    routine.ExecForeignInsert = Some(modify::change);
+    routine.ExecForeignUpdate = Some(modify::change);
+    routine.ExecForeignDelete = Some(modify::change);
     routine.EndForeignModify = Some(modify::end);
     routine.BeginForeignInsert = Some(modify::begin_insert);
     routine.EndForeignInsert = Some(modify::end);
     routine.IsForeignRelUpdatable = Some(updatable);
     routine.AnalyzeForeignTable = Some(analyze::analyze);
     routine.ExplainForeignScan = Some(scan::explain);
-    routine.ExplainForeignModify = Some(explain::modify_node);
     routine
 }
 

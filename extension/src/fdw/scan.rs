@@ -1,4 +1,4 @@
-//! The foreign scan of one cold table. It adds locking and the rows of the delta to what [`crate::scan`] provides.
+//! The foreign scan of one cold table. It adds the write lock and the rows of the delta to what [`crate::scan`] provides.
 
 mod callbacks;
 mod join_keys;
@@ -24,7 +24,7 @@ use crate::{
         rescan_cache::{CachedRows, RescanCache},
         snapshot::{self, Access},
     },
-    txn::{self, joint, pending},
+    txn::{self, joint},
 };
 
 pub use callbacks::{begin, end, explain, find_whole_files, iterate, rescan, whole_files_of};
@@ -40,8 +40,6 @@ struct ForeignScan {
     is_started: bool,
     /// The rows of the delta, which follow those of the data files. `None` if they are sent with the query instead.
     delta_rows: Option<delta::Rows>,
-    /// Locks the returned rows on the write path `wal`.
-    locker: Option<delta::Locker>,
     /// Set if the backend filters out the rows that the delta has replaced or deleted. Otherwise the engine does.
     tombstones: Option<delta::Tombstones>,
     cache: RescanCache,
@@ -99,14 +97,9 @@ impl Scan for ForeignScan {
 }
 
 impl ForeignScan {
-    fn has_delta(&self) -> bool {
-        self.node.tables[0].delta.is_some()
-    }
-
-    /// Whether the scan finds rows that the statement changes or locks in the lake. On the write path `wal`, such a
-    /// scan is an ordinary read, and its rows are locked individually.
+    /// Whether the statement changes or locks rows through the foreign table.
     fn reads_for_write(&self) -> bool {
-        (self.plan.is_target || self.plan.locks) && !self.has_delta()
+        self.plan.is_target || self.plan.locks
     }
 
     /// Whether the transaction had changed the table when the statement began.
@@ -203,9 +196,7 @@ impl ForeignScan {
         if let Some(key) = self.shared_key {
             return self.join(key);
         }
-        // An uncommitted state cannot be read again once a function has made the statement apply its first rows.
-        let is_urgent = self.was_dirty() && pending::is_modified(&self.plan.table);
-        if self.plan.rescan.as_ref().is_some_and(|rescan| self.cache.count_scan(rescan, is_urgent)) {
+        if self.plan.rescan.as_ref().is_some_and(|rescan| self.cache.count_scan(rescan)) {
             self.fill_cache()?;
         }
         let (RescanCache::Filled(rows), Some(rescan)) = (&mut self.cache, &self.plan.rescan) else {
@@ -286,9 +277,6 @@ impl ForeignScan {
         _ = self.node.stream.end_sharing();
         if let (Some(reason), rows @ 1..) = (&self.plan.not_pushed_down, self.node.stream.stats.rows) {
             crate::scan::statistics::record(self.plan.foreign_table, reason, rows);
-        }
-        if let Some(locker) = self.locker.take() {
-            locker.close();
         }
         if let Some(tombstones) = self.tombstones.take() {
             tombstones.close();

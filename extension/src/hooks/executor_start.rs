@@ -6,7 +6,6 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::real_tables,
     ddl::{real_statements, real_tables::settle},
     delta::bulk,
     engine::{session, version::Version},
@@ -38,8 +37,8 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         loop {
             let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
-            if is_writer(description, flags) && real_tables::may_be_open() {
-                statement::lock_targets((*description).estate);
+            if is_writer(description, flags) {
+                statement::lock_targets((*description).planstate);
             }
             // The loop ends because each iteration must have locked another of the statement's tables.
             if lock_counts() == before || !undo_if_stale(description, &raw const before) {

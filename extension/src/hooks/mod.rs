@@ -7,6 +7,7 @@
 
 mod authentication;
 mod executor_end;
+mod executor_run;
 mod executor_start;
 mod log_mask;
 mod object_access;
@@ -23,6 +24,7 @@ pub fn install() {
     planner::install();
     permissions::install();
     executor_start::install();
+    executor_run::install();
     executor_end::install();
     utility::install();
     object_access::install();

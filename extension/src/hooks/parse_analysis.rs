@@ -1,12 +1,10 @@
-//! The parse analysis hook, which redirects MERGE from a view to its foreign table, and writes from a foreign table to
-//! its real table.
+//! The parse analysis hook, which redirects writes from a foreign table to its real table.
 
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{dump, former_names},
+    ddl::{dump, former_names, older_views},
     pg::config,
-    tier::target,
 };
 
 static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
@@ -27,8 +25,8 @@ unsafe extern "C-unwind" fn analyzed(
         if former_names::may_write_to_foreign_table(query) {
             former_names::redirect_writes(query);
         }
-        if target::may_write_to_view(query) {
-            target::redirect_all(query);
+        if older_views::target(query, b'v').is_some() {
+            older_views::refuse_tiered_target(query);
         }
     }
 }

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::identity,
+    ddl::{identity, older_views},
     deparse::time_travel,
     pg::{compat, planner},
     pushdown::{
@@ -12,7 +12,7 @@ use crate::{
         table_functions::{self, Inlined},
     },
     table,
-    tier::route::Routed,
+    tier::route,
 };
 
 static mut PREVIOUS_INFO: pg_sys::get_relation_info_hook_type = None;
@@ -26,6 +26,9 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
     unsafe {
+        if older_views::may_be_written(query) {
+            older_views::convert_targets(query);
+        }
         // The steps below treat the body of a function in FROM like a subquery, and a past state of a table like the
         // table itself.
         let (inlined, level) = match time_travel::may_have_calls(query) {
@@ -40,15 +43,15 @@ unsafe extern "C-unwind" fn plan(
             // view on its tiers.
             table::reads::expand(query, options, params);
         }
-        // 1. Apply OVERRIDING USER VALUE to the identity columns of decoupled tables.
+        // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
         identity::override_user_values(query);
-        // 2. Push work into the tiers of tiered tables, and split a MERGE on a view into its actions.
-        let routed = Routed::new(query, params);
-        let planned = if pushdown::may_read_cold(routed.query) {
+        // 2. Push work into the tiers of tiered tables.
+        let penalty = route::prepare(query, params);
+        let planned = if pushdown::may_read_cold(query) {
             // This has to look at the statement before pushdown and planning modify it.
-            let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(routed.query);
+            let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(query);
             // 3. Replace the queries that the engine can run with custom scans.
-            let candidates = Candidates::new(routed.query, options, params);
+            let candidates = Candidates::new(query, options, params);
             // 4. Let PostgreSQL plan the rest. It reads the remaining cold tables through the foreign data wrapper.
             let planned = candidates.plan(text, options);
             // 5. Make a cursor scrollable if it would be on heap tables.
@@ -57,10 +60,9 @@ unsafe extern "C-unwind" fn plan(
             }
             planned
         } else {
-            planner::call_next(routed.query, text, options, params)
+            planner::call_next(query, text, options, params)
         };
-        // 6. Restore the command type of a statement that step 2 has split.
-        routed.finish(planned);
+        (*(*planned).planTree).total_cost += penalty;
         inlined.add_dependencies(planned);
         time_travel::end(level);
         planned

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::table_changes,
-    ddl::{copy_cold, dispatch, real_tables},
+    ddl::{base_names, copy_cold, dispatch, real_tables, views},
     delta::tokens,
     pg::node,
     table,
@@ -66,7 +66,7 @@ unsafe extern "C-unwind" fn process_utility(
         };
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
-        if is_load && (plan.is_null() || (*plan).copy_cold.is_none()) {
+        if is_load {
             table::statement::begin_load(statement as usize);
         }
         if plan.is_null() {
@@ -75,18 +75,23 @@ unsafe extern "C-unwind" fn process_utility(
             return;
         }
         if let Some(copy) = (*plan).copy_cold {
-            let copied = copy_cold::run(copy, query_string);
+            let copied = base_names::reporting_views(|| copy_cold::run(copy, query_string));
             if let Some(completion) = completion.as_mut() {
                 completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
                 completion.nprocessed = copied;
             }
+            settle();
             return;
         }
+        let to_hide = (*plan).to_hide;
         if !(*plan).is_done {
             next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
         }
         dispatch::after(plan);
         settle();
+        if !to_hide.is_null() {
+            views::hide(to_hide);
+        }
     }
 }
 

@@ -207,65 +207,6 @@ pub fn forget_not_null(_rel: &mut pg_sys::RelOptInfo) {
     }
 }
 
-/// Whether a MERGE query has the fields that the functions below use (PostgreSQL 17 and later).
-pub const SUPPORTS_MERGE: bool = cfg!(not(feature = "pg16"));
-
-/// Which sides of a MERGE have a row.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Match {
-    Both,
-    TargetOnly,
-    SourceOnly,
-}
-
-/// Returns the match kind of a MERGE action.
-///
-/// # Safety
-/// `action` is a valid MergeAction.
-pub unsafe fn merge_match(action: *mut pg_sys::MergeAction) -> Match {
-    #[cfg(not(feature = "pg16"))]
-    // SAFETY: `action` is a valid MergeAction.
-    return match unsafe { (*action).matchKind } {
-        pg_sys::MergeMatchKind::MERGE_WHEN_MATCHED => Match::Both,
-        pg_sys::MergeMatchKind::MERGE_WHEN_NOT_MATCHED_BY_SOURCE => Match::TargetOnly,
-        _ => Match::SourceOnly,
-    };
-    #[cfg(feature = "pg16")]
-    // SAFETY: `action` is a valid MergeAction.
-    return if unsafe { (*action).matched } { Match::Both } else { Match::SourceOnly };
-}
-
-/// Returns the join condition of a MERGE.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn merge_condition(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
-    #[cfg(not(feature = "pg16"))]
-    // SAFETY: `query` is a valid query tree.
-    return unsafe { (*query).mergeJoinCondition };
-    #[cfg(feature = "pg16")]
-    {
-        let _ = query;
-        std::ptr::null_mut()
-    }
-}
-
-/// Clears the fields of a query that are specific to MERGE.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn forget_merge(query: *mut pg_sys::Query) {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        (*query).mergeActionList = std::ptr::null_mut();
-        #[cfg(not(feature = "pg16"))]
-        {
-            (*query).mergeJoinCondition = std::ptr::null_mut();
-            (*query).mergeTargetRelation = 0;
-        }
-    }
-}
-
 /// Whether a user may VACUUM or ANALYZE a relation: by the privilege MAINTAIN (PostgreSQL 17), or as its owner before
 /// that.
 pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
@@ -278,21 +219,6 @@ pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     crate::pg::privilege::owns_relation(relation, user)
 }
 
-/// Whether an expression is `merge_action()` (PostgreSQL 17).
-///
-/// # Safety
-/// `node` is a valid node.
-pub unsafe fn is_merge_action(node: *mut pg_sys::Node) -> bool {
-    #[cfg(not(feature = "pg16"))]
-    // SAFETY: `node` is a valid node.
-    return unsafe { pgrx::is_a(node, pg_sys::NodeTag::T_MergeSupportFunc) };
-    #[cfg(feature = "pg16")]
-    {
-        let _ = node;
-        false
-    }
-}
-
 /// Whether an ALTER TABLE subcommand is SET EXPRESSION, which PostgreSQL 17 introduced.
 pub fn sets_expression(subtype: pg_sys::AlterTableType::Type) -> bool {
     #[cfg(not(feature = "pg16"))]
@@ -300,6 +226,48 @@ pub fn sets_expression(subtype: pg_sys::AlterTableType::Type) -> bool {
     #[cfg(feature = "pg16")]
     let set_expression = None;
     set_expression == Some(subtype)
+}
+
+/// The part of an `ExecutorRun_hook` that does not depend on its signature, which lost an argument in PostgreSQL 18.
+pub trait ExecutorRunHook {
+    /// Runs a query. `proceed` passes the original arguments to the given hook, or to PostgreSQL if there is none.
+    ///
+    /// # Safety
+    /// Only the hook calls this function.
+    unsafe fn run(proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy);
+}
+
+/// Adapts `H` to this version's signature of `ExecutorRun_hook`.
+///
+/// # Safety
+/// Only the executor calls this function.
+pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
+    description: *mut pg_sys::QueryDesc,
+    direction: pg_sys::ScanDirection::Type,
+    count: u64,
+    #[cfg(not(feature = "pg18"))] once: bool,
+) {
+    unsafe extern "C-unwind" {
+        /// Declared without pgrx's guard, so that errors pass through unchanged.
+        fn standard_ExecutorRun(
+            description: *mut pg_sys::QueryDesc,
+            direction: pg_sys::ScanDirection::Type,
+            count: u64,
+            #[cfg(not(feature = "pg18"))] once: bool,
+        );
+    }
+    // SAFETY: the executor's arguments are passed on unchanged.
+    unsafe {
+        H::run(|next| {
+            next.unwrap_or(standard_ExecutorRun)(
+                description,
+                direction,
+                count,
+                #[cfg(not(feature = "pg18"))]
+                once,
+            );
+        });
+    }
 }
 
 /// The leading fields of `Port` in `libpq-be.h`, for which pgrx has no bindings.

@@ -10,6 +10,12 @@ pub fn is_binary_upgrade() -> bool {
     unsafe { pg_sys::IsBinaryUpgrade }
 }
 
+/// Whether the server was built with assertions.
+pub fn has_assertions() -> bool {
+    // SAFETY: the name is a C string, and the result is a C string or null.
+    unsafe { super::catalog::text(pg_sys::GetConfigOption(c"debug_assertions".as_ptr(), true, false)) == "on" }
+}
+
 /// Whether the search path is empty, as it is in the sessions of pg_dump and in those that run its output.
 pub fn has_dump_settings() -> bool {
     // SAFETY: the server keeps the setting in a C string, which only the backend's single thread changes.

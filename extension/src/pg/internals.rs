@@ -113,13 +113,14 @@ pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::
             pg_sys::SearchSysCacheCopy(pg_sys::SysCacheIdentifier::RELOID as i32, partition.into(), none, none, none);
         let mut attribute = pg_sys::Anum_pg_class_relpartbound as i32;
         let mut value = pg_sys::cstring_to_text(pg_sys::nodeToString(bounds.cast())).into();
+        let mut is_null = false;
         let new = pg_sys::heap_modify_tuple_by_cols(
             old,
             (*classes).rd_att,
             1,
             &raw mut attribute,
             &raw mut value,
-            &mut false,
+            &raw mut is_null,
         );
         pg_sys::CatalogTupleUpdate(classes, &raw mut (*new).t_self, new);
         pg_sys::table_close(classes, pg_sys::RowExclusiveLock as i32);

@@ -28,7 +28,7 @@ use coldfront_core::frame::FallbackCause;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::relocation,
+    catalog::{extension_version, relocation},
     deparse::{constants, heap, statement::Options, time_travel},
     gucs,
     pg::{catalog, node, planner, xact},
@@ -181,6 +181,10 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
             return std::ptr::null_mut();
         }
         let original = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
+        // Until the extension has been updated, a tiered table is a view whose hot rows only PostgreSQL can read.
+        if !original.is_null() && extension_version::check().is_err() {
+            return std::ptr::null_mut();
+        }
         visit(query, &mut *pass, Position::Top, false);
         if original.is_null() || ((*pass).heap_pages <= heap::SMALL_HEAP_PAGES && !(*pass).sends_only_hot_rows) {
             return std::ptr::null_mut();

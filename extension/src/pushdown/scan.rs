@@ -28,7 +28,6 @@ use crate::{
         shared,
         snapshot::Access,
     },
-    txn::pending,
 };
 
 pub use callbacks::{NAME, create};
@@ -110,7 +109,7 @@ impl PushdownScan {
         // SAFETY: the snapshot stays registered while the node runs.
         let command = unsafe { (*self.node.snapshot()).curcid };
         for table in &mut self.node.tables {
-            let changes = pending::visible_changes(&table.name, command)?;
+            let changes = session::with(|s| s.txn.changes_before(&table.name, command));
             if changes > 0 {
                 let (all, writes) = session::with(|s| (s.txn.changes_of(&table.name), s.txn.write_count()));
                 table.visible_writes = Some(writes);

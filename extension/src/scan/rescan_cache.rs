@@ -71,10 +71,10 @@ pub enum RescanCache {
 
 impl RescanCache {
     /// Counts a scan, and returns whether it is time to fill the cache.
-    pub fn count_scan(&mut self, plan: &RescanPlan, is_urgent: bool) -> bool {
+    pub fn count_scan(&mut self, plan: &RescanPlan) -> bool {
         let Self::Counting(scans) = self else { return false };
         *scans += 1;
-        is_urgent || *scans > plan.after
+        *scans > plan.after
     }
 }
 

@@ -56,7 +56,7 @@ fn _remove_heap_part_rows(table: pg_sys::Oid, rows: Vec<pg_sys::ItemPointerData>
     heap_part::remove_rows(table, rows).or_raise();
 }
 
-/// Moves the rows of a view's delta to the real table that the view has become.
+/// Copies the undrained rows of a former delta or base table to a new real table.
 #[pg_extern]
 fn _adopt_delta(table: pg_sys::Oid, former_delta: pg_sys::Oid) {
     // The rows are copied without any check of their types.

@@ -54,7 +54,7 @@ fn _rollback_table(
     };
     // Constraints are the owner's code.
     privilege::as_restricted_owner(catalog::owner(view), || {
-        let constrained = if real_tables::is_real_table(view) { view } else { entry.cold() };
+        let constrained = real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold());
         let arguments = [view.into(), constrained.into(), state.snapshot_id.into()];
         run(include_str!("../../sql/query/check_past_rows.sql"), &arguments);
     });

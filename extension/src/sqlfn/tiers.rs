@@ -62,6 +62,7 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
             refuse_stale_catalogs(table);
             guard::while_suspended(run)
         }
+        "_add_base_table" => guard::while_suspended(run),
         "_delete_expired" => run(),
         _ => Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: permission denied for {function}"))
             .raise(),
@@ -110,7 +111,7 @@ pub extern "C-unwind" fn coldfront_need_parents(_info: pg_sys::FunctionCallInfo)
     Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         "coldfront: cannot check a foreign key of a tiered table that is still a view",
-        crate::tier::CONVERSION_HINT,
+        crate::ddl::older_views::CONVERSION_HINT,
     )
     .raise()
 }

@@ -50,6 +50,30 @@ impl ColdScan {
     /// # Safety
     /// The request's nodes are valid, and its snapshot is an MVCC snapshot. `parent` outlives the scan.
     pub unsafe fn open(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext) -> Self {
+        // SAFETY: the arguments are passed on unchanged.
+        unsafe { Self::start(lake, request, parent, 0) }
+    }
+
+    /// Adds the engine's statement to the output of EXPLAIN.
+    ///
+    /// # Safety
+    /// As for [`Self::open`]. `output` is the argument of an EXPLAIN callback.
+    pub unsafe fn explain(lake: &Lake, request: &Request, output: *mut pg_sys::ExplainState) {
+        // SAFETY: the executor has started, and the tag is checked before the cast.
+        unsafe {
+            let scan = Self::start(lake, request, pg_sys::CurrentMemoryContext, pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
+            let mut nodes =
+                std::iter::successors((*scan.description).planstate.as_mut(), |node| node.lefttree.as_mut());
+            if let Some(foreign) =
+                nodes.find_map(|found| node::cast(std::ptr::from_mut(found), Tag::T_ForeignScanState))
+            {
+                fdw::explain(foreign, output);
+            }
+            scan.close();
+        }
+    }
+
+    unsafe fn start(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext, flags: i32) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
         unsafe {
             let context =
@@ -75,7 +99,7 @@ impl ColdScan {
                 let description =
                     pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, parameters, none.cast(), 0);
                 (*plan).jitFlags = 0;
-                request.nested.clone().apply(|| pg_sys::standard_ExecutorStart(description, 0));
+                request.nested.clone().apply(|| pg_sys::standard_ExecutorStart(description, flags));
                 description
             });
             scan

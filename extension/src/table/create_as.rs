@@ -67,7 +67,7 @@ unsafe extern "C-unwind" fn open(this: *mut Receiver, table: pg_sys::Oid) {
         (this.target, this.estate) = (node::make(Tag::T_ResultRelInfo), pg_sys::CreateExecutorState());
         pg_sys::InitResultRelInfo(this.target, pg_sys::table_open(table, pg_sys::NoLock as i32), 0, null_mut(), 0);
         this.command = xact::writing_command();
-        statement::begin(std::ptr::from_mut(this) as usize, this.command, true);
+        statement::begin(std::ptr::from_mut(this) as usize, this.command, statement::Size::Any);
     }
 }
 

@@ -77,6 +77,8 @@ struct State {
     /// Set if the statement deletes every row that satisfies `conditions`, and needs no values. It tells whether those rows
     /// count as the statement's.
     deletes_all: Option<bool>,
+    /// The number of rows that the engine has returned, for EXPLAIN.
+    cold_rows: u64,
 }
 
 #[repr(C)]
@@ -174,6 +176,7 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             has_no_cold_rows: false,
             keeps_only_current: false,
             deletes_all: None,
+            cold_rows: 0,
         };
         // If this waits for a lock, the ExecutorStart hook restarts the statement with a new snapshot.
         if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
@@ -397,7 +400,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                     continue;
                 }
                 Phase::Sequential(scan) => match pg_sys::heap_getnextslot(*scan, forward, slot) {
-                    true if state.nested.view.has_original_at((*slot).tts_tid) => continue,
+                    true if state.nested.view.has_original((*slot).tts_tid) => continue,
                     is_found => is_found,
                 },
                 Phase::Index(scan) => {
@@ -406,7 +409,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                     is_found
                 }
                 Phase::Cold(scan) => {
-                    match scan.next(slot).or_raise() {
+                    match scan.next(slot).or_raise().inspect(|_| state.cold_rows += 1) {
                         Some(id) if state.keeps_only_current => old_rows::set_current(node as usize, Some((id, slot))),
                         Some(id) if state.plan.is_fetched_again => {
                             old_rows::remember(id, slot, state.plan.is_for_write).or_raise();
@@ -485,6 +488,20 @@ unsafe extern "C-unwind" fn explain(
         if let Some(index) = state.plan.index {
             out.text(c"Key", &catalog::schema_and_name(index.into()).1);
         }
-        out.number(c"Conditions For Cold Rows", state.conditions.len() as u64);
+        if let Ok(Some(lake)) = Lake::of((*node).ss.ss_currentRelation) {
+            let request = Request {
+                descriptor: (*(*node).ss.ss_currentRelation).rd_att,
+                needs: &|attribute| state.plan.attributes.binary_search(&attribute).is_ok(),
+                conditions: &state.conditions,
+                parameters: null_mut(),
+                snapshot: (*(*node).ss.ps.state).es_snapshot,
+                ignores_isolation: false,
+                nested: Nested::default(),
+            };
+            ColdScan::explain(&lake, &request, es);
+        }
+        if (*es).analyze {
+            out.number(c"Engine Rows", state.cold_rows);
+        }
     }
 }

@@ -100,7 +100,7 @@ impl Lake {
     /// Keeps drains and compaction from moving rows until the transaction ends.
     pub fn lock_rows(&self) -> Result<()> {
         match self.is_on_path_lake {
-            true => self.take_turn(),
+            true => txn::lock_rows_alone(&self.cold.table, &self.cold.relation),
             false => txn::lock_rows(&self.cold.table, &self.cold.relation),
         }
     }
@@ -118,7 +118,7 @@ impl Lake {
 
     /// Waits for the other writers on the path `lake`, and makes COMMIT drain the table.
     pub fn take_turn(&self) -> Result<()> {
-        txn::lock_rows_alone(&self.cold.table, &self.cold.relation)
+        txn::take_turn(&self.cold.table, &self.cold.relation)
     }
 
     /// Takes the lock that new rows need, unless the statement may upload them first. The end of a tracked statement

@@ -16,6 +16,7 @@ mod keys;
 mod lake;
 mod lookups;
 pub mod method;
+mod moves;
 mod old_rows;
 pub mod paths;
 pub mod reads;

@@ -55,7 +55,11 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                 };
                 let rows = if real_tables::is_real(table) {
                     let has_children = (*entry).inh && (*(*table).rd_rel).relhassubclass;
-                    (!has_children && is_wanted()).then(|| cold_rows(table)).flatten()
+                    let lake = (!has_children && is_wanted()).then(|| Lake::of(table).or_raise()).flatten();
+                    lake.filter(|lake| {
+                        query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
+                    })
+                    .and_then(|lake| cold_rows(table, &lake))
                 } else if let Some(tiered) =
                     ((*entry).relkind as u8 == b'p').then(|| Tiered::of((*entry).relid)).flatten()
                 {
@@ -68,10 +72,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                     None
                 };
                 if let Some(rows) = rows {
-                    // Like that of a view, the entry keeps its relation for privileges, locks and invalidation.
-                    ((*entry).rtekind, (*entry).relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
-                    ((*entry).subquery, (*entry).inh) = (rows, false);
-                    table_rows::name_new_columns(entry, rows);
+                    table_rows::replace(entry, rows);
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);
             }
@@ -81,10 +82,9 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
 }
 
 /// Returns the query on the foreign table of an open real table.
-unsafe fn cold_rows(table: pg_sys::Relation) -> Option<*mut pg_sys::Query> {
+unsafe fn cold_rows(table: pg_sys::Relation, lake: &Lake) -> Option<*mut pg_sys::Query> {
     // SAFETY: the table is open, and the query has an output for each of its attributes.
     unsafe {
-        let lake = Lake::of(table).or_raise()?;
         let rows = table_rows::query(table, lake.foreign_table)?;
         if let Some(cutoff) = lake.cutoff {
             let key = node::members::<pg_sys::TargetEntry>((*rows).targetList)[cutoff.key as usize - 1];

@@ -107,7 +107,7 @@ pub unsafe extern "C-unwind" fn next(
         assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
         if matches!(state.phase, Phase::HeapPart) {
             while pg_sys::heap_getnextslot(scan, direction, slot) {
-                if !state.view.has_original_at((*slot).tts_tid) {
+                if !state.view.has_original((*slot).tts_tid) {
                     return true;
                 }
             }

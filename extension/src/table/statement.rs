@@ -1,6 +1,6 @@
 //! Tracks the running statements that write to real tables, because the callbacks of an access method see only single rows.
 //!
-//! A large statement hands its rows to a bulk write. When the outermost statement ends, the tables on the write path `lake`
+//! A large statement, and any statement on the write path `lake`, hands its rows to a bulk write. When the outermost statement ends, the tables on the write path `lake`
 //! are drained, which gives them one snapshot for each statement.
 
 use std::{cell::RefCell, rc::Rc};
@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, Relation},
 };
 
-use super::{custom_scan, lake::Lake};
+use super::{custom_scan, lake::Lake, moves};
 use crate::{
     catalog::{real_tables, table_changes},
     convert::target::targets,
@@ -20,7 +20,6 @@ use crate::{
         drain,
     },
     error::{OrRaise, Result},
-    gucs,
     pg::{compat, node, xact},
     txn::row_sender::{ModifyKind, WritePlan},
 };
@@ -30,8 +29,16 @@ struct Running {
     key: usize,
     command: u32,
     subxact: u32,
-    may_collect: bool,
+    size: Size,
     targets: Vec<Target>,
+}
+
+/// How many rows a statement may hand to a bulk write.
+#[derive(Clone, Copy)]
+pub(super) enum Size {
+    Uncollected,
+    OneRow,
+    Any,
 }
 
 /// One kind of change to one table.
@@ -63,11 +70,11 @@ pub fn is_running() -> bool {
 #[pg_guard]
 pub extern "C-unwind" fn begin_load(key: usize) {
     // SAFETY: a transaction is in progress.
-    begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, true);
+    begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, Size::Any);
 }
 
-pub(super) fn begin(key: usize, command: u32, may_collect: bool) {
-    let running = Running { key, command, subxact: xact::current_subxact(), may_collect, targets: Vec::new() };
+pub(super) fn begin(key: usize, command: u32, size: Size) {
+    let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new() };
     RUNNING.with_borrow_mut(|all| all.push(running));
 }
 
@@ -81,10 +88,11 @@ pub fn forget_from(subxact: u32) {
 
 /// Takes the locks of an executor that has started. If that waits, the caller restarts it with a new snapshot.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn lock_targets(estate: *mut pg_sys::EState) {
-    // SAFETY: the list holds open result relations.
+pub unsafe extern "C-unwind" fn lock_targets(top: *mut pg_sys::PlanState) {
+    // SAFETY: the executor has started, and the list holds open result relations.
     unsafe {
-        for target in node::members::<pg_sys::ResultRelInfo>((*estate).es_opened_result_relations) {
+        moves::lock_destination(top).or_raise();
+        for target in node::members::<pg_sys::ResultRelInfo>((*(*top).state).es_opened_result_relations) {
             let table = (*target).ri_RelationDesc;
             if real_tables::is_real(table)
                 && let Some(lake) = Lake::of(table).or_raise().filter(|lake| !lake.locks_late())
@@ -110,9 +118,12 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
         }
         let mut writers = node::members::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
         writers.extend(node::cast((*description).planstate, Tag::T_ModifyTableState));
-        let may_collect = writers.iter().all(|writer| !returns_system_column(*writer))
-            && (gucs::async_parquet() || writers.iter().any(|writer| !has_one_row((*(**writer).ps.lefttree).plan)));
-        begin((*description).estate as usize, estate.es_output_cid, may_collect);
+        let size = match writers.iter().all(|writer| has_one_row((*(**writer).ps.lefttree).plan)) {
+            _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
+            true => Size::OneRow,
+            false => Size::Any,
+        };
+        begin((*description).estate as usize, estate.es_output_cid, size);
         let is_alone = writers.len() == 1;
         writers.into_iter().for_each(|writer| custom_scan::prepare_source(writer, is_alone));
     }
@@ -171,12 +182,15 @@ pub(super) unsafe fn collector(
         };
         let known = running.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
         let at = known.unwrap_or_else(|| {
-            let route = bulk::threshold().filter(|_| running.may_collect).map_or(Route::Direct, |rows| {
+            let route = match (running.size, bulk::threshold()) {
+                (Size::Uncollected, _) => Route::Direct,
                 // Rows that are written directly would need a second snapshot.
-                let direct = if lake.is_on_path_lake { 0 } else { bulk::direct_rows(kind, rows) };
-                let is_uploaded_first = lake.is_on_path_lake && kind.uploads_before_lock();
-                Route::Counting(direct, if is_uploaded_first { 1 } else { rows - direct })
-            });
+                _ if lake.is_on_path_lake => Route::Counting(0, 1),
+                (Size::Any, Some(rows)) => {
+                    Route::Counting(bulk::direct_rows(kind, rows), rows - bulk::direct_rows(kind, rows))
+                }
+                _ => Route::Direct,
+            };
             running.targets.push(Target { lake: lake.clone(), kind, route });
             running.targets.len() - 1
         });
@@ -189,9 +203,13 @@ pub(super) unsafe fn collector(
                 let columns = unsafe { targets(table, |_| true) }?;
                 let plan =
                     WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
-                let storage =
-                    Storage { foreign_table: lake.foreign_table, delta: lake.delta, heap_part: Some(lake.table) };
-                let collector = Collector::new(storage, plan, command, Some(*direct + *missing));
+                let storage = Storage {
+                    foreign_table: lake.foreign_table,
+                    delta: lake.delta,
+                    heap_part: lake.table,
+                    is_on_path_lake: lake.is_on_path_lake,
+                };
+                let collector = Collector::new(storage, plan, command, *direct + *missing);
                 *route = Route::Collecting(Rc::new(RefCell::new(collector)));
             }
             Route::Counting(..) => *route = Route::Direct,

@@ -1,4 +1,4 @@
-//! Describes a tiered table as the union of its tiers, and recognizes the view of a decoupled table.
+//! Describes a tiered table as the union of its tiers.
 
 use std::{cell::RefCell, collections::HashMap, ffi::CString};
 
@@ -14,10 +14,6 @@ use crate::{
     pg::{catalog, compat, inval, node, partition, xact},
     txn::joint,
 };
-
-/// What to do about a tiered table that still has the form of an earlier release.
-pub const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a restore, wait for the background worker, \
-                                   or convert the table with ALTER TABLE … SET ACCESS METHOD iceberg.";
 
 thread_local! {
     /// Each entry is valid until any relation changes. Its conditions are null.
@@ -154,42 +150,6 @@ pub fn tables_beneath(view: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     found
 }
 
-/// Returns the foreign table of a view that only selects its columns, as a decoupled table's view does. The result has
-/// no key or condition.
-pub fn all_cold(view: pg_sys::Oid) -> Option<Side> {
-    // SAFETY: the relation is open while its rule is copied; tags are checked before the casts.
-    unsafe {
-        let relation = pg_sys::RelationIdGetRelation(view);
-        if relation.is_null() {
-            return None;
-        }
-        let rule = select_rule(relation).filter(|query| !is_union(*query)).map(|query| node::copy(query));
-        pg_sys::RelationClose(relation);
-        let query = rule?;
-        let [reference] = node::members::<pg_sys::RangeTblRef>((*(*query).jointree).fromlist)[..] else { return None };
-        let rtindex = (*node::cast::<pg_sys::RangeTblRef, _>(reference, pg_sys::NodeTag::T_RangeTblRef)?).rtindex;
-        let entry = *node::members::<pg_sys::RangeTblEntry>((*query).rtable).get(rtindex as usize - 1)?;
-        let is_cold = (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION
-            && catalog::relation_kind((*entry).relid) == b'f'
-            && catalog::is_cold_schema((*entry).relid);
-        if !is_cold || !(*(*query).jointree).quals.is_null() {
-            return None;
-        }
-        let columns = node::members::<pg_sys::TargetEntry>((*query).targetList);
-        let attributes: Option<Vec<i16>> =
-            columns.into_iter().map(|target| attribute((*target).expr.cast(), rtindex)).collect();
-        Some(Side { relation: (*entry).relid, attributes: attributes?, key: 0, condition: std::ptr::null_mut() })
-    }
-}
-
-/// Whether the query of a locked view is a set operation.
-pub fn is_union_view(view: pg_sys::Oid) -> bool {
-    // SAFETY: the relation is open while its rule is read.
-    catalog::with_relation(view, pg_sys::NoLock, |opened| unsafe {
-        select_rule(opened).is_some_and(|query| is_union(query))
-    })
-}
-
 /// A cheap test of whether a query is a set operation.
 ///
 /// # Safety
@@ -208,14 +168,5 @@ unsafe fn select_rule(relation: pg_sys::Relation) -> Option<*mut pg_sys::Query> 
             .map(|i| *rules.rules.add(i))
             .find(|rule| (**rule).event == pg_sys::CmdType::CMD_SELECT)
             .and_then(|rule| node::members((*rule).actions).first().copied())
-    }
-}
-
-/// Returns the attribute number of a plain column reference.
-unsafe fn attribute(expression: *mut pg_sys::Node, rtindex: i32) -> Option<i16> {
-    // SAFETY: the tag is checked before the cast.
-    unsafe {
-        let var: *mut pg_sys::Var = node::cast(expression, pg_sys::NodeTag::T_Var)?;
-        ((*var).varno == rtindex && (*var).varlevelsup == 0 && (*var).varattno > 0).then_some((*var).varattno)
     }
 }

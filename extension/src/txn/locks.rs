@@ -63,19 +63,26 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
             "Use READ COMMITTED, or the write path lake.",
         ));
     }
-    lock_rows_as(table, relation, is_shared)
+    lock_positions(table, relation, is_shared)?;
+    record_row_lock(table)
 }
 
-/// Like [`lock_rows`], for a table that all its writers drain at COMMIT. They take turns, at any isolation level.
-pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
+/// Waits for the other writers of a table that all of them drain at COMMIT. They take turns, at any isolation level.
+pub fn take_turn(table: &TableRef, relation: &str) -> Result<()> {
     if session::with(|s| s.txn.shared_tables().contains(table)) {
         return Ok(());
     }
     lake::require_configured()?;
-    lock_rows_as(table, relation, true)
+    lock_positions(table, relation, true)
 }
 
-fn lock_rows_as(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
+/// Like [`lock_rows`], for such a table.
+pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
+    take_turn(table, relation)?;
+    if session::with(|s| s.txn.row_locks().contains(table)) { Ok(()) } else { record_row_lock(table) }
+}
+
+fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
     // Take the locks in the same order as a drain.
     locks::rows_xact(&table.to_string(), is_shared);
     locks::files_xact(&table.to_string(), false);
@@ -90,6 +97,10 @@ fn lock_rows_as(table: &TableRef, relation: &str, is_shared: bool) -> Result<()>
             s.table_stats(table, true).map(drop)
         })?;
     }
+    Ok(())
+}
+
+fn record_row_lock(table: &TableRef) -> Result<()> {
     if xact::uses_transaction_snapshot() {
         refuse_moved_rows(table)?;
     }

@@ -4,9 +4,10 @@ pub mod commit;
 pub mod drops;
 pub mod joint;
 mod locks;
-pub mod pending;
 pub mod publication;
 pub mod row_sender;
 pub mod subxact;
 
-pub use locks::{lock_rows, lock_rows_alone, lock_table, lock_to_change, lock_without_publishing, refuse_read_only};
+pub use locks::{
+    lock_rows, lock_rows_alone, lock_table, lock_to_change, lock_without_publishing, refuse_read_only, take_turn,
+};

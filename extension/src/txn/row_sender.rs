@@ -16,7 +16,7 @@ use crate::{
     engine::{row_batches::RowBatches, row_set::RowSet, session, transaction::Write, write},
     error::{Error, Result},
     gucs,
-    pg::{catalog::ColdTable, locks, xact},
+    pg::{catalog::ColdTable, locks},
     txn,
 };
 
@@ -36,7 +36,7 @@ impl ModifyKind {
 }
 
 /// The table and columns that a statement writes.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct WritePlan {
     pub table: TableRef,
     /// The name of the user's relation, for messages.
@@ -49,8 +49,6 @@ pub struct WritePlan {
 /// Sends the rows of one statement.
 pub struct RowSender {
     pub plan: WritePlan,
-    /// The ID of the command that writes the rows.
-    pub command: u32,
     /// More rows to delete, which are sent as bitmaps.
     pub whole_files: RowSet,
     batches: RowBatches,
@@ -62,19 +60,7 @@ impl RowSender {
     pub fn new(plan: WritePlan) -> Self {
         let batches = RowBatches::new(plan.columns.clone(), plan.kind != ModifyKind::Insert);
         let uploads_before_lock = plan.kind.uploads_before_lock();
-        Self {
-            plan,
-            command: xact::writing_command(),
-            whole_files: RowSet::default(),
-            batches,
-            rows: 0,
-            uploads_before_lock,
-        }
-    }
-
-    /// Prepares for more rows of the same command after [`Self::finish`].
-    pub fn reopen(&mut self) {
-        *self = Self { command: self.command, ..Self::new(self.plan.clone()) };
+        Self { plan, whole_files: RowSet::default(), batches, rows: 0, uploads_before_lock }
     }
 
     /// Creates a sender that inserts rows of the heap table `source`, without their first `skipped` columns.
@@ -155,20 +141,19 @@ impl RowSender {
         }))
     }
 
-    /// Completes the statement. `others` are its other senders for the same table, which a MERGE has.
-    pub fn finish(&mut self, others: &mut [&mut Self]) -> Result<()> {
-        let (mut actions, mut expected) = (Vec::new(), Written::default());
-        for sender in std::iter::once(&mut *self).chain(others.iter_mut().map(|other| &mut **other)) {
-            actions.extend(sender.end_input()?);
-            actions.extend(sender.whole_files.send()?.map(|input| Action::Delete(RowIds::Input(input))));
-            let rows = sender.rows + sender.whole_files.len();
-            expected.inserted += if sender.plan.kind == ModifyKind::Delete { 0 } else { rows };
-            expected.deleted += if sender.plan.kind == ModifyKind::Insert { 0 } else { rows };
-        }
+    /// Completes the statement, which has this command ID.
+    pub fn finish(&mut self, command: u32) -> Result<()> {
+        let mut actions = Vec::from_iter(self.end_input()?);
+        actions.extend(self.whole_files.send()?.map(|input| Action::Delete(RowIds::Input(input))));
+        let rows = self.rows + self.whole_files.len();
+        let expected = Written {
+            inserted: if self.plan.kind == ModifyKind::Delete { 0 } else { rows },
+            deleted: if self.plan.kind == ModifyKind::Insert { 0 } else { rows },
+        };
         if actions.is_empty() {
             return Ok(());
         }
-        let written = write::apply(&self.plan.table, actions, Write::Rows, self.command)?;
+        let written = write::apply(&self.plan.table, actions, Write::Rows, command)?;
         let (changed, rows) = match written {
             _ if written == expected => return Ok(()),
             Written { deleted, .. } if deleted != expected.deleted => (deleted, expected.deleted),

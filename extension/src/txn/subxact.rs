@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 
-use super::pending;
 use crate::engine::{session, undo::Savepoint};
 
 thread_local! {
@@ -12,22 +11,6 @@ thread_local! {
 
 pub fn reset() {
     OPEN.with_borrow_mut(Vec::clear);
-    pending::discard_from(0);
-}
-
-/// Whether an open subtransaction inside `outer` has written to the lake.
-pub fn has_writes_inside(outer: u32) -> bool {
-    let writes = session::with(|s| s.txn.write_count());
-    OPEN.with_borrow(|open| open.iter().any(|start| start.id() > outer && start.writes() != writes))
-}
-
-/// Attributes all writes so far to `outer`, so that rolling back an open subtransaction inside it keeps them.
-pub fn exclude_writes_inside(outer: u32) {
-    OPEN.with_borrow_mut(|open| {
-        for start in open.iter_mut().filter(|start| start.id() > outer) {
-            session::with(|s| start.exclude_writes(s));
-        }
-    });
 }
 
 pub fn started(id: u32) {
@@ -42,7 +25,6 @@ pub fn ended(id: u32, aborted: bool) {
         open.drain(at..).next()
     });
     if aborted && let Some(start) = start {
-        pending::discard_from(id);
         session::try_with(|s| {
             s.txn.abort_subxact(id);
             s.undo_to(start);

@@ -2,6 +2,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Instant};
 
+use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
 use super::{
@@ -15,7 +16,10 @@ use crate::{
     error::{Error, OrRaise, Result},
     gucs,
     pg::{locks, privilege, subxact, xact},
-    txn::row_sender::{ModifyKind, WritePlan},
+    txn::{
+        self,
+        row_sender::{ModifyKind, WritePlan},
+    },
 };
 
 /// An UPDATE or DELETE writes this many rows to the delta first, so that a small one allocates no bitmaps.
@@ -28,8 +32,11 @@ const ROW_UNIT_BYTES: usize = 1024;
 pub struct Storage {
     pub foreign_table: pg_sys::Oid,
     pub delta: pg_sys::Oid,
-    /// The real table, whose row type the statement's rows then have.
-    pub heap_part: Option<pg_sys::Oid>,
+    /// The real table, whose row type the statement's rows have.
+    pub heap_part: pg_sys::Oid,
+    /// The statement has the table to itself and ends with a drain, so it gains nothing by going on without the lake. It also
+    /// avoids getting a transaction ID, so that the catalog alone can decide its commit.
+    pub is_on_path_lake: bool,
 }
 
 /// Returns the number of rows from which a statement is large, unless it cannot use a bulk write.
@@ -45,7 +52,7 @@ pub fn direct_rows(kind: ModifyKind, threshold: u64) -> u64 {
 
 pub struct Collector {
     plan: WritePlan,
-    pub(super) write: Rc<BulkWrite>,
+    write: Rc<BulkWrite>,
     /// Verifies that the lake could store the rows that are not uploaded.
     checker: RowBatches,
     locks: Option<RowLocks>,
@@ -54,18 +61,19 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// The plan has all columns of the table. Without `missing_rows`, the collector accepts no rows.
-    pub fn new(storage: Storage, plan: WritePlan, command: u32, missing_rows: Option<u64>) -> Self {
+    /// The plan has all columns of the table.
+    pub fn new(storage: Storage, plan: WritePlan, command: u32, missing_rows: u64) -> Self {
         let write = Rc::new(BulkWrite {
             table: plan.table.clone(),
             foreign_table: storage.foreign_table,
             delta: storage.delta,
             heap_part: storage.heap_part,
+            is_on_path_lake: storage.is_on_path_lake,
             kind: plan.kind,
             command,
             subxact: xact::current_subxact(),
             began: Instant::now(),
-            phase: Cell::new(if missing_rows.is_some() { Phase::Small } else { Phase::Local }),
+            phase: Cell::new(Phase::Small),
             settled: Cell::default(),
             rows: Cell::default(),
             replaced: Default::default(),
@@ -76,12 +84,17 @@ impl Collector {
             numbers: Default::default(),
         });
         let checker = RowBatches::new(plan.columns.clone(), false);
-        Self { plan, write, checker, locks: None, missing_rows: missing_rows.unwrap_or(u64::MAX) }
+        Self { plan, write, checker, locks: None, missing_rows }
     }
 
     /// Whether the write accepts more rows. A scan of the table that begins during the statement closes it.
     pub fn is_open(&self) -> bool {
         self.write.is_open()
+    }
+
+    /// Whether no transaction, not even this one, can have locked a row of the table.
+    fn needs_no_locks(&self) -> bool {
+        self.write.is_on_path_lake && !xact::has_id()
     }
 
     fn locks(&mut self) -> Option<&mut RowLocks> {
@@ -94,14 +107,14 @@ impl Collector {
     /// Locks a row for the write. If this returns false, the row must be changed through the delta.
     pub fn lock(&mut self, id: u64) -> Result<bool> {
         let is_wanted = rowid::is_in_file(id) && self.is_open() && super::begin_change(id);
-        Ok(is_wanted && self.locks().map_or(Ok(false), |locks| locks.lock(id))?)
+        Ok(is_wanted && (self.needs_no_locks() || self.locks().map_or(Ok(false), |locks| locks.lock(id))?))
     }
 
     /// Fails if the lake cannot store a row.
     ///
     /// # Safety
     /// `row` has the table's row type.
-    pub(super) unsafe fn check(&mut self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    unsafe fn check(&mut self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
         // SAFETY: the checker was created for the table's columns.
         unsafe { self.checker.convert(row) }?;
         if self.checker.complete_row() {
@@ -127,27 +140,29 @@ impl Collector {
         if self.plan.kind != ModifyKind::Insert {
             self.write.replaced.borrow_mut().insert(id);
         }
-        self.count(1, bytes.div_ceil(ROW_UNIT_BYTES) as u64);
-        Ok(())
+        self.count(1, bytes.div_ceil(ROW_UNIT_BYTES) as u64)
     }
 
     /// Tries to delete the rows of whole files at once. Returns those that it has deleted.
     pub fn delete_files(&mut self, mut rows: RowSet) -> Result<RowSet> {
         super::pending(self.write.delta).iter().for_each(|other| rows.remove_all(&other.replaced.borrow()));
-        let is_wanted = self.is_open() && rows.len() >= self.missing_rows;
-        let Some(locks) = is_wanted.then(|| self.locks()).flatten() else { return Ok(RowSet::default()) };
-        let rows = locks.lock_files(rows)?;
+        if !self.is_open() || rows.len() < self.missing_rows {
+            return Ok(RowSet::default());
+        }
+        if !self.needs_no_locks() {
+            rows = self.locks().map(|locks| locks.lock_files(rows)).transpose()?.unwrap_or_default();
+        }
         if !rows.is_empty() {
             for file in rows.files() {
                 super::mark_referenced(file);
             }
             self.write.replaced.borrow_mut().add_all(&rows);
-            self.count(rows.len(), rows.len());
+            self.count(rows.len(), rows.len())?;
         }
         Ok(rows)
     }
 
-    /// Sends a row to the engine. Only an invalid value is an error.
+    /// Sends a row to the engine. A failure to do so is an error only on the write path `lake`.
     unsafe fn upload(&self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
         let Some(upload) = &mut *self.write.upload.borrow_mut() else { return Ok(()) };
         // SAFETY: the input was created for the table's columns.
@@ -155,12 +170,12 @@ impl Collector {
         if upload.complete_row()
             && let Err(error) = write::stage(&self.plan.table, upload).and_then(|_| upload.send())
         {
-            self.give_up(&error);
+            self.give_up(error)?;
         }
         Ok(())
     }
 
-    fn count(&mut self, rows: u64, units: u64) {
+    fn count(&mut self, rows: u64, units: u64) -> Result<()> {
         if self.write.rows.replace(self.write.rows.get() + rows) == 0 {
             WRITES.with_borrow_mut(|writes| writes.push(self.write.clone()));
         }
@@ -168,27 +183,23 @@ impl Collector {
         if self.missing_rows == 0 && self.write.phase.get() == Phase::Small {
             match self.begin_upload() {
                 Ok(()) => self.write.phase.set(Phase::Large),
-                Err(error) => self.give_up(&error),
+                Err(error) => self.give_up(error)?,
             }
         }
+        Ok(())
     }
 
     fn begin_upload(&self) -> Result<()> {
         let table = &self.plan.table;
         lake::require_configured()?;
-        session::ensure_connected_within(0)?;
-        if !session::with(|s| s.txn.has_created(table)) {
-            // Like its drains, the bulk writes of a copy of the database must not change the original's table.
-            let check = || Spi::run_with_args("SELECT coldfront._refuse_foreign($1)", &[table.to_string().into()]);
-            let refused = |message| Error::value(coldfront_core::sqlstate::NOT_IN_PREREQUISITE_STATE, message);
-            let check = || privilege::as_bootstrap_superuser(check).map_err(|e| refused(e.to_string())).or_raise();
-            subxact::attempt_write(check).map_err(refused)?;
-        }
-        // The transaction needs an ID, so that PostgreSQL's commit record decides its outcome.
-        xact::current_id();
+        if self.write.is_on_path_lake { session::ensure_connected() } else { prepare_joint_commit(table) }?;
         if self.plan.kind != ModifyKind::Delete {
             if !locks::try_staging_xact(&table.to_string()) {
-                return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
+                if !self.write.is_on_path_lake {
+                    return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
+                }
+                // The write lock protects the new files too.
+                txn::take_turn(table, &self.plan.relation)?;
             }
             let mut upload = RowBatches::new(self.plan.columns.clone(), false);
             write::stage(table, &upload)?;
@@ -199,15 +210,19 @@ impl Collector {
         Ok(())
     }
 
-    fn give_up(&self, error: &Error) {
-        write::log_fallback(&self.plan.table, error);
+    fn give_up(&self, error: Error) -> Result<()> {
         self.write.phase.set(Phase::Local);
+        if self.write.is_on_path_lake {
+            return Err(error);
+        }
+        write::log_fallback(&self.plan.table, error);
+        Ok(())
     }
 
     /// Completes the statement. Its rows are materialized unless they are staged.
     pub fn close(&self) -> Result<()> {
         let write = &self.write;
-        if write.rows.get() > 0 && write.is_pending() && !write.is_referenced.get() && !write.seal() {
+        if write.rows.get() > 0 && write.is_pending() && !write.is_referenced.get() && !write.seal()? {
             write.materialize()?;
         }
         if write.settled.get().is_some_and(|settled| settled.applied_by.is_none()) {
@@ -215,4 +230,18 @@ impl Collector {
         }
         Ok(())
     }
+}
+
+fn prepare_joint_commit(table: &TableRef) -> Result<()> {
+    session::ensure_connected_within(0)?;
+    if !session::with(|s| s.txn.has_created(table)) {
+        // Like its drains, the bulk writes of a copy of the database must not change the original's table.
+        let check = || Spi::run_with_args("SELECT coldfront._refuse_foreign($1)", &[table.to_string().into()]);
+        let refused = |message| Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message);
+        let check = || privilege::as_bootstrap_superuser(check).map_err(|e| refused(e.to_string())).or_raise();
+        subxact::attempt_write(check).map_err(refused)?;
+    }
+    // The transaction needs an ID, so that PostgreSQL's commit record decides its outcome.
+    xact::current_id();
+    Ok(())
 }

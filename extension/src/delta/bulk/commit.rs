@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 
 use super::{
     pending, select,
-    write::{BulkWrite, log_fallback},
+    write::{self, BulkWrite, log_fallback},
 };
 use crate::{
     delta::{self, drain},
@@ -37,12 +37,20 @@ pub fn materialize_all() -> Result<()> {
 /// Settles the pending writes of a delta that is about to be drained. Returns the number of rows that bypassed it.
 pub fn before_drain(delta: pg_sys::Oid) -> Result<u64> {
     let mut rows = 0;
-    for write in pending(delta) {
-        locks::rows_xact(&write.table.to_string(), true);
-        txn::lock_table(&write.table);
-        match write.seal() && attempt(std::slice::from_ref(&write), || write.apply())? {
-            true => rows += write.rows.get(),
-            false => write.materialize()?,
+    // The actions of one statement make one snapshot.
+    for writes in pending(delta).chunk_by(|one, next| one.command == next.command) {
+        let first = &writes[0];
+        locks::rows_xact(&first.table.to_string(), true);
+        txn::lock_table(&first.table);
+        let is_staged = writes.iter().try_fold(true, |all, write| write.seal().map(|one| all && one))?;
+        let is_applied = is_staged
+            && match first.is_on_path_lake {
+                true => write::apply(writes).map(|()| true),
+                false => attempt(writes, || write::apply(writes)),
+            }?;
+        match is_applied {
+            true => rows += writes.iter().map(|write| write.rows.get()).sum::<u64>(),
+            false => writes.iter().try_for_each(|write| write.materialize())?,
         }
         xact::see_last_command();
     }
@@ -105,7 +113,7 @@ fn attempt(writes: &[Rc<BulkWrite>], action: impl FnOnce() -> Result<()>) -> Res
 /// Takes the local locks for a table's pending writes, and materializes those that lack them. Returns whether the delta
 /// is to be drained in the same commit.
 fn lock(table: &str, delta: pg_sys::Oid) -> Result<bool> {
-    pending(delta).iter().filter(|write| !write.seal()).try_for_each(|write| write.materialize())?;
+    pending(delta).iter().try_for_each(|write| if write.seal()? { Ok(()) } else { write.materialize() })?;
     let writes = pending(delta);
     let Some(first) = writes.first() else { return Ok(false) };
     let deadline = Instant::now() + WAIT_MIN + Duration::from_micros(super::rows(delta) * WAIT_MICROS_PER_ROW);
@@ -140,7 +148,7 @@ fn poll(deadline: Instant, try_lock: impl Fn() -> bool) -> bool {
 fn apply(writes: &[Rc<BulkWrite>], drained: &[&Rc<BulkWrite>]) -> Result<()> {
     let tables: BTreeMap<_, _> = writes.iter().map(|write| (write.table.to_string(), &write.table)).collect();
     tables.into_values().for_each(txn::lock_table);
-    writes.iter().try_for_each(|write| write.apply())?;
+    writes.chunks(1).try_for_each(write::apply)?;
     drained.iter().try_for_each(|write| drain::run(write.foreign_table, write.delta).map(drop))
 }
 

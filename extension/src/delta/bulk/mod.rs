@@ -9,7 +9,6 @@ mod collector;
 mod commit;
 pub mod row_locks;
 pub mod spool;
-mod statement;
 mod view;
 mod write;
 
@@ -19,7 +18,6 @@ use pgrx::pg_sys;
 
 pub use collector::{Collector, Storage, direct_rows, threshold};
 pub use commit::{before_drain, commit, materialize_all, settle};
-pub use statement::Statement;
 pub use view::View;
 use write::BulkWrite;
 

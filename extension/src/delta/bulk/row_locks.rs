@@ -127,7 +127,7 @@ impl RowLocks {
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         let is_locked = catalog::with_relation(self.delta, pg_sys::RowExclusiveLock, |delta| {
             // SAFETY: the delta is open.
-            let lock = unsafe { FileLock::new(delta, &file, position, false) };
+            let lock = unsafe { FileLock::new(delta, &file, position) };
             let is_locked = lock.acquire();
             if is_locked {
                 self.set(id, true);

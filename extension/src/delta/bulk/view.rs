@@ -24,7 +24,7 @@ impl View {
         for write in super::select(|write| Some(write.delta) == delta && write.command < command) {
             match write.settled.get() {
                 Some(settled) => visible.extend(settled.applied_by.filter(|by| *by >= command).map(|_| write)),
-                None if !write.seal() => write.materialize()?,
+                None if !write.seal()? => write.materialize()?,
                 None if changes_rows && must_stay_materializable(&write) => {
                     write::log_fallback(&write.table, "a later statement of the transaction may change the same rows");
                     write.materialize()?;
@@ -47,22 +47,9 @@ impl View {
         rows
     }
 
-    /// Whether a delta row is the copy of a row in one of the staged files.
-    ///
-    /// # Safety
-    /// The slot holds a deformed delta row.
-    pub unsafe fn has_original(&self, slot: *mut pg_sys::TupleTableSlot) -> bool {
-        // SAFETY: the first column is a bigint that is never NULL.
-        self.has_number(unsafe { *(*slot).tts_values }.value() as u64)
-    }
-
-    /// Like [`Self::has_original`], for a row of a heap part.
-    pub fn has_original_at(&self, at: pg_sys::ItemPointerData) -> bool {
-        self.has_number(rowid::of_delta(at))
-    }
-
-    fn has_number(&self, number: u64) -> bool {
-        self.0.iter().any(|write| write.numbers.borrow().contains(number))
+    /// Whether a row of the heap part is the copy of a row in one of the staged files.
+    pub fn has_original(&self, at: pg_sys::ItemPointerData) -> bool {
+        self.0.iter().any(|write| write.numbers.borrow().contains(rowid::of_delta(at)))
     }
 }
 

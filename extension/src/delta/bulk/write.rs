@@ -3,20 +3,21 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
+    rc::Rc,
     time::{Duration, Instant},
 };
 
 use coldfront_core::{
     ident::TableRef,
     sqlstate,
-    write::{Action, RowIds, Rows},
+    write::{Action, RowIds, Rows, Written},
 };
 use pgrx::{PgMemoryContexts, pg_sys};
 use roaring::RoaringTreemap;
 
 use super::spool::Spool;
 use crate::{
-    delta::{Writer, row_identity, stubs::Stubs},
+    delta::{row_identity, stubs::Stubs},
     engine::{
         row_batches::RowBatches,
         row_set::RowSet,
@@ -38,8 +39,10 @@ pub struct BulkWrite {
     pub table: TableRef,
     pub foreign_table: pg_sys::Oid,
     pub delta: pg_sys::Oid,
-    /// The real table, if the foreign table has one.
-    pub heap_part: Option<pg_sys::Oid>,
+    /// The real table, whose row type the spool has.
+    pub heap_part: pg_sys::Oid,
+    /// A failure of the lake is then an error instead of a reason to materialize the write.
+    pub is_on_path_lake: bool,
     pub kind: ModifyKind,
     pub command: u32,
     pub subxact: u32,
@@ -56,7 +59,7 @@ pub struct BulkWrite {
     pub files: RefCell<BTreeSet<u64>>,
     /// A later change refers to a position in a staged file, so the write can no longer be materialized.
     pub is_referenced: Cell<bool>,
-    /// The numbers of the delta rows that materialization has created, or the TIDs of its rows in the heap part.
+    /// The TIDs of the rows that materialization has created in the heap part.
     pub numbers: RefCell<RoaringTreemap>,
 }
 
@@ -91,6 +94,23 @@ pub fn log_fallback(table: &TableRef, reason: impl std::fmt::Display) {
     pgrx::log!("coldfront: a large write to {}.{} goes through the delta: {reason}", table.namespace, table.name);
 }
 
+/// Adds staged writes of one table to the engine's transaction, as one snapshot. The caller holds the table's write lock and,
+/// unless the writes only insert, excludes all transactions that change rows.
+pub fn apply(writes: &[Rc<BulkWrite>]) -> Result<()> {
+    session::ensure_connected()?;
+    let (mut actions, mut expected, command) = (vec![Action::UseLatest], Written::default(), xact::writing_command());
+    for write in writes {
+        actions.extend(write.actions()?);
+        expected.inserted += if write.kind == ModifyKind::Delete { 0 } else { write.rows.get() };
+        expected.deleted += write.replaced.borrow().len();
+    }
+    if write::apply(&writes[0].table, actions, Write::Rows, command)? != expected {
+        return Err(joint::serialization_failure("This transaction has changed some of them too."));
+    }
+    writes.iter().for_each(|write| write.settle(Some(command)));
+    Ok(())
+}
+
 impl BulkWrite {
     pub fn is_pending(&self) -> bool {
         self.settled.get().is_none()
@@ -114,34 +134,32 @@ impl BulkWrite {
 
     /// Stops accepting rows and completes the upload. Returns whether the write is staged. Later calls verify that the
     /// engine still has the files, which a restart would have removed.
-    pub fn seal(&self) -> bool {
+    pub fn seal(&self) -> Result<bool> {
         let phase = self.phase.replace(Phase::Local);
         if matches!(phase, Phase::Large | Phase::Staged) {
             match self.await_files(phase == Phase::Large) {
-                Ok(()) => self.phase.set(Phase::Staged),
+                Ok(true) => self.phase.set(Phase::Staged),
+                Ok(false) => log_fallback(&self.table, "the engine has no files that the table could use"),
+                Err(error) if self.is_on_path_lake => return Err(error),
                 Err(error) => log_fallback(&self.table, error),
             }
         }
-        self.phase.get() == Phase::Staged
+        Ok(self.phase.get() == Phase::Staged)
     }
 
-    fn await_files(&self, is_uploading: bool) -> Result<()> {
+    fn await_files(&self, is_uploading: bool) -> Result<bool> {
         self.spool.borrow_mut().release_memory()?;
-        let Some(upload) = &mut *self.upload.borrow_mut() else { return Ok(()) };
+        let Some(upload) = &mut *self.upload.borrow_mut() else { return Ok(true) };
         if is_uploading {
             upload.finish()?;
         }
         let files = stage(&self.table, upload)?;
-        if files.is_empty() {
-            return Err(Error::value(sqlstate::SYSTEM_ERROR, "the engine has no files that the table could use"));
-        }
         self.files.replace(files.iter().map(|file| rowid::of_file(file, 0)).collect::<Result<_>>()?);
-        Ok(())
+        Ok(!files.is_empty())
     }
 
-    /// Adds a staged write to the engine's transaction. The caller holds the table's write lock and, unless the write
-    /// only inserts, excludes all transactions that change rows.
-    pub fn apply(&self) -> Result<()> {
+    /// Returns the actions that add a staged write to its table.
+    fn actions(&self) -> Result<Vec<Action>> {
         if self.input().is_some() && self.began.elapsed() > MESH_AGE_MAX && mesh::is_enabled()? {
             return Err(Error::refused(
                 sqlstate::NOT_IN_PREREQUISITE_STATE,
@@ -152,18 +170,8 @@ impl BulkWrite {
                 "Use a shorter transaction, or set coldfront.bulk_rows to 0.",
             ));
         }
-        session::ensure_connected()?;
-        let (replaced, command) = (self.replaced.borrow(), xact::writing_command());
-        let mut actions = vec![Action::UseLatest];
-        actions.extend(self.input().map(Action::AddStaged));
-        actions.extend(replaced.send()?.map(|input| Action::Delete(RowIds::Input(input))));
-        let written = write::apply(&self.table, actions, Write::Rows, command)?;
-        let inserted = if self.kind == ModifyKind::Delete { 0 } else { self.rows.get() };
-        if (written.inserted, written.deleted) != (inserted, replaced.len()) {
-            return Err(joint::serialization_failure("This transaction has changed some of them too."));
-        }
-        self.settle(Some(command));
-        Ok(())
+        let deletes = self.replaced.borrow().send()?.map(|input| Action::Delete(RowIds::Input(input)));
+        Ok(self.input().map(Action::AddStaged).into_iter().chain(deletes).collect())
     }
 
     /// Writes the rows to the delta.
@@ -175,18 +183,12 @@ impl BulkWrite {
         }
         // SAFETY: the statement's locks are still held, and each relation is open while its rows are added.
         unsafe {
-            let relation = pg_sys::table_open(self.relation(), pg_sys::RowExclusiveLock as i32);
-            if self.heap_part.is_some() {
-                let mut written = Amount::default();
-                Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
-                    self.add_each(|id, row| self.add_to_real_table(relation, stubs, (id, row), &mut written))
-                })?;
-                session::with(|s| s.txn.add_delta_write(self.delta, written));
-            } else {
-                let mut writer = Writer::open(relation, self.delta);
-                self.add_each(|id, row| Some(writer.add_locked(self.kind, id, row, self.command)))?;
-                writer.close();
-            }
+            let relation = pg_sys::table_open(self.heap_part, pg_sys::RowExclusiveLock as i32);
+            let mut written = Amount::default();
+            Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
+                self.add_each(|id, row| self.add_to_real_table(relation, stubs, (id, row), &mut written))
+            })?;
+            session::with(|s| s.txn.add_delta_write(self.delta, written));
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
         }
         // TOAST rows have received the current command, which could not delete them.
@@ -196,16 +198,11 @@ impl BulkWrite {
         Ok(())
     }
 
-    /// Returns the relation whose row type the spool has.
-    fn relation(&self) -> pg_sys::Oid {
-        self.heap_part.unwrap_or(self.foreign_table)
-    }
-
     /// Calls `visit` with the ID and the values of each row in the spool.
     pub fn replay(&self, visit: impl FnMut(u64, *mut pg_sys::TupleTableSlot) -> Result<()>) -> Result<()> {
         // SAFETY: the statement has locked the relation, whose columns change only while no write is pending.
         unsafe {
-            let relation = pg_sys::table_open(self.relation(), pg_sys::NoLock as i32);
+            let relation = pg_sys::table_open(self.heap_part, pg_sys::NoLock as i32);
             self.spool.borrow().replay((*relation).rd_att, visit)?;
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
         }

@@ -16,7 +16,6 @@ use crate::{
         rescan_cache::RescanCache,
         shared,
     },
-    txn::{self, pending},
 };
 
 /// Returns the state of a node, or `None` under EXPLAIN without ANALYZE.
@@ -84,13 +83,12 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let (plan, nested) = (plan_of(node), Nested::take());
         let (is_nested, nested) = (nested.is_some(), nested.unwrap_or_default());
         let (foreign_table, writes) = (plan.foreign_table.into(), plan.is_target || plan.locks);
-        let delta = if writes { delta::to_change(foreign_table, &plan.table) } else { delta::of(foreign_table) };
-        let delta = delta.filter(|_| plan.sql.reads_present(&plan.table));
-        let changes_before = pending::visible_changes(&plan.table, (*(*estate).es_snapshot).curcid).or_raise();
-        let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         if writes {
-            delta::bulk::View::new(delta, (*(*estate).es_snapshot).curcid, true).or_raise();
+            delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
         }
+        let delta = delta::of(foreign_table).filter(|_| !writes && plan.sql.reads_present(&plan.table));
+        let changes_before = session::with(|s| s.txn.changes_before(&plan.table, (*(*estate).es_snapshot).curcid));
+        let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         let views = is_nested.then(|| vec![nested.view]);
         let scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table], views);
         let view = scan_node.views[0].clone();
@@ -102,7 +100,6 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             delta_rows: delta
                 .filter(|_| (*scan_plan).scan.scanrelid > 0 && !(*scan_plan).scan.plan.parallel_aware)
                 .map(|delta| delta::Rows::new(delta, view, is_nested)),
-            locker: None,
             tombstones: None,
             cache: RescanCache::Counting(0),
             whole_files: WholeFiles::excluding(nested.excluded),
@@ -125,12 +122,6 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         }
         scan.whole_files.is_enabled =
             scan.plan.is_target && !scan.plan.locks && scan.plan.outputs.is_empty() && (*node).ss.ps.qual.is_null();
-        if let Some(delta) = delta.filter(|_| writes) {
-            txn::lock_rows(&scan.plan.table, &scan.plan.relation).or_raise();
-            if scan.plan.locks && !session::with(|s| s.txn.shared_tables().contains(&scan.plan.table)) {
-                scan.locker = Some(context.switch_to(|_| delta::Locker::open(node, delta)));
-            }
-        }
         let runs_ahead = scan.plan.is_partial && shared::only_reads(estate);
         if (scan.reads_for_write() || scan.was_dirty() || runs_ahead)
             && !comes_from_nodes((*scan_plan).fdw_exprs.cast())
@@ -146,14 +137,11 @@ pub unsafe extern "C-unwind" fn iterate(node: *mut pg_sys::ForeignScanState) -> 
     // SAFETY: `begin` has initialized the node, which owns the slot.
     unsafe {
         let slot = (*node).ss.ss_ScanTupleSlot;
-        loop {
-            pg_sys::ExecClearTuple(slot);
-            let Some(scan) = state(node) else { return slot };
-            let found = scan.next(node).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
-            if !found || scan.locker.as_mut().is_none_or(|locker| locker.lock(node).or_raise()) {
-                return slot;
-            }
+        pg_sys::ExecClearTuple(slot);
+        if let Some(scan) = state(node) {
+            scan.next(node).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
         }
+        slot
     }
 }
 

@@ -1,1 +1,0 @@
-SELECT coldfront._make_shape($1, $2)

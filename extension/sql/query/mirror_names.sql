@@ -1,1 +1,0 @@
-SELECT coldfront._agree_on_names($1, $2)

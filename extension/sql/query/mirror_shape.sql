@@ -1,1 +1,0 @@
-SELECT coldfront._mirror_shape($1, $2, $3::pg_catalog.regclass)

@@ -1,1 +1,0 @@
-SELECT coldfront._refuse_part(pg_catalog.format('%I.%I', $1, $2), $3)

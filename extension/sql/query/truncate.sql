@@ -1,1 +1,0 @@
-SELECT coldfront._truncate($1, $2, $3)

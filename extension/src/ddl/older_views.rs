@@ -1,0 +1,132 @@
+//! The views of earlier releases, which select from a foreign table. The update of the extension converts them, but the
+//! restore of an older dump creates them again. A decoupled table then gets its base table before it is first changed.
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use super::real_tables::call;
+use crate::{
+    catalog::{extension_version, real_tables, registry},
+    delta::{self, bulk},
+    engine::session,
+    error::{Error, OrRaise},
+    pg::{catalog, locks, node, xact},
+};
+
+/// What to do about a tiered table that is still a view.
+pub const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a restore, wait for the background worker, \
+                                   or convert the table with ALTER TABLE … SET ACCESS METHOD iceberg.";
+
+/// Raises the error for a tiered table that is still a view.
+pub fn refuse_tiered(entry: &registry::Entry) -> ! {
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        format!("coldfront: cannot change tiered table {} while it is still a view", entry.relation()),
+        CONVERSION_HINT,
+    )
+    .raise()
+}
+
+/// Rejects a write to a tiered table that is still a view, before the rewriter gives a misleading reason.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn refuse_tiered_target(query: *mut pg_sys::Query) {
+    // SAFETY: the statement has locked its target, which is open while its query is read.
+    unsafe {
+        let is_union = |view| {
+            catalog::with_relation(view, pg_sys::NoLock, |opened| {
+                !(*pg_sys::get_view_query(opened)).setOperations.is_null()
+            })
+        };
+        if let Some(view) = target(query, b'v').filter(|view| xact::can_use_engine() && is_union(*view))
+            && let Some(entry) = registry::find(view)
+        {
+            refuse_tiered(&entry);
+        }
+    }
+}
+
+/// Returns the target of a statement if it is a relation of this kind.
+///
+/// # Safety
+/// `query` is a valid Query.
+pub unsafe fn target(query: *mut pg_sys::Query, kind: u8) -> Option<pg_sys::Oid> {
+    // SAFETY: a result relation is an entry of the range table.
+    unsafe {
+        let at = usize::try_from((*query).resultRelation - 1).ok()?;
+        let entry = &*(*(*(*query).rtable).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
+        (entry.relkind as u8 == kind).then_some(entry.relid)
+    }
+}
+
+/// Returns the base table of a view, which is created if necessary. A read-only view has none.
+pub fn base_table(entry: &registry::Entry) -> Option<pg_sys::Oid> {
+    if entry.hot_table.is_some() {
+        refuse_tiered(entry);
+    }
+    real_tables::of_foreign_table(entry.cold()).or_else(|| {
+        extension_version::check().or_raise();
+        let query = "SELECT (coldfront._entry_of($1::pg_catalog.regclass)).is_writable";
+        (!xact::is_on_standby() && call(entry.view(), query, &[])?).then_some(())?;
+        prepare_conversion(entry);
+        call::<()>(entry.view(), "SELECT coldfront._add_base_table($1::pg_catalog.regclass)", &[]);
+        xact::see_last_command();
+        real_tables::of_foreign_table(entry.cold()).inspect(|table| _ = super::real_tables::count_heap_part(*table))
+    })
+}
+
+/// Locks a view and its tables, which no running statement of this session may use.
+pub fn prepare_conversion(entry: &registry::Entry) {
+    locks::relation_xact(entry.view());
+    for table in real_tables::of_foreign_table(entry.cold()).into_iter().chain([entry.cold()]) {
+        // SAFETY: the table is open.
+        let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
+        catalog::with_relation(table, pg_sys::AccessExclusiveLock, check);
+    }
+    if let Some(delta) = delta::of(entry.cold()) {
+        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
+    }
+}
+
+/// A cheap test of whether a statement might change or lock the rows of such a view.
+///
+/// # Safety
+/// `query` is a rewritten Query.
+pub unsafe fn may_be_written(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: the query is valid.
+    unsafe { (*query).hasModifyingCTE || !(*query).rowMarks.is_null() || target(query, b'f').is_some() }
+}
+
+/// Converts the views whose foreign tables a statement changes or locks. Each of those becomes the base table.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn convert_targets(statement: *mut pg_sys::Query) {
+    let mut entries = Vec::new();
+    // SAFETY: the planner owns the tree, and each cast follows a check of the tag.
+    unsafe {
+        node::walk(statement.cast(), &mut |found, _| {
+            if let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+                let all = node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter();
+                entries.extend(all.filter(|entry| (**entry).relkind as u8 == b'f'));
+            }
+            node::Step::Into
+        });
+        for entry in entries.iter().filter(|entry| (***entry).rellockmode > pg_sys::AccessShareLock as i32) {
+            if is_older((**entry).relid)
+                && let Some(found) = registry::find((**entry).relid)
+            {
+                xact::with_snapshot(|| base_table(&found));
+            }
+        }
+        entries.into_iter().for_each(|entry| (*entry).relkind = catalog::relation_kind((*entry).relid) as _);
+    }
+}
+
+/// A restore writes to such a table too.
+fn is_older(table: pg_sys::Oid) -> bool {
+    catalog::relation_kind(table) == b'f'
+        && catalog::is_cold_schema(table)
+        && real_tables::of_foreign_table(table).is_none()
+        && !session::with(|s| s.txn.bypasses_delta(&catalog::cold_table(table).table))
+}

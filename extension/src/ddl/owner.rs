@@ -1,0 +1,36 @@
+//! OWNER TO on a view or a tiered table, whose other parts must follow.
+
+use pgrx::pg_sys;
+
+use super::real_tables::call;
+use crate::{
+    catalog::registry,
+    pg::{catalog, node},
+};
+
+/// A part of a registered relation that is getting a new owner.
+pub struct NewOwner {
+    entry: registry::Entry,
+    relation: pg_sys::Oid,
+}
+
+impl NewOwner {
+    /// # Safety
+    /// `statement` is an AlterTableStmt.
+    pub unsafe fn of(statement: *mut pg_sys::AlterTableStmt) -> Option<Self> {
+        // SAFETY: `cmds` is a list of AlterTableCmds, and the relation is a RangeVar.
+        let relation = unsafe {
+            node::members::<pg_sys::AlterTableCmd>((*statement).cmds)
+                .into_iter()
+                .find(|command| (**command).subtype == pg_sys::AlterTableType::AT_ChangeOwner)?;
+            catalog::resolve((*statement).relation)
+        };
+        registry::find(relation).map(|entry| Self { entry, relation })
+    }
+
+    /// Gives the other parts the same owner.
+    pub fn propagate(&self) {
+        let names = [self.entry.schema.as_str().into(), self.entry.table.as_str().into()];
+        call::<()>(self.relation, "SELECT coldfront._mirror_owner($2, $3, $1::pg_catalog.regclass)", &names);
+    }
+}

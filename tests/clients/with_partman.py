@@ -1,0 +1,34 @@
+"""pg_partman goes on maintaining a table after it has been tiered. `make clients` runs this test."""
+
+from __future__ import annotations
+
+import os
+
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+
+MONTH = "(date_trunc('month', now()) + {} * interval '1 month')"
+
+
+def test_maintenance_creates_hot_partitions(tmp_path):
+    with Bare(SCRATCH / f"partman-{os.getpid()}", fsync="off") as bare, bare.connect() as db:
+        db.execute("CREATE SCHEMA partman; CREATE EXTENSION pg_partman SCHEMA partman")
+        db.execute("CREATE TABLE events (id bigint, ts timestamptz NOT NULL, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts)")
+        (version,) = db.execute("SELECT extversion FROM pg_extension WHERE extname = 'pg_partman'").fetchone()
+        kind = "native" if version.startswith("4.") else "range"
+        db.execute(f"SELECT partman.create_parent('public.events', 'ts', p_type => '{kind}', p_interval => '1 month', p_premake => 3)")
+        db.execute(f"INSERT INTO events SELECT i, {MONTH.format('i')} + interval '1 day' FROM generate_series(-3, 3) AS i")
+        archiver = Archiver(bare, tmp_path)
+        archiver.call("register", "--table", "public.events", "--hot-period", "1 month", "--premake", "0")
+        for month, maintenance in (6, "SELECT partman.run_maintenance()"), (9, "CALL partman.run_maintenance_proc()"):
+            archiver.run("public.events")
+            db.execute(maintenance)
+            db.execute(f"INSERT INTO events VALUES ({month}, {MONTH.format(month)} + interval '1 day')")
+            assert db.execute("SELECT count(*) FROM events_default").fetchone() == (0,)
+        assert db.execute("SELECT array_agg(id ORDER BY id) FROM _events_cold").fetchone() == ([-3, -2],)
+        archiver.call("set", "--table", "public.events", "--enabled", "false")
+        archiver.call("restore", "--table", "public.events", "--from=-infinity")
+        db.execute("SELECT coldfront.drop_iceberg_table('public', 'events', true)")
+        assert db.execute("SELECT parent_table FROM partman.part_config").fetchone() == ("public.events",)
+        assert db.execute("SELECT array_agg(id ORDER BY id) FROM events").fetchone() == ([*range(-3, 4), 6, 9],)
