@@ -292,3 +292,18 @@ def test_a_conversion_leaves_the_text_of_a_trigger_alone(db):
 def test_a_view_with_its_own_rule_is_not_converted(db):
     db.execute("SET coldfront.real_tables = off; CREATE TABLE kept (id integer) USING iceberg; CREATE RULE keep AS ON DELETE TO kept DO INSTEAD NOTHING")
     assert "rule keep" in str(fails(db, "ALTER TABLE kept SET ACCESS METHOD iceberg", "0A000"))
+
+
+def test_detach_checks_every_foreign_key_that_refers_to_the_partition(db):
+    db.execute("""CREATE TABLE p (id integer PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF p FOR VALUES FROM (0) TO (100) USING iceberg;
+        CREATE TABLE high PARTITION OF p FOR VALUES FROM (100) TO (200);
+        INSERT INTO p VALUES (1), (2), (101); SELECT coldfront.drain('low');
+        CREATE TABLE a (id integer REFERENCES p); CREATE TABLE b (id integer REFERENCES p);
+        INSERT INTO a VALUES (101); INSERT INTO b VALUES (2), (101)""")
+    fails(db, "ALTER TABLE p DETACH PARTITION low", "23503")
+    db.execute("DELETE FROM b WHERE id = 2")
+    db.execute("ALTER TABLE p DETACH PARTITION low")
+    fails(db, "INSERT INTO a VALUES (1)", "23503")
+    fails(db, "DELETE FROM p", "23503")
+    assert db.execute("SELECT (SELECT count(*) FROM p), (SELECT count(*) FROM low)").fetchone() == (1, 2)

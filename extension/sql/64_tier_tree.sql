@@ -199,8 +199,7 @@ BEGIN
 END
 $$;
 
--- Rejects the removal of a partition if a foreign key refers to one of its rows. DETACH fails to check that for a real table with
--- more than one such key.
+-- Rejects the removal of a partition if a foreign key refers to one of its rows.
 CREATE OR REPLACE FUNCTION coldfront._refuse_referenced_rows(p_partition regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -216,9 +215,24 @@ BEGIN
         EXECUTE format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)', p_partition, v_key.child, v_key.condition) INTO v_found;
         IF v_found THEN
             RAISE EXCEPTION 'coldfront: cannot remove % because foreign key % of % refers to its rows', p_partition, quote_ident(v_key.conname), v_key.child
-                USING ERRCODE = '23503', HINT = 'Restore the cold rows first, or delete the rows that refer to them.';
+                USING ERRCODE = '23503', HINT = 'Delete the rows that refer to them first, or restore the cold rows of a tiered table.';
         END IF;
     END LOOP;
+END
+$$;
+
+-- Checks and releases the foreign keys that refer to a partition with real tables, if DETACH cannot because there are several.
+CREATE OR REPLACE FUNCTION coldfront._before_detach(p_partition regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF (SELECT count(*) FROM pg_constraint WHERE confrelid = p_partition AND conparentid <> 0) < 2 THEN
+        RETURN;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE EXCEPTION 'coldfront: detaching % requires isolation level READ COMMITTED', p_partition
+            USING ERRCODE = '25001', DETAIL = 'More than one foreign key refers to the partition.';
+    END IF;
+    EXECUTE format('LOCK ONLY %s, %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_partition), p_partition);
+    PERFORM coldfront._refuse_referenced_rows(p_partition), coldfront._release_references(p_partition);
 END
 $$;
 

@@ -21,7 +21,7 @@ use crate::{
     delta::{self, bulk},
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, compat, config, locks, node, privilege, xact},
+    pg::{catalog, compat, config, locks, node, partition, privilege, xact},
     table,
 };
 
@@ -102,6 +102,8 @@ pub unsafe fn handle(plan: &mut Plan) {
                 for command in node::members::<pg_sys::AlterTableCmd>(alter.cmds) {
                     if (*command).subtype == At::AT_AttachPartition {
                         settle_bulk_writes((*(*command).def.cast::<pg_sys::PartitionCmd>()).name);
+                    } else if (*command).subtype == At::AT_DetachPartition {
+                        before_detach(&*(*command).def.cast::<pg_sys::PartitionCmd>());
                     }
                 }
                 before_alter(plan);
@@ -159,6 +161,21 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
 /// Returns the real tables among a table and its descendants.
 fn real_parts(table: pg_sys::Oid, lock: u32) -> impl Iterator<Item = pg_sys::Oid> {
     catalog::with_descendants(table, lock).into_iter().filter(|part| real_tables::is_real_table(*part))
+}
+
+/// DETACH checks the foreign keys that refer to a partition after it has removed the link to the parent, and relies on that
+/// change staying invisible. A scan of a real table makes it visible, so several keys have to be checked beforehand.
+unsafe fn before_detach(detach: &pg_sys::PartitionCmd) {
+    // SAFETY: the name is a RangeVar.
+    let table = unsafe { catalog::resolve(detach.name) };
+    let is_owned = |table| privilege::owns_relation(table, privilege::current_user());
+    if !detach.concurrent
+        && matches!(catalog::relation_kind(table), b'r' | b'p')
+        && partition::parent(table).is_some_and(is_owned)
+        && real_parts(table, pg_sys::NoLock).next().is_some()
+    {
+        xact::with_snapshot(|| call::<()>(table, "SELECT coldfront._before_detach($1::pg_catalog.regclass)", &[]));
+    }
 }
 
 /// A pending bulk write has neither index entries nor new columns.
