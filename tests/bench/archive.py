@@ -5,9 +5,9 @@
 export   seconds up to the committed snapshot, once, against DuckDB's postgres extension writing Parquet with the same zstd level from
          the same partitions, to the same store and to a local file, and against COPY (FORMAT binary) to /dev/null, which only reads;
          beside it the whole pass, with the comparison of every row and the cutover
-writers  p99 and worst latency of statements through the view during a pass, against the same without one, and against as many
+writers  p99 and worst latency of statements on the tiered table during a pass, against the same without one, and against as many
          sessions that COPY the same partitions to /dev/null; once more without waiting for the disk at each commit
-reads    a hot query through the view against the hot table; aggregates over 90 % cold rows against a heap table
+reads    a hot query against the same table without tiering; aggregates over 90 % cold rows against a heap table
 Prints a table and writes JSON under .local/bench/.
 """
 
@@ -150,7 +150,7 @@ def export(stack: Stack, archiver: Archiver) -> list[dict]:
 
 
 class Writers:
-    """Sessions that insert and update hot rows through the view, and their latencies in seconds."""
+    """Sessions that insert and update hot rows, and their latencies in seconds."""
 
     def __init__(self, stack: Stack, name: str, flushed: bool = True):
         self.stack, self.name, self.flushed, self.stop, self.taken = stack, name, flushed, threading.Event(), []
@@ -206,7 +206,7 @@ def writers(stack: Stack, archiver: Archiver) -> list[dict]:
     for name, flushed in (("written", True), ("written_unflushed", False)):
         with stack.connect() as db:
             leaf = make(db, name)[0]
-            # The first pass puts the view in place.
+            # The first pass adds the cold partition.
             archiver.call("register", "--table", f"b.{name}", "--period", "monthly", "--hot-period", f"{MONTHS} months")
             run(archiver, name)
             settle(db)
@@ -238,12 +238,13 @@ def reads(stack: Stack, archiver: Archiver) -> list[dict]:
     results = []
     with stack.connect() as db:
         make(db, "read")
+        make(db, "untiered")
         db.execute(f"CREATE TABLE b.original ({COLUMNS})")
         db.execute("INSERT INTO b.original SELECT * FROM b.read")
         db.execute("VACUUM ANALYZE b.original")
         register(archiver, "read")
         run(archiver, "read")
-        db.execute("VACUUM ANALYZE b._read")
+        db.execute("VACUUM ANALYZE b.read")
         settle(db)
         hot = f"ts >= '{bound(db, 0)} 00:00+00'"
         one = FIRST_HOT + 17
@@ -251,8 +252,8 @@ def reads(stack: Stack, archiver: Archiver) -> list[dict]:
             ("hot aggregate", f"SELECT count(*), sum(value) FROM b.{{}} WHERE {hot}", 10),
             ("hot row by id", f"SELECT * FROM b.{{}} WHERE id = {one} AND {hot}", 3000),
         ):
-            ours, other = alternate(again(db, query.format("read"), repeat), again(db, query.format("_read"), repeat))
-            results.append({"what": f"{what} through the view", "against": "the hot table", "ratio": other / ours, "goal": 0.95, "ours_s": ours, "other_s": other})
+            ours, other = alternate(again(db, query.format("read"), repeat), again(db, query.format("untiered"), repeat))
+            results.append({"what": what, "against": "the table without tiering", "ratio": other / ours, "goal": 0.95, "ours_s": ours, "other_s": other})
         cold = f"WHERE ts < '{bound(db, 0)} 00:00+00'"
         for what, query in (
             ("count(*)", "SELECT count(*) FROM b.{} {}"),
