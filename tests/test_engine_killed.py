@@ -124,9 +124,17 @@ def test_a_scan_that_postgres_reads(pg, db, watcher):
     lose(pg, running, within_s=10)  # it still works through the rows it holds
 
 
+def computes(pg) -> None:
+    """Waits until the engine is past the start of its statements, where a session would connect again and never finish."""
+    engine = wait_for_engine(pg)
+    before = engine.cpu_times().user
+    wait_until("the engine to compute", lambda: engine.cpu_times().user > before + 2)
+
+
 def test_a_scan_that_the_engine_computes(pg, db, watcher):
     running = Running(db, "SELECT * FROM duckdb.query('SELECT sum(hash(range)) AS h FROM range(1000000000000)')")
     waits_for(watcher, running.pid)
+    computes(pg)
     lose(pg, running)
 
 
@@ -158,6 +166,7 @@ def test_two_scans_of_two_sessions(pg, db, watcher):
         both = [Running(db, query), Running(other, query)]
         for running in both:
             waits_for(watcher, running.pid)
+        computes(pg)
         killed = kill_engine(pg)
         for running in both:
             is_lost(running.fails(LOST))
