@@ -16,7 +16,8 @@ from stack import PG_HOME
 pytestmark = pytest.mark.coldfront
 # What a dump of release 0.2.0 creates for a table on the write path wal with one cold and one undrained row.
 OLDER_VIEW = """
-SELECT coldfront._create_storage('{s}', 't', '[{{"name": "id", "type": "bigint", "not_null": true}}, {{"name": "v", "type": "text", "default": "''new''"}}]', NULL, NULL);
+SELECT coldfront._create_storage('{s}', 't',
+    '[{{"name": "id", "type": "bigint", "not_null": true}}, {{"name": "v", "type": "text", "default": "''new''"}}]', NULL, NULL);
 CREATE VIEW t AS TABLE coldfront_cold."{s}.t";
 CREATE VIEW above AS TABLE t;
 ALTER FOREIGN TABLE coldfront_cold."{s}.t" ADD CONSTRAINT positive CHECK (id > 0);
@@ -83,7 +84,10 @@ def test_a_statement_on_the_path_lake_leaves_nothing_in_postgresql(db):
     create(db, schema_of(db), "t", "id bigint, v text")
     merge = "MERGE INTO t USING (VALUES (2), (3), (9)) AS s (id) ON t.id = s.id WHEN MATCHED AND s.id = 2 THEN DELETE"
     merge += " WHEN MATCHED THEN UPDATE SET v = 'merged' WHEN NOT MATCHED THEN INSERT VALUES (s.id)"
-    statements = ["INSERT INTO t SELECT generate_series(1, 3)", "INSERT INTO t VALUES (4)", "UPDATE t SET v = 'x' WHERE id = 4", "DELETE FROM t WHERE id = 1", merge]
+    if db.info.server_version < 170000:  # That version has no MERGE on views.
+        merge = "DELETE FROM t WHERE id = 2; UPDATE t SET v = 'merged' WHERE id = 3; INSERT INTO t VALUES (9)"
+    statements = ["INSERT INTO t SELECT generate_series(1, 3)", "INSERT INTO t VALUES (4)", "UPDATE t SET v = 'x' WHERE id = 4"]
+    statements += ["DELETE FROM t WHERE id = 1", merge]
     with db.transaction():
         for statement in statements:
             db.execute(statement)

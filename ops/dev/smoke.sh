@@ -27,7 +27,7 @@ compile_with env
 cargo build --locked -p coldfront --lib --no-default-features --features "pg$version" "${CARGO_PROFILE[@]}"
 install -m 755 "$CARGO_TARGET_DIR/$PROFILE/libcoldfront.so" "$library/coldfront.so"
 install -m 644 "$PG_HOME"/share/extension/coldfront* "$share/extension/"
-install -m 755 "$PG_HOME/bin/coldfront-engine" "$bin/"
+install -m 755 "$PG_HOME"/bin/coldfront-{engine,archiver,compactor} "$bin/"
 install -m 644 "$PG_HOME/lib/libduckdb.so" "$bin/../lib/"
 mkdir -p "$share/coldfront"
 cp -r "$PG_HOME/share/coldfront/duckdb" "$share/coldfront/"
@@ -46,6 +46,6 @@ trap leave EXIT
 try_server "$directory" "${as_server[@]}"
 echo "smoke: PostgreSQL $("$PG_CONFIG" --version | grep -o '[0-9.]*$') creates, changes and reads cold tables"
 
-tests=(tests/test_real_tables.py tests/test_real_table_operations.py tests/test_tiered_features.py)
+tests=(tests/test_real_tables.py tests/test_real_table_operations.py tests/test_tiered_features.py tests/test_base_tables.py)
 [ "$version" -lt 17 ] || tests+=(tests/test_mesh_real_tables.py)
 COLDFRONT_PG_HOME=$(dirname "$bin") COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" -m pytest -q -n 3 --dist loadgroup "${tests[@]}"
