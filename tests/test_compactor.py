@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 import lake
-from compact import Compactor, Serving, Shape, footers, strictly_valid
+from compact import WAITS, Compactor, Serving, Shape, footers, strictly_valid
 from probe import create, fails
 from stack import free_port, wait_until
 
@@ -175,13 +175,14 @@ def test_orphans_are_removed_when_old_enough(db, env, table, compactor):
 
 
 def test_what_a_writer_has_staged_is_kept(stack, db, env, table, compactor):
-    """Its files are older than the guard; the pass waits for its turn among the writers, and then they are committed."""
+    """Its files are older than the guard; the pass waits for the writer, or gives up."""
     both(db, table, "INSERT INTO {} VALUES (1, 'a', 1, '2026-05-05 12:00+00')")
     with stack.connect(autocommit=False) as writer:
         writer.execute(f"INSERT INTO cp.{table} SELECT g, 'staged', NULL, NULL FROM generate_series(10, 5000) g")
+        assert "postponed" in compactor.orphans_now(f"cp.{table}").stderr
         worker = threading.Thread(target=lambda: compactor.orphans_now(f"cp.{table}"))
         worker.start()
-        compactor.waits_for_turn(db)
+        wait_until("the compactor to wait or end", lambda: db.execute(WAITS).fetchone()[0] or not worker.is_alive())
         writer.commit()
         worker.join(60)
     db.execute(f"INSERT INTO cp.heap_{table} SELECT g, 'staged', NULL, NULL FROM generate_series(10, 5000) g")

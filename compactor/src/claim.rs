@@ -1,6 +1,6 @@
 //! Session locks that allow one compactor per table, and protect the files of running exports from the orphan task.
 
-use sqlx::PgConnection;
+use sqlx::{Connection, PgConnection};
 
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
@@ -31,13 +31,19 @@ pub async fn unlock_table(connection: &mut PgConnection, relation: &Relation) ->
     Ok(())
 }
 
-/// Blocks new exports of the table until the connection ends. Returns false if one is running. An export's files are
-/// unreferenced until it commits, and may be older than the orphan age by then.
+/// Blocks new exports and uploads to the table until the connection ends. Returns false if one keeps running. Their files
+/// are unreferenced until they commit, and may be older than the orphan age by then.
 pub async fn block_exports(connection: &mut PgConnection, relation: &Relation) -> Result<bool> {
-    let taken = sqlx::query_scalar("SELECT coldfront._try_session_lock(coldfront._staging_key($1))")
-        .bind(&relation.reference)
-        .fetch_one(connection)
-        .await
-        .during(format!("looking for exports of {relation}"))?;
-    Ok(taken)
+    let wait = async {
+        let mut transaction = connection.begin().await?;
+        // On the write path lake even a small statement uploads, so a busy table is only ever free for a request that waits.
+        sqlx::query("SET LOCAL lock_timeout = '5s'").execute(&mut *transaction).await?;
+        let lock = sqlx::query("SELECT coldfront._session_lock(coldfront._staging_key($1))").bind(&relation.reference);
+        lock.execute(&mut *transaction).await?;
+        transaction.commit().await
+    };
+    match wait.await.during(format!("looking for exports of {relation}")).map_err(Error::from) {
+        Err(error) if error.is_table_in_use() => Ok(false),
+        other => other.map(|()| true),
+    }
 }

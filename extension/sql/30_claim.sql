@@ -18,6 +18,8 @@ CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_lock(p_ref text) RETURNS voi
 -- a lake. They are released at the end of the session or the transaction.
 CREATE OR REPLACE FUNCTION coldfront._try_session_lock(p_key bigint) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_try_session_lock_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._session_lock(p_key bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_session_lock_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._session_unlock(p_key bigint) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_session_unlock_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void

@@ -138,7 +138,13 @@ pub fn try_session(key: i64) -> bool {
     taken != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
 }
 
-/// Releases a lock that [`try_session`] took.
+/// Takes an exclusive session-level lock, waiting if necessary.
+pub fn session(key: i64) {
+    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
+    unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
+}
+
+/// Releases a lock that [`try_session`] or [`session`] took.
 pub fn release_session(key: i64) -> bool {
     // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns and returns false.
     unsafe { pg_sys::LockRelease(&tag(key), pg_sys::ExclusiveLock as i32, true) }

@@ -35,6 +35,11 @@ fn _try_session_lock(key: i64) -> bool {
 }
 
 #[pg_extern]
+fn _session_lock(key: i64) {
+    locks::session(key);
+}
+
+#[pg_extern]
 fn _session_unlock(key: i64) -> bool {
     locks::release_session(key)
 }
