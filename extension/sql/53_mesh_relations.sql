@@ -423,7 +423,7 @@ BEGIN
             IF v_was ? 'real' AND NOT v_is ? 'real' THEN
                 RAISE EXCEPTION 'it is a real table on this server, but a view on another';
             ELSIF v_is ? 'real' AND NOT v_was ? 'real' THEN
-                PERFORM coldfront._convert_view(format('%I.%I', v_was ->> 'schema', v_was ->> 'table')::regclass);
+                PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)', format('%I.%I', v_was ->> 'schema', v_was ->> 'table')));
             END IF;
             -- Statements lock the view first.
             PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name))) FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
