@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from probe import create, fails
+from probe import create
 
 pytestmark = pytest.mark.coldfront
 
@@ -19,15 +19,11 @@ def test_triggers_see_the_rows_of_copy(db, schema):
     assert db.execute("SELECT * FROM seen ORDER BY n").fetchall() == [("BEFORE", 0), ("BEFORE", 1), ("AFTER", 2), ("AFTER", 2)]
 
 
-def test_an_exception_block_that_has_written_cannot_take_over_the_rows(db, schema):
+def test_an_exception_block_that_writes_sees_the_rows(db, schema):
     for table in "tu":
         create(db, schema, table, "id int")
-    function = """CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE plpgsql AS
-        'BEGIN INSERT INTO u VALUES (1); RETURN (SELECT count(*) FROM t); EXCEPTION WHEN {} THEN RETURN -1; END'"""
-    insert = "INSERT INTO t SELECT f() FROM generate_series(1, 2)"
-    db.execute(function.format("division_by_zero"))
-    assert "EXCEPTION block" in str(fails(db, insert, "0A000"))
-    db.execute(function.format("feature_not_supported"))
-    db.execute(insert)
-    assert db.execute("SELECT id FROM t ORDER BY id").fetchall() == [(-1,), (0,)]
-    assert db.execute("SELECT count(*) FROM u").fetchone() == (1,)
+    db.execute("""CREATE FUNCTION f(divisor int) RETURNS int LANGUAGE plpgsql AS
+        'BEGIN INSERT INTO u VALUES (1); RETURN (SELECT count(*) FROM t) / divisor; EXCEPTION WHEN division_by_zero THEN RETURN -1; END'""")
+    db.execute("INSERT INTO t SELECT f(divisor) FROM unnest(ARRAY[1, 0, 1]) AS divisor")
+    assert db.execute("SELECT id FROM t ORDER BY id").fetchall() == [(-1,), (0,), (2,)]
+    assert db.execute("SELECT count(*) FROM u").fetchone() == (2,)

@@ -100,7 +100,12 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
 
         for relation in relations:
             update = f"UPDATE {{}} SET {'t' if relation == 'kept.every_type' else 'v'} = 'after' WHERE id = 100"
-            change(db, relation, "INSERT INTO {0} SELECT * FROM {0} WHERE id = 100", update, "DELETE FROM {} WHERE id = 200")
+            copy = "INSERT INTO {0} SELECT * FROM {0} WHERE id = 100"
+            if (relation, release) == ("kept.events", "0.1.0"):
+                # The key now covers the rows that the older release has archived.
+                fails(db, copy.format(relation), "23505")
+                copy = "INSERT INTO {0} (id, at, v) SELECT -id, at, v FROM {0} WHERE id = 100"
+            change(db, relation, copy, update, "DELETE FROM {} WHERE id = 200")
         Compactor(server, tmp_path).call("run", "--all")
         assert_equal_to_heap(db, relations)
 
@@ -144,7 +149,8 @@ def test_the_update_handles_drains_that_only_the_lake_has():
             return reference
 
         # A crash between the two commits left the drained rows in the delta too.
-        db.execute("INSERT INTO kept.undrained SELECT * FROM kept.undrained_was ORDER BY id LIMIT 3")
+        db.execute('INSERT INTO coldfront_delta."kept.undrained" SELECT nextval(pg_get_serial_sequence(%s, %s)), NULL, NULL, * FROM kept.undrained_was ORDER BY id LIMIT 3',
+                   ['coldfront_delta."kept.undrained"', "rowid"])  # fmt: skip
         (last,) = db.execute('SELECT max(rowid) FROM coldfront_delta."kept.undrained"').fetchone()
         reference = mark_drained("undrained", f"9999:{last - 2}-{last - 1},{last}")
         db.execute("INSERT INTO coldfront.joint_commit VALUES (%s, 99, NULL, -9999)", [reference])

@@ -146,6 +146,7 @@ unsafe fn before_truncate(plan: &mut Plan) {
                 .raise(),
                 Some(entry) => {
                     privilege::require(relation, pg_sys::ACL_TRUNCATE);
+                    extension_version::check().or_raise();
                     call::<()>(
                         relation,
                         "SELECT coldfront._refuse_adopted(coldfront._entry_of($1::pg_catalog.regclass))",
