@@ -243,16 +243,19 @@ def reads(stack: Stack, archiver: Archiver) -> list[dict]:
         db.execute("INSERT INTO b.original SELECT * FROM b.read")
         db.execute("VACUUM ANALYZE b.original")
         register(archiver, "read")
+        # Both tables then have the same hot partitions.
+        archiver.call("set", "--table", "b.read", "--premake", "0")
         run(archiver, "read")
         db.execute("VACUUM ANALYZE b.read")
         settle(db)
         hot = f"ts >= '{bound(db, 0)} 00:00+00'"
         one = FIRST_HOT + 17
         for what, query, repeat in (
-            ("hot aggregate", f"SELECT count(*), sum(value) FROM b.{{}} WHERE {hot}", 10),
-            ("hot row by id", f"SELECT * FROM b.{{}} WHERE id = {one} AND {hot}", 3000),
+            ("hot aggregate", f"SELECT count(*), sum(value) FROM b.{{}} WHERE {hot}", 1),
+            ("hot row by id", f"SELECT * FROM b.{{}} WHERE id = {one} AND {hot}", 200),
         ):
-            ours, other = alternate(again(db, query.format("read"), repeat), again(db, query.format("untiered"), repeat))
+            # A difference of a few percent shows only over many short turns.
+            ours, other = alternate(again(db, query.format("read"), repeat), again(db, query.format("untiered"), repeat), rounds=100)
             results.append({"what": what, "against": "the table without tiering", "ratio": other / ours, "goal": 0.95, "ours_s": ours, "other_s": other})
         cold = f"WHERE ts < '{bound(db, 0)} 00:00+00'"
         for what, query in (

@@ -39,10 +39,10 @@ def timed(connection, statement: str) -> float:
     return time.perf_counter() - began
 
 
-def alternate(first, second) -> tuple[float, float]:
+def alternate(first, second, rounds: int | None = None) -> tuple[float, float]:
     """Medians of two measurements taken in turns, each as often before the other as after it."""
     taken: tuple[list[float], list[float]] = ([], [])
-    for at in range(ROUNDS):
+    for at in range(rounds or ROUNDS):
         for which in (0, 1) if at % 2 == 0 else (1, 0):
             taken[which].append((first, second)[which]())
     return statistics.median(taken[0]), statistics.median(taken[1])
