@@ -2,7 +2,7 @@
 # PROFILE=release builds and installs optimised programs.
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
-.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-recovery crowd histories pairs fuzz bench model lint
+.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk remote compact archive turns vectors keys,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday,$(WHAT)),everyday.py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
@@ -52,6 +52,10 @@ torture-delta: install ## kill the server, engine, drains and store during wal-p
 	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
 torture-keys: install ## kill processes while 16 writers upsert the same keys of a real table; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture_keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
+torture-subscription: install ## replicate pgbench to Iceberg tables while the subscriber is killed; SECONDS= KILLS= RATE= SEED=
+	@.local/venv/bin/python tests/torture_subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
+torture-tiering: install ## tier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
+	@.local/venv/bin/python tests/torture_tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
 pairs: install ## compare pairs of concurrent statements on a real table and a heap table
 	@.local/venv/bin/python tests/lib/row_pairs.py
 histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
@@ -66,8 +70,8 @@ fuzz: install ## compare random statements and queries on cold tables with a hea
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors|keys
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
-interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables (downloads Trino, 1 GB)
-	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_trino.py
+interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)
+	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_*.py
 .PHONY: clients
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.coldfront
 
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), REPO / "docs/reference/pushdown.md"]
-WITH_OWN_TEST = {"README.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md"}
+WITH_OWN_TEST = {"README.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "replica.md"}
 SELF_CONTAINED = [
     example
     for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
@@ -127,11 +127,24 @@ def test_cloud_services(terminal, bare):
 
 
 def test_multi_node(mesh):
-    """The first line of each example says where it runs, and whether it has to wait for replication."""
     names = ["berlin", "oslo"]
     hosts = {f"host={name}.example.com dbname=app user=postgres": dsn for name, (_, dsn) in zip(names, mesh.names(), strict=True)}
     terminals = {name: Terminal(server, server.dbname, hosts) for name, server in zip(names, mesh.servers, strict=True)}
-    for example in examples(GUIDES / "multi-node.md"):
+    run_on_servers(GUIDES / "multi-node.md", terminals)
+
+
+def test_replica(terminal):
+    with Bare(SCRATCH / f"documents-source-{os.getpid()}", fsync="off") as source:
+        pg = source.pg
+        terminal.placeholders = {"host=source.example.com dbname=app user=replicator": f"host=127.0.0.1 port={pg.port} dbname={pg.dbname} user={pg.user}"}
+        run_on_servers(GUIDES / "replica.md", {"source": Terminal(pg, pg.dbname), "replica": terminal})
+        with terminal.server.connect(dbname=terminal.database) as db:
+            db.execute("DROP SUBSCRIPTION source")
+
+
+def run_on_servers(page, terminals: dict[str, Terminal]) -> None:
+    """The first line of each example says where it runs, and whether it has to wait for replication."""
+    for example in examples(page):
         comment = example.text.splitlines()[0]
         target = re.match(r"-- On (\w+)", comment)[1]
         for terminal in terminals.values() if target == "every" else [terminals[target]]:

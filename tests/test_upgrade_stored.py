@@ -149,8 +149,8 @@ def test_the_update_handles_drains_that_only_the_lake_has():
             return reference
 
         # A crash between the two commits left the drained rows in the delta too.
-        db.execute('INSERT INTO coldfront_delta."kept.undrained" SELECT nextval(pg_get_serial_sequence(%s, %s)), NULL, NULL, * FROM kept.undrained_was ORDER BY id LIMIT 3',
-                   ['coldfront_delta."kept.undrained"', "rowid"])  # fmt: skip
+        delta = 'coldfront_delta."kept.undrained"'
+        db.execute(f"INSERT INTO {delta} SELECT nextval(pg_get_serial_sequence('{delta}', 'rowid')), NULL, NULL, * FROM kept.undrained_was ORDER BY id LIMIT 3")
         (last,) = db.execute('SELECT max(rowid) FROM coldfront_delta."kept.undrained"').fetchone()
         reference = mark_drained("undrained", f"9999:{last - 2}-{last - 1},{last}")
         db.execute("INSERT INTO coldfront.joint_commit VALUES (%s, 99, NULL, -9999)", [reference])

@@ -71,6 +71,9 @@ pub enum Command {
     Run(Run),
     /// Process all tables on a schedule
     Serve,
+    /// Process the tables that are due, for the server's background worker
+    #[command(hide = true)]
+    Auto,
     /// Show the cutoff, due partitions and lag of each table
     Status,
     /// Bring cold rows back to heap partitions
@@ -115,6 +118,8 @@ pub enum PartMode {
 pub enum IdScheme {
     Snowflake,
     Uuidv7,
+    Seconds,
+    Milliseconds,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -142,7 +147,7 @@ pub struct LifecycleArgs {
     /// Whether the partition key is a timestamp or an ID
     #[arg(long)]
     pub part_mode: Option<PartMode>,
-    /// How the IDs encode their timestamp
+    /// How the IDs encode their timestamp; seconds and milliseconds are Unix times
     #[arg(long)]
     pub id_scheme: Option<IdScheme>,
     /// Epoch of snowflake IDs

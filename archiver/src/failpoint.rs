@@ -20,6 +20,11 @@ pub const FLIPPED: &str = "flipped";
 pub const CUT_OVER: &str = "cut_over";
 pub const DROPPING: &str = "dropping";
 pub const DROPPED: &str = "dropped";
+/// These belong to a pass over a table that is tiered by rows. Each is reached before its step commits.
+pub const ADVANCING: &str = "advancing";
+pub const MOVING: &str = "moving";
+pub const PACKING: &str = "packing";
+pub const REINDEXING: &str = "reindexing";
 pub const RESTORING: &str = "restoring";
 pub const RESTORED: &str = "restored";
 

@@ -41,6 +41,13 @@ pub struct Lifecycle {
     pub expiration: String,
     #[serde(default = "default_enabled")]
     pub enabled: bool,
+    /// Set if the table is tiered by rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_column: Option<String>,
+    #[serde(default = "default_enabled", skip_serializing_if = "Clone::clone")]
+    pub makes_partitions: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_automatic: bool,
 }
 
 fn default_premake() -> i32 {
@@ -62,7 +69,8 @@ fn default_enabled() -> bool {
 /// Selects the columns in table order, casting PostgreSQL-specific types to text.
 const SELECT: &str = "\
 SELECT schema_name::text, table_name::text, period, hot_period::text, retention_period::text, premake, part_mode, \
-id_scheme, (id_epoch AT TIME ZONE 'UTC')::text || '+00', sub_partition_source, expiration, enabled \
+id_scheme, (id_epoch AT TIME ZONE 'UTC')::text || '+00', sub_partition_source, expiration, enabled, \
+time_column::text, makes_partitions, is_automatic \
 FROM coldfront.partition_config ORDER BY schema_name, table_name";
 
 impl Lifecycle {
@@ -96,6 +104,9 @@ impl Lifecycle {
             sub_partition_source: row.try_get(9)?,
             expiration: row.try_get(10)?,
             enabled: row.try_get(11)?,
+            time_column: row.try_get(12)?,
+            makes_partitions: row.try_get(13)?,
+            is_automatic: row.try_get(14)?,
         })
     }
 
@@ -119,6 +130,9 @@ impl Lifecycle {
             ("sub_partition_source", text(&self.sub_partition_source)),
             ("expiration", literal(&self.expiration)),
             ("enabled", self.enabled.to_string()),
+            ("time_column", text(&self.time_column)),
+            ("makes_partitions", self.makes_partitions.to_string()),
+            ("is_automatic", self.is_automatic.to_string()),
         ]
     }
 

@@ -61,6 +61,7 @@ async fn dispatch(command: &Command, settings: &Settings) -> Result<ExitCode> {
         Command::Restore(args) => commands::restore::run(args, settings).await?,
         Command::TakeOver(args) => commands::take_over::run(args, settings).await?,
         Command::Run(args) => return pass::run(args, settings).await,
+        Command::Auto => pass::auto(settings).await?,
         Command::Serve => serve::run(settings).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -84,7 +84,7 @@ DECLARE
 BEGIN
     IF EXISTS (SELECT FROM pg_locks WHERE mode = 'ShareUpdateExclusiveLock' AND granted AND pid <> pg_backend_pid()
                   AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-                  AND relation IN (SELECT relid FROM pg_partition_tree(p_root))) THEN
+                  AND (relation = p_root OR relation IN (SELECT relid FROM pg_partition_tree(p_root)))) THEN
         PERFORM set_config('lock_timeout', (setting::integer + 2000)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout';
         EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', p_root);
         PERFORM set_config('lock_timeout', v_lock_timeout, true);

@@ -322,6 +322,8 @@ BEGIN
         PERFORM coldfront._untier(v_entry, p_purge);
         RETURN;
     END IF;
+    -- For a partitioned tiered table, the same call would keep the hot rows.
+    PERFORM coldfront._refuse_row_tiers(v_entry, 'drop its Iceberg table') WHERE p_purge IS NOT NULL;
     IF current_setting('transaction_read_only')::boolean THEN
         RAISE EXCEPTION 'coldfront: cannot drop %.% in a read-only transaction', p_schema, p_table USING ERRCODE = '25006';
     END IF;

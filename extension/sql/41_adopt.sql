@@ -191,6 +191,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
+    PERFORM coldfront._refuse_row_tiers(v_entry, 'release its Iceberg table');
     IF coldfront._is_lost(v_entry.iceberg_table) THEN
         PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
         PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));

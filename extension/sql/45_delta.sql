@@ -188,6 +188,7 @@ BEGIN
             USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
+    PERFORM coldfront._refuse_row_tiers(v_entry, 'use the write path lake') WHERE p_path = 'lake';
     PERFORM coldfront._use_view(v_entry), coldfront._convert_if_view(v_entry);
     v_foreign := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
     -- The writers of a real table need not lock its foreign table.

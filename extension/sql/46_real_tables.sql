@@ -138,6 +138,7 @@ DECLARE
     v_differs  boolean;
 BEGIN
     PERFORM coldfront._check_real_columns(p_table), coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
+    PERFORM coldfront._follow_time_column(p_table, p_renames, p_dropped);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
     PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
     SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR (p_is_obsolete AND t.name IS NOT NULL AND is_other

@@ -52,11 +52,15 @@ CREATE OR REPLACE FUNCTION coldfront._take_earlier_rows(p_table regclass, p_delt
 DECLARE
     v_first   bigint;
     v_numbers bigint[];
+    v_rows    tid[];
 BEGIN
     EXECUTE format('SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1),
                            array_agg(abs(rowid)) FILTER (WHERE rowid <> 0 AND abs(rowid) < $1) FROM %s', p_delta) INTO v_first, v_numbers USING p_below;
-    RETURN coldfront._take_undrained(p_table, v_numbers, ARRAY(
-        SELECT at FROM coldfront._heap_part_rows(p_table) WHERE is_updated OR (xid >= v_first) IS NOT TRUE
-        EXCEPT SELECT at FROM coldfront._successors(p_table, p_delta)));
+    v_rows := ARRAY(SELECT at FROM coldfront._heap_part_rows(p_table) WHERE is_updated OR (xid >= v_first) IS NOT TRUE
+                    EXCEPT SELECT at FROM coldfront._successors(p_table, p_delta));
+    IF coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table) THEN
+        v_rows := ARRAY(SELECT unnest(v_rows) INTERSECT SELECT coldfront._rows_below_cutoff(p_table));
+    END IF;
+    RETURN coldfront._take_undrained(p_table, v_numbers, v_rows);
 END
 $$;

@@ -83,7 +83,8 @@ BEGIN
         RETURN;
     END IF;
     -- Whoever recovers to a target wants the rows of that time. In a mesh, that would undo the commits of other servers.
-    p_keep := coalesce(p_keep, CASE WHEN coldfront._was_recovered_to_target() AND NOT coldfront._bakery_armed() THEN 'database' ELSE 'lake' END);
+    -- The hot rows of a table that is tiered by rows fit only the cold rows of the same time.
+    p_keep := coalesce(p_keep, CASE WHEN (coldfront._was_recovered_to_target() AND NOT coldfront._bakery_armed()) OR coldfront._keeps_hot_rows(p_entry.foreign_table) THEN 'database' ELSE 'lake' END);
     v_actions := coldfront._column_actions(v_found -> 'database', v_found -> 'lake', p_keep = 'lake');
     IF p_keep = 'lake' THEN
         PERFORM coldfront._set_rows_aside(p_entry, (v_found ->> 'drained_below')::bigint);

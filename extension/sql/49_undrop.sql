@@ -123,7 +123,8 @@ DECLARE
     v_delta    regclass := coldfront._delta(p.foreign_table);
     v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
     v_has_left boolean := (SELECT relkind = 'r' FROM pg_class WHERE oid = v_view) AND NOT coldfront._is_real(v_view);
-    v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.' END;
+    v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.'
+                            WHEN coldfront._keeps_hot_rows(p.foreign_table) THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.' END;
 BEGIN
     IF v_uuid IS NULL THEN
         RETURN false;

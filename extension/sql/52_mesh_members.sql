@@ -12,6 +12,7 @@ BEGIN
             USING ERRCODE = '55000', HINT = 'Set it in postgresql.conf and restart the server.';
     END IF;
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN
+        PERFORM coldfront._refuse_row_tiers(v, 'join a mesh') FROM coldfront.tiered_views AS v;
         -- The other servers must see all keys. The lock waits for the writers that do not drain at COMMIT yet.
         PERFORM coldfront._lock_relation(t), coldfront._drain(coldfront._wal_table(iceberg_table)), coldfront._forget_plans(t)
            FROM coldfront.tiered_views, coldfront._heap_part(foreign_table) AS t WHERE EXISTS (SELECT FROM pg_index WHERE indrelid = t AND indisunique);

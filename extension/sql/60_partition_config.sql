@@ -15,7 +15,7 @@ CREATE TABLE IF NOT EXISTS coldfront.partition_config (
     -- The number of future periods for which partitions are created in advance.
     premake              integer NOT NULL DEFAULT 4 CHECK (premake BETWEEN 0 AND 1000),
     part_mode            text NOT NULL DEFAULT 'time' CHECK (part_mode IN ('time', 'id')),
-    id_scheme            text CHECK (id_scheme IN ('snowflake', 'uuidv7')),
+    id_scheme            text,
     -- The epoch of the timestamp in a snowflake ID.
     id_epoch             timestamptz NOT NULL DEFAULT '2023-01-01 00:00:00+00',
     -- For LIST(key) -> RANGE(time) tables, the schema.table.column whose values each need a list partition.
@@ -27,7 +27,16 @@ CREATE TABLE IF NOT EXISTS coldfront.partition_config (
     PRIMARY KEY (schema_name, table_name),
     CHECK ((part_mode = 'id') = (id_scheme IS NOT NULL))
 );
-COMMENT ON TABLE coldfront.partition_config IS 'Lifecycle of partitioned tables, applied by coldfront-archiver';
+ALTER TABLE coldfront.partition_config
+    -- Set if the table is tiered by rows, and not by archiving whole partitions.
+    ADD COLUMN IF NOT EXISTS time_column name,
+    -- False if the application creates the partitions itself.
+    ADD COLUMN IF NOT EXISTS makes_partitions boolean NOT NULL DEFAULT true,
+    -- Whether the background worker runs the archiver for the table.
+    ADD COLUMN IF NOT EXISTS is_automatic boolean NOT NULL DEFAULT false,
+    DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
+    ADD CONSTRAINT partition_config_id_scheme_check CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
+COMMENT ON TABLE coldfront.partition_config IS 'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
 
 -- Rows with the partition column below the cutoff are cold. The literal does not depend on session settings.
 CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (
@@ -98,6 +107,7 @@ CREATE OR REPLACE FUNCTION coldfront._follow_drop() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     DELETE FROM coldfront.lake_token WHERE iceberg_table = OLD.iceberg_table;
+    DELETE FROM coldfront.partition_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND time_column IS NOT NULL;
     DELETE FROM coldfront.archive_watermark WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     DELETE FROM coldfront.maintenance_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     DELETE FROM coldfront.vector_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;

@@ -71,9 +71,9 @@ BEGIN
     END IF;
     SELECT format_type(a.atttypid, NULL) INTO key_type FROM pg_attribute a
      WHERE a.attrelid = p_root AND a.attname = key_column;
-    IF key_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'bigint', 'uuid') THEN
+    IF key_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
         RAISE EXCEPTION 'coldfront: partition column % of % has unsupported type %', quote_ident(key_column), p_root, key_type
-            USING ERRCODE = '0A000', HINT = 'Supported types are timestamptz, timestamp, date, bigint (snowflake IDs) and uuid (version 7).';
+            USING ERRCODE = '0A000', HINT = 'Supported types are timestamptz, timestamp, date, integer and bigint (Unix times or snowflake IDs), and uuid (version 7).';
     END IF;
 END
 $$;
@@ -134,7 +134,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._key_min(p_type text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE p_type WHEN 'bigint' THEN '-9223372036854775808' WHEN 'uuid' THEN '00000000-0000-0000-0000-000000000000'
-                       ELSE '-infinity' END;
+                       WHEN 'integer' THEN '-2147483648' ELSE '-infinity' END;
 $$;
 
 -- Returns the smallest key that a row with this timestamp can have.
@@ -156,6 +156,27 @@ CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epo
         WHEN 'bigint' THEN p_epoch + (p_key::bigint >> 22) * interval '1 millisecond'
         WHEN 'uuid' THEN to_timestamp(('x' || left(replace(p_key, '-', ''), 12))::bit(48)::bigint / 1000.0)
         ELSE p_key::timestamptz END;
+$$;
+
+-- Like _time_to_key and _key_to_time, for the keys of a lifecycle, which may be Unix times.
+CREATE OR REPLACE FUNCTION coldfront._key_at(p_time timestamptz, p_type text, p_config coldfront.partition_config) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p_time IS NULL THEN NULL
+                WHEN p_type = 'integer' THEN greatest(least(floor(extract(epoch FROM p_time)), 2147483647), -2147483647)::text
+                WHEN p_time = '-infinity' AND p_config.id_scheme IN ('seconds', 'milliseconds') THEN coldfront._key_min(p_type)
+                WHEN p_config.id_scheme = 'seconds' THEN floor(extract(epoch FROM p_time))::text
+                WHEN p_config.id_scheme = 'milliseconds' THEN floor(extract(epoch FROM p_time) * 1000)::text
+                ELSE coldfront._time_to_key(p_time, p_type, p_config.id_epoch) END;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._time_of(p_key text, p_type text, p_config coldfront.partition_config) RETURNS timestamptz
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF p_config.id_scheme IN ('seconds', 'milliseconds') THEN
+        RETURN to_timestamp(p_key::numeric / CASE p_config.id_scheme WHEN 'seconds' THEN 1 ELSE 1000 END);
+    END IF;
+    RETURN coldfront._key_to_time(p_key, p_type, p_config.id_epoch);
+END
 $$;
 
 -- Returns the unit of a period, for use with date_trunc and in intervals.

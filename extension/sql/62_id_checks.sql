@@ -67,8 +67,12 @@ BEGIN
     IF p_config.id_scheme IS NULL OR coalesce(p_config.hot_period, p_config.retention_period) IS NULL THEN
         RETURN;
     END IF;
-    v_root := coldfront._hot_table(p_config.schema_name, p_config.table_name);
-    v_column := (coldfront._range_key(v_root)).key_column;
+    IF p_config.time_column IS NULL THEN
+        v_root := coldfront._hot_table(p_config.schema_name, p_config.table_name);
+        v_column := (coldfront._range_key(v_root)).key_column;
+    ELSE
+        SELECT coldfront._configured_table(p_config), p_config.time_column INTO v_root, v_column;
+    END IF;
     -- An administrator may register a table without being able to read it. The archiver has the privileges of the owner.
     SELECT c.oid INTO v_rows FROM pg_class AS r JOIN pg_class AS c USING (relnamespace)
      WHERE r.oid = v_root AND c.relname = CASE WHEN p_with_cold THEN p_config.table_name ELSE r.relname END;
@@ -77,13 +81,17 @@ BEGIN
     END IF;
     IF p_config.id_scheme = 'snowflake' THEN
         v_evidence := coldfront._snowflake_mismatch(v_root, v_rows, v_column, p_config.id_epoch);
-    ELSE
+    ELSIF p_config.id_scheme = 'uuidv7' THEN
         v_evidence := coldfront._uuidv7_mismatch(v_rows, v_column);
+    ELSIF coldfront._has_key_between(v_rows, v_column, 1) AND NOT coldfront._has_key_between(v_rows, v_column,
+              coldfront._key_at('1990-01-01 UTC', 'bigint', p_config)::numeric, coldfront._key_at(now() + '100 years', 'bigint', p_config)::numeric) THEN
+        RAISE EXCEPTION 'coldfront: column % of % does not contain Unix times in %, so the age of its rows is unknown', quote_ident(v_column), v_name, p_config.id_scheme
+            USING ERRCODE = '22023', DETAIL = 'No value lies between 1990 and a hundred years from now.', HINT = 'Choose another unit.';
     END IF;
     IF v_evidence IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown', quote_ident(v_column), v_name, p_config.id_scheme
             USING ERRCODE = '22023', DETAIL = v_evidence,
-                  HINT = 'There is no id scheme for Unix times, serial numbers or random UUIDs. Partition the table by a timestamp or date column. '
+                  HINT = 'Unix times need the id scheme seconds or milliseconds. There is none for serial numbers or random UUIDs. '
                          'If it is already registered, run coldfront-archiver remove.';
     END IF;
 END

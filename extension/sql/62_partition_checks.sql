@@ -6,7 +6,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_lifecycle(p_config coldfront.partiti
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name     text := format('%I.%I', p_config.schema_name, p_config.table_name);
-    v_expected text := CASE p_config.id_scheme WHEN 'snowflake' THEN 'bigint' WHEN 'uuidv7' THEN 'uuid' END;
+    v_expected text := CASE WHEN p_config.id_scheme = 'uuidv7' THEN 'uuid' WHEN (p_config.id_scheme, p_key_type) = ('seconds', 'integer') THEN 'integer'
+                            WHEN p_config.id_scheme IS NOT NULL THEN 'bigint' END;
 BEGIN
     IF p_config.hot_period < interval '0' OR p_config.retention_period <= interval '0' THEN
         RAISE EXCEPTION 'coldfront: periods of % must be positive, but the hot period is % and the retention period is %',
@@ -20,7 +21,7 @@ BEGIN
     IF (p_config.part_mode = 'id') <> (p_config.id_scheme IS NOT NULL) THEN
         RAISE EXCEPTION 'coldfront: part_mode % of % %', p_config.part_mode, v_name,
             CASE WHEN p_config.id_scheme IS NULL THEN 'needs an id scheme' ELSE 'takes no id scheme' END
-            USING ERRCODE = '22023', HINT = 'Mode "id" requires the scheme snowflake (bigint) or uuidv7 (uuid). Mode "time" does not use a scheme.';
+            USING ERRCODE = '22023', HINT = 'Mode "id" requires the scheme seconds, milliseconds, snowflake or uuidv7. Mode "time" does not use a scheme.';
     END IF;
     IF p_config.retention_period <= p_config.hot_period THEN
         RAISE EXCEPTION 'coldfront: the retention period of % (%) is not longer than its hot period (%)',
@@ -31,12 +32,12 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot use expiration "detach" for % because it has a hot period', v_name USING ERRCODE = '22023',
             HINT = 'Archived partitions are dropped once Iceberg holds their rows; expired cold rows are deleted.';
     END IF;
-    IF v_expected IS NULL AND p_key_type IN ('bigint', 'uuid') THEN
-        RAISE EXCEPTION 'coldfront: the partition column of % has type %, which is not a timestamp or a date', v_name, p_key_type
+    IF v_expected IS NULL AND p_key_type IN ('integer', 'bigint', 'uuid') THEN
+        RAISE EXCEPTION 'coldfront: the time column of % has type %, which is not a timestamp or a date', v_name, p_key_type
             USING ERRCODE = '22023', HINT = CASE p_key_type
-                WHEN 'bigint' THEN 'Use the id scheme snowflake only if the values are snowflake ids (milliseconds shifted left by 22 bits). '
-                                   'Unix times and serial numbers are not supported.'
-                ELSE 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.' END;
+                WHEN 'uuid' THEN 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.'
+                ELSE 'Set time_unit, or the id scheme, to seconds or milliseconds for Unix times. Use snowflake only if the values are snowflake ids '
+                     '(milliseconds shifted left by 22 bits). Serial numbers are not supported.' END;
     END IF;
     IF v_expected <> p_key_type THEN
         RAISE EXCEPTION 'coldfront: id scheme % requires a partition column of type %, but the partition column of % has type %',
@@ -137,115 +138,17 @@ BEGIN
 END
 $$;
 
--- Rejects tables with features that the lake lacks, or that would silently apply to some of their rows only.
-CREATE OR REPLACE FUNCTION coldfront._check_tierable(p_schema text, p_table text, p_root regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_name  text := format('%I.%I', p_schema, p_table);
-    v_key   record := coldfront._range_key(p_root);
-    -- The hot table is the whole tree while a restored table is still a view.
-    v_table regclass := pg_partition_root(p_root);
-    v_tree  oid[] := ARRAY(SELECT relid::oid FROM pg_partition_tree(v_table));
-    v_cold  regclass := coldfront._heap_part((coldfront._entry_of(v_table)).foreign_table);
-    v_found record;
-BEGIN
-    SELECT name INTO v_found FROM coldfront._columns(p_root)
-     WHERE coldfront._is_reserved_column(name) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: column % of % conflicts with a system column name of the engine', quote_ident(v_found.name), v_name
-            USING ERRCODE = '42939', HINT = 'Rename the column.';
-    END IF;
-    SELECT min(name::text) AS name INTO v_found FROM coldfront._columns(p_root) GROUP BY lower(name) HAVING count(*) > 1 LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % has two columns whose names differ from % only in case', v_name, quote_ident(v_found.name)
-            USING ERRCODE = '42701', HINT = 'The lake does not distinguish such names. Rename one of the columns.';
-    END IF;
-    SELECT name INTO v_found FROM coldfront._columns(p_root) WHERE is_virtual LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: column % of % is a virtual generated column', quote_ident(v_found.name), v_name
-            USING ERRCODE = '0A000', HINT = 'Tiered tables support only STORED generated columns.';
-    END IF;
-    SELECT c.name, c.type INTO v_found
-      FROM coldfront._column_types(ARRAY(SELECT name::text FROM coldfront._columns(p_root) ORDER BY "position"),
-                                   ARRAY(SELECT type FROM coldfront._columns(p_root) ORDER BY "position")) AS t
-      JOIN coldfront._columns(p_root) AS c ON c."position" = t."position"
-     WHERE t.declared <> c.type LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: column % of % has type %, which the lake cannot preserve', quote_ident(v_found.name), v_name, v_found.type
-            USING ERRCODE = '0A000';
-    END IF;
-    SELECT i.indexrelid::regclass AS relation INTO v_found FROM pg_index i
-     WHERE i.indrelid = ANY (v_tree) AND (i.indisunique OR i.indisexclusion)
-       AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = i.indrelid AND a.attname = v_key.key_column
-                          AND a.attnum = ANY (i.indkey::int2[])) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: unique index % does not include partition column %', v_found.relation, quote_ident(v_key.key_column)
-            USING ERRCODE = '0A000', HINT = 'Add the partition column to the index. Without it, uniqueness cannot be enforced across hot and cold rows.';
-    END IF;
-    SELECT l.leaf AS relation INTO v_found FROM coldfront._leaves(p_root) AS l, coldfront._columns(p_root) AS c
-     WHERE l.is_default AND c.name = v_key.key_column AND NOT c.not_null LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: DEFAULT partition % accepts rows whose column % is NULL, which belong to no tier', v_found.relation, quote_ident(v_key.key_column)
-            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s ALTER %I SET NOT NULL.', v_name, v_key.key_column);
-    END IF;
-    SELECT conname, conrelid::regclass AS relation, confrelid::regclass AS target INTO v_found FROM pg_constraint
-     WHERE contype = 'f' AND conparentid = 0 AND ARRAY[conrelid, confrelid] && array_remove(v_tree, v_table::oid) ORDER BY conname LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: foreign key % of % references % and cannot be enforced for archived rows: it is defined on a single partition',
-            quote_ident(v_found.conname), v_found.relation, v_found.target USING ERRCODE = '0A000', HINT = format('Drop it, or define it for %s.', v_name);
-    END IF;
-    SELECT name INTO v_found FROM (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND coninhcount = 0 AND contype <> 't'
-                                   UNION ALL SELECT relname FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid = v_cold AND indisunique AND NOT relispartition
-                                   UNION ALL SELECT c.name FROM coldfront._columns(v_cold) AS c JOIN coldfront._columns(p_root) AS h USING (name)
-                                              WHERE c.not_null AND NOT h.not_null) AS c (name) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: constraint % exists only on %, but would be assumed to hold for archived rows', quote_ident(v_found.name), v_cold
-            USING ERRCODE = '0A000', HINT = format('Drop it, or define it for %s.', v_name);
-    END IF;
-    SELECT conname, conrelid::regclass AS relation INTO v_found FROM pg_constraint AS c
-     WHERE contype IN ('c', 'n', 'f') AND conrelid = ANY (v_tree) AND NOT convalidated
-       -- PostgreSQL 18 also has NOT ENFORCED constraints, which are never validated.
-       AND coalesce(to_jsonb(c) ->> 'conenforced', 'true') = 'true'
-     ORDER BY conparentid, conname LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: constraint % of % is NOT VALID, but would be assumed to hold for archived rows', quote_ident(v_found.conname), v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s VALIDATE CONSTRAINT %I, or drop the constraint.', v_found.relation, v_found.conname);
-    END IF;
-    SELECT oid::regclass AS relation INTO v_found FROM pg_class WHERE oid = ANY (v_tree) AND oid <> v_table AND relrowsecurity AND relforcerowsecurity LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: forced row security of partition % would hide rows from the archiver', v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Run ALTER TABLE %s NO FORCE ROW LEVEL SECURITY.', v_found.relation);
-    END IF;
-    SELECT t.tgname AS name, t.tgrelid::regclass AS relation INTO v_found FROM pg_trigger t
-     WHERE t.tgrelid = ANY (v_tree) AND t.tgrelid NOT IN (v_table, coalesce(v_cold, v_table)) AND t.tgparentid = 0
-       AND NOT t.tgisinternal AND t.tgname NOT LIKE 'coldfront\_capture\_%' LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: trigger % of % would not fire for archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Drop it, or create it on %s.', v_name);
-    END IF;
-    SELECT s.subname AS name, r.srrelid::regclass AS relation INTO v_found
-      FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid WHERE r.srrelid = ANY (v_tree) AND r.srrelid <> v_table LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: subscription % writes to % and would be unable to modify archived rows', quote_ident(v_found.name), v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Replicate into %s, for example with publish_via_partition_root.', v_name);
-    END IF;
-    SELECT pg_describe_object(d.classid, d.objid, 0) AS name, d.refobjid::regclass AS relation INTO v_found FROM pg_depend d
-     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (v_tree) AND d.refobjid NOT IN (v_table, p_root, coalesce(v_cold, v_table))
-       AND NOT EXISTS (SELECT FROM pg_policy AS o WHERE (o.tableoid, o.oid, o.polrelid) = (d.classid, d.objid, d.refobjid))
-       AND d.classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass, 'pg_proc'::regclass) LIMIT 1;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % depends on partition %, which is dropped when its rows are archived', v_found.name, v_found.relation
-            USING ERRCODE = '0A000', HINT = format('Drop it, or change it to read %s.', v_name);
-    END IF;
-END
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._check_config() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_root  regclass := coldfront._hot_table(NEW.schema_name, NEW.table_name);
+    v_root  regclass;
     v_parts text[];
 BEGIN
+    IF NEW.time_column IS NOT NULL THEN
+        PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
+        RETURN NEW;
+    END IF;
+    v_root := coldfront._hot_table(NEW.schema_name, NEW.table_name);
     PERFORM coldfront._check_tree(NEW.schema_name, NEW.table_name, v_root);
     PERFORM coldfront._check_lifecycle(NEW, (coldfront._range_key(v_root)).key_type);
     -- It must remain possible to turn off the retention of a table that was registered by mistake.
@@ -280,3 +183,17 @@ CREATE OR REPLACE TRIGGER check_config
     ON coldfront.partition_config FOR EACH ROW
     WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_config();
+
+-- The background worker runs the archiver as a superuser, so only the owner of a table may direct it.
+CREATE OR REPLACE FUNCTION coldfront._check_automatic() RETURNS trigger
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT pg_has_role(coalesce((SELECT c.relowner FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+                                  WHERE (n.nspname, c.relname) = (NEW.schema_name, NEW.table_name)), 10), 'USAGE') THEN
+        RAISE EXCEPTION 'coldfront: must be owner of table %.% to change its automatic lifecycle', quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '42501';
+    END IF;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER check_automatic BEFORE INSERT OR UPDATE ON coldfront.partition_config FOR EACH ROW WHEN (NEW.is_automatic)
+    EXECUTE FUNCTION coldfront._check_automatic();

@@ -137,20 +137,22 @@ BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     -- This is the first step of a pass, and the table may have been empty when it was registered.
     PERFORM coldfront._check_ids(v_config, false);
-    IF v_config.sub_partition_source IS NOT NULL THEN
+    IF NOT v_config.makes_partitions THEN
+        RETURN;
+    ELSIF v_config.sub_partition_source IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._premake_values(v_config, v_root, v_key.key_column, v_key.list_column);
     END IF;
     v_step := ('1 ' || coldfront._period_unit(v_config.period))::interval;
     SELECT cutoff INTO v_cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
     FOR v_ahead IN 0 .. v_config.premake LOOP
         v_begin := date_trunc(coldfront._period_unit(v_config.period), now()) + v_ahead * v_step;
-        v_from := coldfront._time_to_key(v_begin, v_key.key_type, v_config.id_epoch);
+        v_from := coldfront._key_at(v_begin, v_key.key_type, v_config);
         -- Rows below the cutoff are cold, so no heap partition may accept them.
         EXECUTE format('SELECT greatest($1::%1$s, $2::%1$s)::text', v_key.key_type) INTO v_from
           USING v_from, coalesce(v_cutoff, v_from);
         FOR v_parent IN SELECT coldfront._range_parents(v_root) LOOP
             RETURN QUERY SELECT * FROM coldfront._fill_range(v_root, v_parent, v_key.key_type, v_from,
-                coldfront._time_to_key(v_begin + v_step, v_key.key_type, v_config.id_epoch),
+                coldfront._key_at(v_begin + v_step, v_key.key_type, v_config),
                 CASE WHEN v_parent = v_root THEN p_table ELSE (SELECT relname::text FROM pg_class WHERE oid = v_parent) END,
                 v_begin, v_config.period);
         END LOOP;

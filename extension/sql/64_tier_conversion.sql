@@ -10,7 +10,7 @@ $$;
 -- Returns the Iceberg partition terms. The engine's month() is slow for timestamptz, but pruning depends on it.
 CREATE OR REPLACE FUNCTION coldfront._lake_partitioning(p_period text, p_key name, p_type text) RETURNS text[]
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN p_type IN ('bigint', 'uuid') THEN '{}'::text[]
+    SELECT CASE WHEN p_type IN ('integer', 'bigint', 'uuid') THEN '{}'::text[]
                 ELSE ARRAY[format('%s(%s)', CASE p_period WHEN 'weekly' THEN 'day' WHEN 'daily' THEN 'day' WHEN 'hourly' THEN 'hour' ELSE 'month' END,
                                   coldfront._engine_ident(p_key))] END;
 $$;

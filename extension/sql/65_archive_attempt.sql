@@ -7,7 +7,6 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_rows_left_behind(p_root regclass, p
 DECLARE
     v_key   record := coldfront._range_key(p_root);
     v_leaf  regclass;
-    v_found boolean;
 BEGIN
     EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE NOT is_default AND coalesce(lower_bound::%1$s < $2::%1$s, true)'
         ' AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1', v_key.key_type) INTO v_leaf USING p_root, p_bound;
@@ -15,6 +14,17 @@ BEGIN
         RAISE EXCEPTION 'coldfront: partition % of % extends across the new cutoff %', v_leaf, p_name, p_bound USING ERRCODE = 'XX001',
             HINT = 'It was attached during archiving. The range will be chosen again.';
     END IF;
+    PERFORM coldfront._refuse_default_rows(p_root, p_name, p_bound);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._refuse_default_rows(p_root regclass, p_name text, p_bound text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET row_security = off AS $$
+DECLARE
+    v_key   record := coldfront._range_key(p_root);
+    v_leaf  regclass;
+    v_found boolean;
+BEGIN
     FOR v_leaf IN SELECT leaf FROM coldfront._leaves(p_root) WHERE is_default LOOP
         EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I < $1::%s)', v_leaf, v_key.key_column, v_key.key_type) INTO v_found USING p_bound;
         IF v_found THEN
@@ -45,7 +55,7 @@ BEGIN
            AND NOT EXISTS (SELECT FROM leaf x WHERE coalesce(x.lo < c.hi, true) AND coalesce(x.hi > c.hi, true))
          ORDER BY c.hi LIMIT 1 $q$, v_key.key_type)
       INTO v_next USING v_root, coalesce(p_after, v_cutoff),
-           coldfront._time_to_key(now() - v_config.hot_period, v_key.key_type, v_config.id_epoch);
+           coldfront._key_at(now() - v_config.hot_period, v_key.key_type, v_config);
     RETURN v_next;
 END
 $$;

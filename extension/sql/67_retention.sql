@@ -9,8 +9,8 @@ DECLARE
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
-    RETURN coldfront._time_to_key(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
-        (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type, v_config.id_epoch);
+    RETURN coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
+        (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type, v_config);
 END
 $$;
 
@@ -53,7 +53,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE WHEN p_type = 'uuid' OR p_key IN ('infinity', '-infinity') THEN NULL
-                WHEN p_type = 'bigint' THEN p_key::bigint
+                WHEN p_type IN ('integer', 'bigint') THEN p_key::bigint
                 WHEN p_type = 'date' THEN p_key::date - date '1970-01-01'
                 ELSE (extract(epoch FROM p_key::timestamptz) * 1000000)::bigint END;
 $$;

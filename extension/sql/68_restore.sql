@@ -70,7 +70,7 @@ DECLARE
     v_cutoff text;
     v_step   interval := ('1 ' || coldfront._period_unit(p_config.period))::interval;
     v_begin  timestamptz := p_begin;
-    v_lower  text := coldfront._time_to_key(p_begin, v_key.key_type, p_config.id_epoch);
+    v_lower  text := coldfront._key_at(p_begin, v_key.key_type, p_config);
     v_part   record;
     v_new    regclass;
     v_parts  jsonb := '[]';
@@ -99,8 +99,8 @@ BEGIN
 
     LOOP
         EXECUTE format('SELECT $1::%1$s AS lo, least($2::%1$s, $3::%1$s)::text AS hi, $1::%1$s < $3::%1$s AS more', v_key.key_type) INTO v_part
-          USING coldfront._time_to_key(v_begin, v_key.key_type, p_config.id_epoch),
-                coldfront._time_to_key(v_begin + v_step, v_key.key_type, p_config.id_epoch), v_cutoff;
+          USING coldfront._key_at(v_begin, v_key.key_type, p_config),
+                coldfront._key_at(v_begin + v_step, v_key.key_type, p_config), v_cutoff;
         EXIT WHEN NOT v_part.more;
         v_period := '[]';
         v_moved := 0;
@@ -119,7 +119,7 @@ BEGIN
         IF v_moved = 0 THEN
             -- Use one partition for a run of empty periods, because a single old row may be decades before the others.
             v_begin := coldfront._next_cold_period(p_entry, p_config, v_begin);
-            v_part.hi := coalesce(coldfront._time_to_key(v_begin, v_key.key_type, p_config.id_epoch), v_cutoff);
+            v_part.hi := coalesce(coldfront._key_at(v_begin, v_key.key_type, p_config), v_cutoff);
         END IF;
         v_parts := v_parts || coalesce((SELECT jsonb_agg(p || jsonb_build_object('hi', v_part.hi)) FROM jsonb_array_elements(v_period) AS p), '[]');
         EXIT WHEN v_begin IS NULL;
@@ -153,9 +153,9 @@ DECLARE
 BEGIN
     SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT %1$I::text FROM coldfront_cold.%2$I WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s ORDER BY %1$I LIMIT 1', v_key.key_column,
-        p_entry.foreign_table, coldfront._time_to_key(date_trunc(v_unit, p_from), v_key.key_type, p_config.id_epoch), v_cutoff, v_key.key_type) INTO v_first;
-    RETURN date_trunc(v_unit, coldfront._key_to_time(v_first, v_key.key_type, p_config.id_epoch));
+    EXECUTE format('SELECT c.%1$I::text FROM coldfront_cold.%2$I AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s ORDER BY c.%1$I LIMIT 1', v_key.key_column,
+        p_entry.foreign_table, coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type) INTO v_first;
+    RETURN date_trunc(v_unit, coldfront._time_of(v_first, v_key.key_type, p_config));
 END
 $$;
 

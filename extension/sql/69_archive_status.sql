@@ -11,9 +11,21 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_failure (
 );
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.archive_failure TO coldfront_admin;
 
+-- When the last pass over each table ended. These rows are local to this server too.
+CREATE TABLE IF NOT EXISTS coldfront.last_pass (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    finished_at timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    PRIMARY KEY (schema_name, table_name),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
+);
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;
+
 -- Records the outcome of a pass over a table. p_error is NULL if the pass succeeded.
 CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_error text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.last_pass SELECT schema_name, table_name FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table
+        ON CONFLICT (schema_name, table_name) DO UPDATE SET finished_at = EXCLUDED.finished_at;
     DELETE FROM coldfront.archive_failure WHERE schema_name = p_schema AND table_name = p_table;
     INSERT INTO coldfront.archive_failure (schema_name, table_name, error)
     SELECT c.schema_name, c.table_name, p_error FROM coldfront.partition_config AS c
@@ -36,6 +48,15 @@ BEGIN
         cutoff := NULL; partitions := NULL; due := NULL; lag := NULL; phase := NULL;
         trouble := (SELECT format('the pass at %s UTC failed: %s', to_char(f.failed_at, 'YYYY-MM-DD HH24:MI'), f.error) FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
+        IF v_config.time_column IS NOT NULL THEN
+            SELECT min(coldfront._cold_option(e.foreign_table, 'cutoff')), string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
+              INTO cutoff, phase, partitions
+              FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t JOIN pg_class AS c ON c.oid = t,
+                   coldfront._entry_of(t) AS e LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
+            due := 0;
+            RETURN NEXT;
+            CONTINUE;
+        END IF;
         BEGIN
             v_root := coldfront._hot_table(v_config.schema_name, v_config.table_name);
             v_key := coldfront._range_key(v_root);
@@ -47,11 +68,11 @@ BEGIN
             -- due.
             EXECUTE format($q$
                 SELECT count(*), count(*) FILTER (WHERE upper_bound::%1$s <= $2::%1$s),
-                       now() - $4 - min(coldfront._key_to_time(upper_bound, %1$L, $3)) FILTER (WHERE upper_bound::%1$s <= $2::%1$s)
+                       now() - $4 - min(coldfront._time_of(upper_bound, %1$L, $3)) FILTER (WHERE upper_bound::%1$s <= $2::%1$s)
                   FROM coldfront._leaves($1) $q$, v_key.key_type)
               INTO partitions, due, lag USING v_root,
-                   coldfront._time_to_key(now() - coalesce(v_config.hot_period, v_config.retention_period), v_key.key_type, v_config.id_epoch),
-                   v_config.id_epoch, coalesce(v_config.hot_period, v_config.retention_period);
+                   coldfront._key_at(now() - coalesce(v_config.hot_period, v_config.retention_period), v_key.key_type, v_config),
+                   v_config, coalesce(v_config.hot_period, v_config.retention_period);
         EXCEPTION WHEN OTHERS THEN
             trouble := concat_ws('; ', SQLERRM, trouble);
         END;

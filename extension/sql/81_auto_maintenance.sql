@@ -1,4 +1,4 @@
--- Decides when the maintenance worker starts the compactor. These decisions never contact the lake.
+-- Decides when the maintenance worker starts the compactor and the archiver. These decisions never contact the lake.
 
 CREATE TABLE IF NOT EXISTS coldfront.compacted_version (
     iceberg_table text PRIMARY KEY REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
@@ -200,5 +200,28 @@ BEGIN
         RETURN QUERY SELECT 'warning', format('snapshots of %s do not expire automatically because an earlier release created it, so its metadata keeps growing', v_name),
             format('SELECT coldfront.set_automatic_expiry(%L, true);', v_name);
     END IF;
+END
+$$;
+
+-- Returns the tables over which the background worker should run the archiver. It never does so in a copy of the database.
+CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name name, table_name name)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT schema_name, table_name
+      FROM coldfront.partition_config AS c LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name) LEFT JOIN coldfront.archive_failure AS f USING (schema_name, table_name),
+           LATERAL (SELECT bool_or(NOT coldfront._is_this_database(k.noted_by)) AS is_copy, bool_or(p.phase <> 'done') AS is_unfinished, sum(p.finished_at - p.started_at) AS took
+                      FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t, coldfront._entry_of(t) AS e
+                      JOIN coldfront.lake_token AS k USING (iceberg_table) LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)) AS s,
+           LATERAL (SELECT 10 * setting::integer * interval '1 second' FROM pg_settings WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
+     WHERE c.is_automatic AND c.enabled AND s.is_copy IS NOT TRUE AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
+       -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time.
+       AND (now() - l.finished_at < CASE WHEN f.error IS NOT NULL THEN pause WHEN s.is_unfinished THEN '0'
+                                         ELSE least(greatest(pause, 100 * s.took), ('1 ' || coldfront._period_unit(c.period))::interval) END) IS NOT TRUE
+     ORDER BY l.finished_at NULLS FIRST;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._fail_due_passes(p_cause text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._note_pass(schema_name, table_name, p_cause) FROM coldfront._due_passes();
 END
 $$;

@@ -4,11 +4,11 @@
 -- run.
 CREATE OR REPLACE VIEW coldfront._stat_relations AS
     SELECT coalesce(v.schema_name, a.schema_name) AS schema_name, coalesce(v.table_name, a.table_name) AS table_name,
-           CASE WHEN v.is_iceberg_only THEN 'decoupled' WHEN v.table_name IS NOT NULL THEN 'tiered' ELSE 'heap' END AS kind,
+           CASE WHEN v.is_iceberg_only AND NOT coldfront._keeps_hot_rows(v.foreign_table) THEN 'decoupled' WHEN v.table_name IS NOT NULL THEN 'tiered' ELSE 'heap' END AS kind,
            a.cutoff, a.partitions AS hot_partitions,
-           CASE WHEN NOT coalesce(v.is_iceberg_only, false) THEN
-               (SELECT sum(pg_catalog.pg_total_relation_size(t.relid)) FROM pg_catalog.pg_partition_tree(
-                    pg_catalog.to_regclass(pg_catalog.format('%I.%I', a.schema_name, coalesce(v.hot_table, a.table_name)))) AS t)
+           CASE WHEN NOT coalesce(v.is_iceberg_only, false) OR coldfront._keeps_hot_rows(v.foreign_table) THEN
+               (SELECT sum(pg_catalog.pg_total_relation_size(t)) FROM coldfront._leaf_tables(pg_catalog.to_regclass(
+                    pg_catalog.format('%I.%I', coalesce(v.schema_name, a.schema_name), coalesce(v.hot_table, v.table_name, a.table_name)))) AS t)
            END AS hot_bytes,
            d.rows AS undrained_rows, d.bytes AS undrained_bytes, pg_catalog.clock_timestamp() - d.since AS undrained_for,
            CASE WHEN d.rows > 0 THEN coldfront._drain_held_up_by(v.iceberg_table) END AS drain_held_up_by,
@@ -48,7 +48,7 @@ CREATE OR REPLACE VIEW coldfront.stat_activity AS
       LEFT JOIN (SELECT pid, array_agg(relation ORDER BY relation) FILTER (WHERE granted) AS holds,
                         min(relation) FILTER (WHERE NOT granted) AS awaits, min(waitstart) AS since
                    FROM claims GROUP BY pid) AS c ON c.pid = s.pid
-     WHERE c.pid IS NOT NULL OR s.application_name IN ('coldfront-archiver', 'coldfront-compactor')
+     WHERE c.pid IS NOT NULL OR s.application_name IN ('coldfront-archiver', 'coldfront-archiver auto', 'coldfront-compactor')
         OR (s.backend_type = 'client backend' AND s.state = 'active' AND s.wait_event_type = 'Extension')
      ORDER BY s.xact_start;
 COMMENT ON VIEW coldfront.stat_activity IS 'Sessions that hold or wait for write locks on cold tables, or wait for the engine';

@@ -10,7 +10,7 @@ DECLARE
     v_found boolean;
 BEGIN
     EXECUTE format('SELECT EXISTS (SELECT FROM coldfront._leaves($1) WHERE is_default OR (coalesce(lower_bound::%1$s <= $2::%1$s, true) AND coalesce(upper_bound::%1$s > $2::%1$s, true)))', v_type)
-       INTO v_found USING v_root, coldfront._time_to_key(p_at, v_type, p_config.id_epoch);
+       INTO v_found USING v_root, coldfront._key_at(p_at, v_type, p_config);
     RETURN v_found;
 END
 $$;
@@ -122,7 +122,7 @@ BEGIN
          WHERE m.enabled AND greatest(v.created_at, m.last_run) < now() - interval '7 days' AND NOT coldfront._lake_is_embedded()
         HAVING count(*) > 0;
 
-    FOR v_config IN SELECT * FROM coldfront.partition_config WHERE enabled ORDER BY schema_name, table_name LOOP
+    FOR v_config IN SELECT * FROM coldfront.partition_config WHERE enabled AND time_column IS NULL ORDER BY schema_name, table_name LOOP
         v_next := now() + least(v_config.premake, 1) * ('1 ' || coldfront._period_unit(v_config.period))::interval;
         BEGIN
             IF NOT coldfront._has_partition_for(v_config, now()) THEN

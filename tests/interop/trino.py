@@ -1,4 +1,4 @@
-"""A single-node Trino on loopback, and the operations of `lib/exchange.py` in its SQL dialect."""
+"""Trino on loopback, and the operations of `lib/exchange.py` in its SQL dialect."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import base64
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from datetime import date, datetime, time
 from decimal import Decimal
 from pathlib import Path
@@ -25,7 +25,7 @@ HEADERS = {"X-Trino-User": "test", "X-Trino-Time-Zone": "UTC", "X-Trino-Client-C
 UNWRITABLE = {"identity": ["f4", "f8"], "bucket": ["bin"], "truncate": ["bin"]}
 
 
-def _configuration(lakes: dict[str, Lake], port: int) -> dict[str, dict[str, object]]:
+def _catalogs(lakes: dict[str, Lake]) -> dict[str, dict[str, object]]:
     env, pg = lakes["rest"].server.environment(), lakes["embedded"].server.pg
     connector = {
         "connector.name": "iceberg",
@@ -40,17 +40,7 @@ def _configuration(lakes: dict[str, Lake], port: int) -> dict[str, dict[str, obj
         "iceberg.remove_orphan_files.min-retention": "0s",
     }
     return {
-        "config": {
-            "coordinator": "true",
-            "node.environment": "test",
-            "node.id": "node0",
-            "node.bind-ip": "127.0.0.1",
-            "node.internal-address": "127.0.0.1",
-            "http-server.http.port": port,
-            "http-server.log.enabled": "false",
-            "discovery.uri": f"http://127.0.0.1:{port}",
-        },
-        "catalog/rest": {
+        "rest": {
             **connector,
             "iceberg.catalog.type": "rest",
             "iceberg.rest-catalog.uri": env["CATALOG_URI"],
@@ -58,7 +48,7 @@ def _configuration(lakes: dict[str, Lake], port: int) -> dict[str, dict[str, obj
             "iceberg.rest-catalog.security": "OAUTH2",
             "iceberg.rest-catalog.oauth2.credential": f"{env['S3_ACCESS_KEY']}:{env['S3_SECRET_KEY']}",
         },
-        "catalog/embedded": {
+        "embedded": {
             **connector,
             "iceberg.catalog.type": "jdbc",
             "iceberg.jdbc-catalog.catalog-name": "ice",
@@ -70,24 +60,63 @@ def _configuration(lakes: dict[str, Lake], port: int) -> dict[str, dict[str, obj
     }
 
 
+def _as_file(properties: dict[str, object]) -> str:
+    return "".join(f"{key}={value}\n" for key, value in properties.items())
+
+
 @contextmanager
-def running(directory: Path, lakes: dict[str, Lake]) -> Iterator[str]:
-    """Starts Trino with a catalog for each lake, and provides its URL."""
-    port, log, server = free_port(), directory / "trino.log", HOME / "opt/trino-server"
-    for part in ("etc/catalog", "plugin"):
-        (directory / part).mkdir(parents=True)
-    (directory / "plugin/iceberg").symlink_to(server / "plugin/iceberg")
-    for name, properties in _configuration(lakes, port).items():
-        (directory / f"etc/{name}.properties").write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
+def cluster(directory: Path, catalogs: dict[str, str], variables: dict[str, str], workers: int) -> Iterator[str]:
+    """Starts a coordinator and workers with these catalog files, and provides its URL. With workers, only they run tasks."""
+    ports, server = [free_port() for _ in range(1 + workers)], HOME / "opt/trino-server"
+    url = f"http://127.0.0.1:{ports[0]}"
     command = [HOME / "bin/java", *JVM.split(), "-Dconfig=etc/config.properties", "-cp", server / "lib/*", "io.trino.server.TrinoServer"]
-    env = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true"}
-    with open(log, "w") as out, subprocess.Popen(command, cwd=directory, env=env, stdout=out, stderr=out) as process:
-        try:
-            wait_until("Trino to start", lambda: process.poll() is not None or "SERVER STARTED" in log.read_text(), 600, log)
-            assert process.poll() is None, log.read_text()
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            process.kill()
+    env, nodes = {**os.environ, **variables, "AWS_EC2_METADATA_DISABLED": "true"}, []
+    with ExitStack() as started:
+        for number, port in enumerate(ports):
+            home = directory / f"node{number}"
+            for part in ("etc/catalog", "plugin"):
+                (home / part).mkdir(parents=True)
+            for name, text in catalogs.items():
+                (home / "etc/catalog" / name).write_text(text)
+            for plugin in {text.split()[0].removeprefix("connector.name=") for text in catalogs.values()}:
+                (home / "plugin" / plugin).symlink_to(server / "plugin" / plugin)
+            config = {"coordinator": "false" if number else "true", "node.environment": "test", "node.id": home.name, "node.bind-ip": "127.0.0.1",
+                      "node.internal-address": "127.0.0.1", "http-server.http.port": port, "http-server.log.enabled": "false",
+                      "discovery.uri": url}  # fmt: skip
+            if workers and not number:
+                config["node-scheduler.include-coordinator"] = "false"
+            (home / "etc/config.properties").write_text(_as_file(config))
+            out = started.enter_context(open(home / "trino.log", "w"))
+            process = started.enter_context(subprocess.Popen(command, cwd=home, env=env, stdout=out, stderr=out))
+            started.callback(process.kill)
+            nodes.append((process, home / "trino.log"))
+        for process, log in nodes:
+            wait_until("Trino to start", lambda node=process, log=log: node.poll() is not None or "SERVER STARTED" in log.read_text(), 600, log)
+            assert process.poll() is None, log.read_text()[-5000:]
+        wait_until("the workers to join", lambda: execute(url, "system", "runtime", "SELECT count(*) FROM nodes") == [[len(nodes)]])
+        yield url
+
+
+def running(directory: Path, lakes: dict[str, Lake]) -> AbstractContextManager[str]:
+    """Starts a single node that can write to each lake."""
+    return cluster(directory, {f"{name}.properties": _as_file(properties) for name, properties in _catalogs(lakes).items()}, {}, workers=0)
+
+
+class QueryError(AssertionError):
+    pass
+
+
+def execute(url: str, catalog: str, schema: str, statement: str) -> list[list]:
+    with requests.Session() as http:
+        http.trust_env = False
+        http.headers.update({**HEADERS, "X-Trino-Catalog": catalog, "X-Trino-Schema": schema})
+        page, rows = http.post(f"{url}/v1/statement", statement.encode(), timeout=300).json(), []
+        while "nextUri" in page:
+            page = http.get(page["nextUri"], timeout=300).json()
+            rows += page.get("data", [])
+    if "error" in page:
+        raise QueryError(f"{statement[:200]}: {page['error']['message']}: {page['error']['failureInfo'].get('cause', {}).get('message')}")
+    return rows
 
 
 def _literal(column: Column, value: object) -> str:
@@ -108,19 +137,11 @@ def _value(column: Column, value: object) -> object:
 
 class Trino:
     def __init__(self, url: str, where: Lake, name: str) -> None:
-        self.url, self.name = url, name
-        self.http = requests.Session()
-        self.http.trust_env = False
-        self.http.headers.update({**HEADERS, "X-Trino-Catalog": where.name, "X-Trino-Schema": SCHEMA})
+        self.url, self.catalog, self.name = url, where.name, name
 
     def execute(self, statement: str) -> list[list]:
         """Runs a statement in which braces stand for the table."""
-        page, rows = self.http.post(f"{self.url}/v1/statement", statement.format(self.name).encode(), timeout=300).json(), []
-        while "nextUri" in page:
-            page = self.http.get(page["nextUri"], timeout=300).json()
-            rows += page.get("data", [])
-        assert "error" not in page, f"{statement[:200]}: {page['error']['message']}: {page['error']['failureInfo'].get('cause', {}).get('message')}"
-        return rows
+        return execute(self.url, self.catalog, SCHEMA, statement.format(self.name))
 
     def create(self, transform: str) -> None:
         term = {"identity": "{}", "bucket": f"bucket({{}}, {WIDTH})", "truncate": f"truncate({{}}, {WIDTH})"}.get(transform, transform + "({})")

@@ -44,9 +44,9 @@ class Lake:
 
 
 @contextmanager
-def both_catalogs(stack: Stack) -> Iterator[dict[str, Lake]]:
+def both_catalogs(stack: Stack, suffix: str = "") -> Iterator[dict[str, Lake]]:
     """Provides the stack's REST catalog, and an embedded catalog whose warehouse is in the same object store."""
-    rest, weed, bucket = lake.catalog(stack.environment()), stack.weed, f"interop-{os.getpid()}"
+    rest, weed, bucket = lake.catalog(stack.environment()), stack.weed, f"interop-{os.getpid()}{suffix}"
     lake.s3(stack.environment()).create_bucket(Bucket=bucket)
     store = {key: value for key, value in rest.properties.items() if key.startswith(("s3.", "py-io"))}
     with Bare(LOCAL / "tests" / bucket, **{"fsync": "off", "coldfront.warehouse": f"s3://{bucket}/lake"}) as bare:
@@ -54,7 +54,7 @@ def both_catalogs(stack: Stack) -> Iterator[dict[str, Lake]]:
             db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [weed.access_key, weed.secret_key, weed.s3_endpoint])
         for server in (stack, bare):
             with server.connect() as db:
-                db.execute(f"CREATE SCHEMA {SCHEMA}; CREATE TABLE {SCHEMA}.creates_the_namespace (id int) USING iceberg")
+                db.execute(f"CREATE SCHEMA IF NOT EXISTS {SCHEMA}; CREATE TABLE IF NOT EXISTS {SCHEMA}.creates_the_namespace (id int) USING iceberg")
         with sql_catalog(bare.pg, warehouse=f"s3://{bucket}/lake", **store) as embedded:
             yield {"rest": Lake("rest", stack, rest), "embedded": Lake("embedded", bare, embedded)}
 

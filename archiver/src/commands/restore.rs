@@ -89,7 +89,7 @@ async fn check_end(connection: &mut sqlx::PgConnection, table: &Table, to: &str)
          JOIN coldfront.partition_config c USING (schema_name, table_name) \
          CROSS JOIN LATERAL coldfront._range_key(coldfront._hot_table($1, $2)) AS k \
          WHERE schema_name = $1 AND table_name = $2 \
-         AND coldfront._key_to_time(w.cutoff, k.key_type, c.id_epoch) > $3::text::timestamptz",
+         AND coldfront._time_of(w.cutoff, k.key_type, c) > $3::text::timestamptz",
     )
     .bind(&table.schema)
     .bind(&table.name)

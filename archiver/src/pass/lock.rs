@@ -15,7 +15,7 @@ pub struct Lock {
 pub async fn take(connection: &mut PgConnection, table: &Table) -> Result<Option<Lock>> {
     let what = format!("locking {table} against other archivers");
     let key: i64 = sqlx::query_scalar(
-        "SELECT hashtextextended('coldfront_archiver:' || pg_partition_root(coldfront._hot_table($1, $2))::oid, 0)",
+        "SELECT hashtextextended('coldfront_archiver:' || format('%I.%I', $1::text, $2::text)::regclass::oid, 0)",
     )
     .bind(&table.schema)
     .bind(&table.name)

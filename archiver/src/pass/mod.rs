@@ -6,6 +6,7 @@ mod expire;
 pub mod lock;
 mod plan;
 mod replay;
+mod rows;
 pub mod table;
 
 use std::process::ExitCode;
@@ -50,6 +51,23 @@ pub async fn run(args: &Run, settings: &Settings) -> Result<ExitCode> {
     }
     standby::refuse(&mut db::connect(settings).await?).await?;
     Ok(exit(all(&chosen, settings).await))
+}
+
+/// Processes the tables that are due. Their failures are recorded in the database, and are not errors of this command.
+pub async fn auto(settings: &Settings) -> Result<()> {
+    let mut connection = db::connect(settings).await?;
+    let due: Vec<(String, String)> =
+        sqlx::query_as("SELECT schema_name::text, table_name::text FROM coldfront._due_passes()")
+            .fetch_all(&mut connection)
+            .await
+            .during("looking for due passes")?;
+    let mut chosen = Vec::new();
+    for (schema, name) in due {
+        chosen.extend(Lifecycle::of(&mut connection, &Table { schema, name }).await?);
+    }
+    drop(connection);
+    all(&chosen, settings).await;
+    Ok(())
 }
 
 fn exit(failed: usize) -> ExitCode {

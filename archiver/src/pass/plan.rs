@@ -14,6 +14,9 @@ use crate::work::Work;
 pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
     let table = lifecycle.name();
     let mut work = Work { table, settings, connection: db::connect(settings).await? };
+    if let Some(column) = &lifecycle.time_column {
+        return show_rows(&mut work, lifecycle, column).await;
+    }
     let mut transaction = work.connection.begin().await.during("planning the pass")?;
     sqlx::query("SET LOCAL lock_timeout = '2s'").execute(&mut *transaction).await.during("planning the pass")?;
     let made: Vec<String> = sqlx::query_scalar("SELECT coldfront._premake($1, $2)")
@@ -51,19 +54,35 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
     Ok(())
 }
 
+async fn show_rows(work: &mut Work<'_>, lifecycle: &Lifecycle, column: &str) -> Result<()> {
+    let cutoff: String = sqlx::query_scalar(
+        "SELECT coldfront._row_cutoff(c) FROM coldfront.partition_config AS c WHERE schema_name = $1 AND table_name = $2",
+    )
+    .bind(&lifecycle.schema)
+    .bind(&lifecycle.table)
+    .fetch_one(&mut work.connection)
+    .await
+    .during("planning the pass")?;
+    let shown = with_timestamp(work, lifecycle, &cutoff).await?;
+    output::line(format_args!("{}: would archive the rows whose {column} is before {shown}", work.table));
+    Ok(())
+}
+
 /// A partition key for display. An id is followed by the timestamp that it encodes.
 async fn with_timestamp(work: &mut Work<'_>, lifecycle: &Lifecycle, key: &str) -> Result<String> {
     let key_type = match lifecycle.id_scheme.as_deref() {
         None => return Ok(key.to_owned()),
-        Some("snowflake") => "bigint",
-        Some(_) => "uuid",
+        Some("uuidv7") => "uuid",
+        Some(_) => "bigint",
     };
     let timestamp: String = sqlx::query_scalar(
-        "SELECT to_char(coldfront._key_to_time($1, $2, $3::timestamptz) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS')",
+        "SELECT to_char(coldfront._time_of($1, $2, c) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') \
+         FROM coldfront.partition_config AS c WHERE schema_name = $3 AND table_name = $4",
     )
     .bind(key)
     .bind(key_type)
-    .bind(&lifecycle.id_epoch)
+    .bind(&lifecycle.schema)
+    .bind(&lifecycle.table)
     .fetch_one(&mut work.connection)
     .await
     .during("planning the pass")?;
@@ -93,6 +112,14 @@ async fn show_expired(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> 
 /// The statements of a pass, for reading. psql's \gset carries values between them.
 pub fn as_sql(lifecycle: &Lifecycle) -> String {
     let table = format!("{}, {}", literal(&lifecycle.schema), literal(&lifecycle.table));
+    if lifecycle.time_column.is_some() {
+        return format!(
+            "-- {}\nSET lock_timeout = '100ms';\nSELECT * FROM coldfront._row_tiers({table});\n-- For each relation:\n\
+             SELECT coldfront._for_owner(:relation, '_advance_row_cutoff');\nSELECT coldfront._begin_row_pass(:relation);\n\
+             -- Until it is done:\nSELECT * FROM coldfront._move_rows(:relation, 20000);\nSELECT coldfront._next_row_phase(:relation);",
+            lifecycle.name()
+        );
+    }
     let mut lines = vec![
         format!("-- {}", lifecycle.name()),
         "SET lock_timeout = '100ms';".to_owned(),

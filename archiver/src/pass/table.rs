@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use super::{Outcome, archive, expire, lock};
+use super::{Outcome, archive, expire, lock, rows};
 use crate::cold;
 use crate::db::{self, During, Queue, with_lock_retries};
 use crate::error::{Error, Result};
@@ -39,6 +39,9 @@ fn skipped(work: &Work<'_>) -> Outcome {
 }
 
 async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> {
+    if lifecycle.time_column.is_some() {
+        return rows::run(work, lifecycle).await.map(|()| Outcome::Done);
+    }
     premake(work).await?;
     if lifecycle.hot_period.is_none() {
         let expired = if lifecycle.retention_period.is_some() { expire::partitions(work).await? } else { 0 };

@@ -111,6 +111,11 @@ pub fn of_foreign_table(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     })
 }
 
+/// Whether a relation is a real table that is tiered by rows.
+pub fn keeps_hot_rows(table: pg_sys::Oid) -> bool {
+    is_real_table(table) && foreign_table(table).is_some_and(catalog::keeps_hot_rows)
+}
+
 /// Whether a relation is the real table that holds the cold rows of a tiered table.
 pub fn is_cold_partition(table: pg_sys::Oid) -> bool {
     is_real_table(table)

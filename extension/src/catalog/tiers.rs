@@ -3,11 +3,17 @@
 //! A tiered table is partitioned by range at its cutoff. The lower partition is a real table, and the upper one is a
 //! partitioned table with the heap partitions. The bounds are the only source of the cutoff, so a cutoff that is read under
 //! a lock on any of the three cannot be stale.
+//!
+//! A table that is tiered by rows is a single real table, whose heap part is the hot tier. Its cutoff is an option of its
+//! foreign table, which changes only while the table is locked exclusively.
 
 use pgrx::pg_sys;
 
 use super::real_tables;
 use crate::pg::{catalog, io, node, partition};
+
+const KEY_TYPES: [pg_sys::Oid; 6] =
+    [pg_sys::TIMESTAMPTZOID, pg_sys::TIMESTAMPOID, pg_sys::DATEOID, pg_sys::INT4OID, pg_sys::INT8OID, pg_sys::UUIDOID];
 
 #[derive(Clone, Copy)]
 pub struct Parts {
@@ -34,7 +40,7 @@ impl Parts {
     }
 }
 
-/// The lowest key of a hot row.
+/// All cold rows have a key below the cutoff. Unless a table is tiered by rows, no hot row does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cutoff {
     /// The attribute number of the key in the cold partition.
@@ -52,11 +58,63 @@ impl Cutoff {
         // SAFETY: the bound is a constant of the key's type, of which only uuid is passed by reference.
         unsafe {
             let bound = &*partition::first_value((*partition::bounds(cold)?).upperdatums)?;
-            let value = match bound.constbyval {
-                true => [bound.constvalue.value() as u64, 0],
-                false => std::mem::transmute::<[u8; 16], [u64; 2]>(io::uuid_bytes(bound.constvalue)),
-            };
-            Some(Self { key: catalog::column_number(cold, &name)?, ty: bound.consttype, value })
+            Some(Self::new(catalog::column_number(cold, &name)?, bound.consttype, bound.constvalue))
+        }
+    }
+
+    /// Returns the cutoff of a table that is tiered by rows, unless a statement is changing its time column.
+    pub fn of_rows(table: pg_sys::Oid) -> Option<Self> {
+        let foreign_table = real_tables::is_real_table(table).then(|| real_tables::foreign_table(table))??;
+        let name = std::ffi::CString::new(catalog::option(foreign_table, "time_column")?).ok()?;
+        let (key, stored) = (catalog::column_number(table, &name)?, catalog::column_number(foreign_table, &name)?);
+        // SAFETY: both columns exist, and the value has their type.
+        unsafe {
+            let ty = Some(pg_sys::get_atttype(table, key))
+                .filter(|ty| KEY_TYPES.contains(ty) && *ty == pg_sys::get_atttype(foreign_table, stored))?;
+            let literal = catalog::option(foreign_table, "cutoff")?;
+            Some(Self::new(key, ty, io::input_stored([Some(literal.as_str())].into_iter(), ty)[0]))
+        }
+    }
+
+    /// # Safety
+    /// `value` has the type `ty`, which is one of [`KEY_TYPES`].
+    unsafe fn new(key: i16, ty: pg_sys::Oid, value: pg_sys::Datum) -> Self {
+        let value = match ty {
+            // SAFETY: the datum is a uuid, and both arrays have 16 bytes.
+            pg_sys::UUIDOID => unsafe { std::mem::transmute::<[u8; 16], [u64; 2]>(io::uuid_bytes(value)) },
+            _ => [value.value() as u64, 0],
+        };
+        Self { key, ty, value }
+    }
+
+    /// Lowers the cutoff to the key of a row, if that is below it. Returns the new value as text.
+    ///
+    /// # Safety
+    /// The slot has a row of the table.
+    pub unsafe fn lower_to(&mut self, row: *mut pg_sys::TupleTableSlot) -> Option<String> {
+        // SAFETY: the attribute has the type of the cutoff, and is not NULL.
+        unsafe {
+            let key = self.is_above(row).then(|| pg_sys::slot_getattr(row, self.key.into(), &mut false))?;
+            *self = Self::new(self.key, self.ty, key);
+            Some(io::output_iso(key, self.ty))
+        }
+    }
+
+    /// Whether a row has a key, and the cutoff is above it.
+    ///
+    /// # Safety
+    /// The slot has a row of the table.
+    pub unsafe fn is_above(&self, row: *mut pg_sys::TupleTableSlot) -> bool {
+        let mut is_null = true;
+        // SAFETY: the attribute has the type of the cutoff.
+        unsafe {
+            let key = pg_sys::slot_getattr(row, self.key.into(), &raw mut is_null);
+            match self.ty {
+                _ if is_null => false,
+                pg_sys::UUIDOID => io::uuid_bytes(key) < io::uuid_bytes(self.value.as_ptr().into()),
+                pg_sys::DATEOID | pg_sys::INT4OID => (key.value() as i32) < self.value[0] as i32,
+                _ => (key.value() as i64) < self.value[0] as i64,
+            }
         }
     }
 
@@ -64,7 +122,7 @@ impl Cutoff {
     pub fn is_minimum(&self) -> bool {
         match self.ty {
             pg_sys::UUIDOID => self.value == [0, 0],
-            pg_sys::DATEOID => self.value[0] as i32 == i32::MIN,
+            pg_sys::DATEOID | pg_sys::INT4OID => self.value[0] as i32 == i32::MIN,
             _ => self.value[0] as i64 == i64::MIN,
         }
     }

@@ -6,6 +6,7 @@ mod domains;
 pub mod nested;
 pub mod read;
 pub mod row;
+pub mod storable;
 pub mod target;
 pub mod text_rows;
 pub mod write;

@@ -10,11 +10,12 @@ use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
 use super::{
-    OWN_COLUMNS, base_snapshots, bulk, conflicts, heap_part, legacy_drains, overlay, read, shmem, stale_snapshot,
-    tokens,
+    OWN_COLUMNS, base_snapshots, bulk, conflicts, heap_part,
+    hot_rows::{self, Batch},
+    legacy_drains, overlay, read, shmem, stale_snapshot, stubs, tokens,
 };
 use crate::{
-    catalog::lake,
+    catalog::{lake, tiers::Cutoff},
     convert::target::targets,
     engine::{row_batches::RowBatches, session, transaction::Write, write},
     error::{Error, Result},
@@ -85,12 +86,17 @@ pub fn run_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> R
 
 /// Drains a delta in this transaction; returns how many rows left it.
 pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
+    run_with_batch(foreign_table, delta, &mut Batch::default())
+}
+
+/// Like [`run`], and also moves rows of a table that is tiered by rows.
+pub fn run_with_batch(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
     let Sent { moved, replaced, mut actions, running } =
-        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table)) }?;
+        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table), batch) }?;
     base_snapshots::clear(&cold.table);
     let has_rows = moved + replaced > 0;
     begun.has_moved = has_rows || shmem::owes_mark(delta);
@@ -139,27 +145,36 @@ pub fn drain_shared() -> Result<()> {
 }
 
 /// Empties a delta and the heap part of its table, if any, and sends their rows to the engine.
-unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::Oid>) -> Result<Sent> {
+unsafe fn move_rows(
+    cold: ColdTable,
+    delta: pg_sys::Oid,
+    table: Option<pg_sys::Oid>,
+    batch: &mut Batch,
+) -> Result<Sent> {
     // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
     unsafe {
         let is_real = heap_part::of_delta(delta).is_some();
+        let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
+        let hot_tier = hot_tier.map(|table| pg_sys::table_open(table, pg_sys::RowExclusiveLock as i32));
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
         let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
         let running = xact::running(snapshot);
-        let (mut moved, mut sender) = match table {
-            Some(table) => heap_part::drain(table, cold, snapshot)?,
-            None => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
+        let (mut moved, mut sender) = match (table, hot_tier) {
+            (_, Some(table)) => (0, RowSender::of_table(cold, table, 0)?),
+            (Some(table), None) => heap_part::drain(table, cold, snapshot)?,
+            (None, None) => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
         };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
         let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-        let mut replaced = 0;
+        let (mut replaced, mut updated) = (0, Vec::new());
         while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             interrupts::serve();
             pg_sys::slot_getallattrs(slot);
             if read::is_change(slot) {
                 gone.add(slot)?;
                 replaced += 1;
+                updated.extend(hot_tier.and_then(|_| stubs::successor(slot)));
             }
             if read::is_row(slot) {
                 sender.add(slot)?;
@@ -169,6 +184,12 @@ unsafe fn move_rows(cold: ColdTable, delta: pg_sys::Oid, table: Option<pg_sys::O
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         pg_sys::table_endscan(scan);
+        if let Some(table) = hot_tier {
+            if let Some(cutoff) = Cutoff::of_rows((*table).rd_id) {
+                moved += hot_rows::drain((table, &cutoff), (updated, batch), snapshot, &mut sender)?;
+            }
+            pg_sys::table_close(table, pg_sys::NoLock as i32);
+        }
         pg_sys::UnregisterSnapshot(snapshot);
         pg_sys::table_close(delta, pg_sys::NoLock as i32);
         let mut actions = Vec::from_iter(sender.end_input()?);

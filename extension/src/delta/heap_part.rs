@@ -31,7 +31,12 @@ pub fn of_delta(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
     real_tables::of_foreign_table(Some(foreign_table).filter(|oid| *oid != 0)?.into())
 }
 
-/// Returns the heap part that a drain empties. A table that a statement is changing keeps its rows, because they may not
+/// Like [`of_delta`], unless the heap part is a hot tier. Its rows then neither wait for a drain nor belong to the foreign table.
+pub fn undrained(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    of_delta(delta).filter(|table| !real_tables::keeps_hot_rows(*table))
+}
+
+/// Returns the heap part from which a drain takes rows. A table that a statement is changing keeps its rows, because they may not
 /// fit the Iceberg table yet.
 pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     real_tables::of_foreign_table(foreign_table).filter(|table| !table_changes::is_changing(*table))
@@ -117,7 +122,7 @@ pub(super) unsafe fn drain(
     }
 }
 
-unsafe fn remove(table: pg_sys::Relation, mut at: pg_sys::ItemPointerData) -> Result<()> {
+pub(super) unsafe fn remove(table: pg_sys::Relation, mut at: pg_sys::ItemPointerData) -> Result<()> {
     // SAFETY: the table is open, and this transaction sees the row.
     match unsafe { internals::delete_moved(table, &raw mut at) } {
         true => Ok(()),

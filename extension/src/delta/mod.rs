@@ -32,6 +32,7 @@ mod drain_failures;
 pub mod epochs;
 mod file_lock;
 pub mod heap_part;
+pub mod hot_rows;
 mod legacy_drains;
 mod overlay;
 pub mod read;
@@ -164,7 +165,7 @@ pub fn has_changes(delta: pg_sys::Oid) -> bool {
 }
 
 fn has_stored_rows(delta: pg_sys::Oid) -> bool {
-    heap_part::of_delta(delta).into_iter().chain([delta]).any(|relation| read::has(relation, |_| true))
+    heap_part::undrained(delta).into_iter().chain([delta]).any(|relation| read::has(relation, |_| true))
 }
 
 /// Rejects dropping a delta that is not empty, because it holds the only copy of its rows.
@@ -195,7 +196,7 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
 pub fn rows(delta: pg_sys::Oid) -> f64 {
     // SAFETY: the relation is open while it is measured; the pointers are valid.
     unsafe {
-        let relation = pg_sys::table_open(heap_part::of_delta(delta).unwrap_or(delta), pg_sys::AccessShareLock as i32);
+        let relation = pg_sys::table_open(heap_part::undrained(delta).unwrap_or(delta), pg_sys::AccessShareLock as i32);
         let (mut pages, mut rows, mut visible) = (0, 0.0, 0.0);
         // PostgreSQL assumes ten pages for a table that has never been vacuumed, but this one may well stay empty.
         if pg_sys::RelationGetNumberOfBlocksInFork(relation, pg_sys::ForkNumber::MAIN_FORKNUM) > 0 {

@@ -91,7 +91,7 @@ impl Overlay {
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             pg_sys::table_endscan(scan);
             if let Some(table) = table {
-                if !heap_part::is_dumping() {
+                if !heap_part::is_dumping() && heap_part::undrained((*delta).rd_id).is_some() {
                     heap_part::for_each(table, snapshot, |row| match view.has_original((*row).tts_tid) {
                         true => Ok(()),
                         false => rows.add(row),

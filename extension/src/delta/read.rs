@@ -33,7 +33,8 @@ impl Rows {
     /// With `is_cold_only`, the heap part of a real table is left out.
     pub fn new(delta: pg_sys::Oid, view: View, is_cold_only: bool) -> Self {
         let table = heap_part::of_delta(delta);
-        let source = table.map_or(Some(delta), |table| (!is_cold_only && !heap_part::is_dumping()).then_some(table));
+        let undrained = |_| (!is_cold_only && !heap_part::is_dumping()).then(|| heap_part::undrained(delta))?;
+        let source = table.map_or(Some(delta), undrained);
         Self { source, is_heap_part: table.is_some(), view, open: None, at_end: false }
     }
 
@@ -155,7 +156,7 @@ pub unsafe fn is_change(slot: *mut pg_sys::TupleTableSlot) -> bool {
 /// As for [`is_row`].
 pub unsafe fn counts(slot: *mut pg_sys::TupleTableSlot, is_stub: bool) -> bool {
     // SAFETY: the row is deformed, and `is_stub` tells its layout.
-    unsafe { is_row(slot) || (is_change(slot) && !(is_stub && stubs::has_successor(slot))) }
+    unsafe { is_row(slot) || (is_change(slot) && !(is_stub && stubs::successor(slot).is_some())) }
 }
 
 /// Returns the ID of the row in a data file that a delta row replaces.
@@ -206,7 +207,7 @@ unsafe fn rows_in(
 /// Returns the current number and size of a delta's rows.
 pub fn amount(delta: pg_sys::Oid) -> Amount {
     let mut found = Amount::default();
-    let heap_part = heap_part::of_delta(delta);
+    let heap_part = heap_part::undrained(delta);
     for relation in heap_part.into_iter().chain([delta]) {
         // SAFETY: the slot has a deformed row of a heap table, and only a delta's row is tested.
         search(relation, |slot| unsafe {

@@ -351,12 +351,13 @@ fn place(id: u64) -> Place {
     rowid::resolve(id, |file, position| (file.into_datum().unwrap_or(pg_sys::Datum::null()), position.into()))
 }
 
-/// Whether a stub's row has a later version in the same table.
+/// Returns the later version that a stub's row has in the same table.
 ///
 /// # Safety
 /// The slot holds a deformed stub.
-pub unsafe fn has_successor(slot: *mut pg_sys::TupleTableSlot) -> bool {
+pub unsafe fn successor(slot: *mut pg_sys::TupleTableSlot) -> Option<pg_sys::ItemPointerData> {
     // SAFETY: the column is a bigint.
     let (is_null, at) = unsafe { (*(*slot).tts_isnull.add(SUCCESSOR), (*(*slot).tts_values.add(SUCCESSOR)).value()) };
-    !is_null && pgrx::itemptr::item_pointer_get_both(rowid::to_item_pointer(at as u64)).0 != pg_sys::InvalidBlockNumber
+    let at = (!is_null).then(|| rowid::to_item_pointer(at as u64));
+    at.filter(|at| pgrx::itemptr::item_pointer_get_both(*at).0 != pg_sys::InvalidBlockNumber)
 }

@@ -60,7 +60,10 @@ impl Statement {
         };
         // SAFETY: both queries have a join tree.
         let is_same = |heap: &Heap| unsafe {
-            heap.relation == relation && pg_sys::equal((*heap.rows).jointree.cast(), (*rows).jointree.cast())
+            let other = &*node::members::<pg_sys::RangeTblEntry>((*heap.rows).rtable)[0];
+            heap.relation == relation
+                && super::table_rows::has_only_hot_rows(other) == super::table_rows::has_only_hot_rows(entry)
+                && pg_sys::equal((*heap.rows).jointree.cast(), (*rows).jointree.cast())
         };
         // A table that is referenced several times with the same conditions is sent only once.
         let number = match self.heaps.iter().position(is_same) {

@@ -134,3 +134,25 @@ pub unsafe fn name_new_columns(entry: *mut pg_sys::RangeTblEntry, rows: *mut pg_
         }
     }
 }
+
+fn length(names: *mut pg_sys::List) -> i32 {
+    // SAFETY: the list is NIL or valid.
+    unsafe { names.as_ref().map_or(0, |list| list.length) }
+}
+
+/// Restricts the entry of a table that is tiered by rows to its hot tier. The mark is an alias that names more columns than the entry has. No statement can do that, and the mark survives
+/// when a query is copied or serialized.
+pub fn restrict_to_hot_rows(entry: &mut pg_sys::RangeTblEntry) {
+    // SAFETY: every entry has a reference name, of which only a copy is changed.
+    unsafe {
+        entry.alias = node::copy(entry.eref);
+        let extra = pg_sys::makeString(node::c_string("hot"));
+        (*entry.alias).colnames = pg_sys::lappend((*entry.alias).colnames, extra.cast());
+    }
+    entry.inh = false;
+}
+
+pub fn has_only_hot_rows(entry: &pg_sys::RangeTblEntry) -> bool {
+    // SAFETY: an entry with an alias has a reference name too.
+    unsafe { entry.alias.as_ref().is_some_and(|alias| length(alias.colnames) > length((*entry.eref).colnames)) }
+}

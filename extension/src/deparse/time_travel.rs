@@ -39,7 +39,7 @@ pub fn registered(view: pg_sys::Oid) -> Result<registry::Entry> {
 /// Returns the registry entry of a table whose past states are complete.
 pub fn decoupled(view: pg_sys::Oid) -> Result<registry::Entry> {
     match registered(view)? {
-        entry if entry.hot_table.is_some() => Err(Error::refused(
+        entry if entry.hot_table.is_some() || catalog::keeps_hot_rows(entry.cold()) => Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
                 "coldfront: cannot use past states of tiered table {}, because they lack its hot rows",

@@ -67,7 +67,10 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
         let name = option.split_once('=').map_or(option.as_str(), |(name, _)| name);
         let is_known = match catalog {
             pg_sys::ForeignTableRelationId => {
-                matches!(name, "namespace" | "table_name" | "relation" | "padded" | "write_path")
+                matches!(
+                    name,
+                    "namespace" | "table_name" | "relation" | "padded" | "write_path" | "time_column" | "cutoff"
+                )
             }
             // Dumps of release 0.2.0 may have `misplaced`, which has no effect.
             pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),

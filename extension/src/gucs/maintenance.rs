@@ -18,7 +18,7 @@ pub fn naptime() -> Duration {
 pub(super) fn init() {
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",
-        c"Starts the compactor when tables need it.",
+        c"Starts the archiver and the compactor when tables need them.",
         c"A compactor that the operator runs takes precedence.",
         &AUTO_MAINTENANCE,
         GucContext::Sighup,

@@ -94,6 +94,17 @@ pub fn is_marked_for_lake(relation: pg_sys::Oid) -> bool {
     options(relation).iter().any(|(name, _)| name == "write_path")
 }
 
+/// Returns an option of a foreign table.
+pub fn option(relation: pg_sys::Oid, name: &str) -> Option<String> {
+    (relation_kind(relation) == b'f').then_some(())?;
+    options(relation).into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
+}
+
+/// Whether the real table of a foreign table is tiered by rows. The foreign table then has only the cold ones.
+pub fn keeps_hot_rows(relation: pg_sys::Oid) -> bool {
+    option(relation, "cutoff").is_some()
+}
+
 /// Returns the name of a column.
 pub fn column_name(relation: pg_sys::Oid, attribute: i16) -> String {
     // SAFETY: get_attname raises for a missing column because missing_ok is false.

@@ -79,6 +79,47 @@ pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointer
     }
 }
 
+/// Inserts the copy of a row that [`delete_moved`] removes. Logical decoding does not see it.
+///
+/// # Safety
+/// The table is open, and the tuple has its row type.
+pub unsafe fn insert_moved(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
+    let options = pg_sys::TABLE_INSERT_NO_LOGICAL as i32;
+    // SAFETY: the arguments are valid.
+    unsafe { pg_sys::heap_insert(table, tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut()) };
+}
+
+/// Fetches a row from the heap storage of a table, whatever its access method is.
+///
+/// # Safety
+/// The table is open and has the block, the snapshot is registered, and the slot can hold a tuple in a buffer.
+pub unsafe fn fetch_stored(
+    table: pg_sys::Relation,
+    at: *mut pg_sys::ItemPointerData,
+    snapshot: pg_sys::Snapshot,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    // SAFETY: heap's routine is static. The boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        let fetch = (*pg_sys::GetHeapamTableAmRoutine()).tuple_fetch_row_version.expect("heap can fetch rows");
+        pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(table, at, snapshot, slot))
+    }
+}
+
+/// Makes all sessions ask the free space map where to insert, instead of filling the page that they used last.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn forget_insert_targets(table: pg_sys::Relation) {
+    // SAFETY: the message only closes cached files.
+    unsafe {
+        pg_sys::CacheInvalidateSmgr(pg_sys::RelFileLocatorBackend {
+            locator: (*table).rd_locator,
+            backend: (*table).rd_backend,
+        });
+    }
+}
+
 /// Runs `f`, in which no update of the table is a HOT update.
 ///
 /// # Safety

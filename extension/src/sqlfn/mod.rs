@@ -10,6 +10,7 @@ mod heap_part;
 mod history;
 mod publication;
 mod row_hash;
+mod row_tiers;
 mod secrets;
 mod snowflake;
 mod statistics;

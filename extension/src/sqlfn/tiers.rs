@@ -58,7 +58,7 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
     let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass)::pg_catalog.text");
     let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into()]));
     match function {
-        "_split_tiers" | "_join_tiers" | "_release_references" => {
+        "_split_tiers" | "_join_tiers" | "_release_references" | "_advance_row_cutoff" => {
             refuse_stale_catalogs(table);
             guard::while_suspended(run)
         }
@@ -88,7 +88,7 @@ fn refuse_stale_catalogs(table: pg_sys::Oid) {
     }
 }
 
-fn require_ownership(table: pg_sys::Oid) {
+pub(super) fn require_ownership(table: pg_sys::Oid) {
     if !privilege::owns_relation(table, privilege::current_user()) {
         let message = format!("coldfront: must be owner of {}", catalog::qualified_name(table));
         Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();

@@ -157,6 +157,6 @@ impl ColdRow {
             });
         }
         stubs.remove_row(self.id, stub, successor, command);
-        self.lake.count(u64::from(successor.is_none_or(|(at, _)| tid::is_cold(at))), 0);
+        self.lake.count(u64::from(self.lake.keeps_hot_rows || successor.is_none_or(|(at, _)| tid::is_cold(at))), 0);
     }
 }

@@ -148,9 +148,11 @@ impl ColdScan {
             };
             let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
             self.is_exact = conditions.len() == request.conditions.len();
-            conditions.extend(lake.cutoff.map(|cutoff| {
-                let key = column(cutoff.key).expect("a partition key cannot be dropped");
-                cutoff.condition(key.cast(), true).cast()
+            conditions.extend(lake.upper_bound.and_then(|cutoff| {
+                // A statement that replaces the time column of a table that is tiered by rows fails later.
+                let key = column(cutoff.key);
+                assert!(key.is_some() || lake.keeps_hot_rows, "a partition key cannot be dropped");
+                Some(cutoff.condition(key?.cast(), true).cast())
             }));
             let conditions = node::list(conditions);
             (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     cold_row,
     cold_scan::{ColdScan, Request},
+    hot_paths,
     lake::Lake,
     old_rows, statement, whole_files,
 };
@@ -42,6 +43,7 @@ pub struct Plan {
     pub is_for_write: bool,
     /// The executor may fetch the rows by TID.
     pub is_fetched_again: bool,
+    pub has_only_hot_rows: bool,
     /// The unique index that finds the row in the heap part.
     pub index: Option<u32>,
     pub operators: Vec<u32>,
@@ -51,12 +53,15 @@ enum Phase {
     Start,
     Sequential(pg_sys::TableScanDesc),
     Index(pg_sys::IndexScanDesc),
+    Child(*mut pg_sys::PlanState),
     Cold(ColdScan),
     Done,
 }
 
 struct State {
     plan: Plan,
+    /// PostgreSQL's index scan of a hot tier.
+    child: Option<*mut pg_sys::PlanState>,
     key_values: Vec<*mut pg_sys::ExprState>,
     /// Holds the values of the key during a scan. The node's own context is reset for each row.
     key_context: *mut pg_sys::ExprContext,
@@ -162,8 +167,12 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
         });
         let nested = Nested { is_for_write: plan.is_for_write, ..Nested::default() };
         let key_context = pg_sys::CreateExprContext(estate);
+        let child =
+            node::members((*planned).custom_plans).first().map(|child| pg_sys::ExecInitNode(*child, estate, flags));
+        (*node).custom_ps = node::list(child);
         let mut state = State {
             plan,
+            child,
             key_values,
             key_context,
             conditions,
@@ -269,7 +278,7 @@ impl State {
                     pg_sys::index_close(index, pg_sys::NoLock as i32);
                 }
                 Phase::Cold(scan) => scan.close(),
-                Phase::Start | Phase::Done => {}
+                Phase::Start | Phase::Child(_) | Phase::Done => {}
             }
         }
     }
@@ -280,7 +289,8 @@ impl State {
             let (table, snapshot) = (node.ss_currentRelation, (*node.ps.state).es_snapshot);
             (self.has_found_key, self.key) = (false, None);
             let Some(index) = self.plan.index else {
-                return Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
+                let sequential = || Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
+                return self.child.map_or_else(sequential, Phase::Child);
             };
             let memory = (*self.key_context).ecxt_per_tuple_memory;
             pg_sys::MemoryContextReset(memory);
@@ -408,6 +418,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                     state.has_found_key |= is_found;
                     is_found
                 }
+                Phase::Child(child) => hot_paths::next(*child, slot),
                 Phase::Cold(scan) => {
                     match scan.next(slot).or_raise().inspect(|_| state.cold_rows += 1) {
                         Some(id) if state.keeps_only_current => old_rows::set_current(node as usize, Some((id, slot))),
@@ -428,6 +439,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
             state.switch_to(Phase::Done);
             // A transaction snapshot can see a row that was deleted since, beside the transaction's own row with that key.
             if (!state.has_found_key || xact::uses_transaction_snapshot())
+                && !state.plan.has_only_hot_rows
                 && let Some(lake) = Lake::of((*node).ss_currentRelation).or_raise()
             {
                 state.key.iter_mut().for_each(|key| key.extend(lake.own_changes().to_le_bytes()));
@@ -463,6 +475,10 @@ unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
     // SAFETY: `begin` has initialized the node.
     unsafe {
         state(node).switch_to(Phase::Start);
+        if let Some(child) = state(node).child {
+            pg_sys::UpdateChangedParamSet(child, (*node).ss.ps.chgParam);
+            pg_sys::ExecReScan(child);
+        }
         pg_sys::ExecScanReScan(node.cast());
     }
 }
@@ -473,6 +489,7 @@ unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
     unsafe {
         state(node).switch_to(Phase::Done);
         old_rows::set_current(node as usize, None);
+        state(node).child.into_iter().for_each(|child| pg_sys::ExecEndNode(child));
     }
 }
 
@@ -487,6 +504,9 @@ unsafe extern "C-unwind" fn explain(
         let (state, out) = (state(node), Explain::new(es));
         if let Some(index) = state.plan.index {
             out.text(c"Key", &catalog::schema_and_name(index.into()).1);
+        }
+        if state.plan.has_only_hot_rows {
+            return out.text(c"Tier", "hot");
         }
         if let Ok(Some(lake)) = Lake::of((*node).ss.ss_currentRelation) {
             let request = Request {

@@ -27,6 +27,10 @@ pub struct Lake {
     pub cold: catalog::ColdTable,
     /// Set for the cold partition of a tiered table. The lake also has rows beyond it while the archiver is copying them.
     pub cutoff: Option<Cutoff>,
+    /// The table is tiered by rows, so its heap part is the hot tier.
+    pub keeps_hot_rows: bool,
+    /// All cold rows are below this cutoff, which is that of either kind of tiering.
+    pub upper_bound: Option<Cutoff>,
     /// Every writer takes the table's write lock, and drains its rows before it commits.
     pub is_on_path_lake: bool,
     /// The delta shows that this session has written on the current timeline, or need not.
@@ -90,6 +94,8 @@ impl Lake {
             delta,
             cold,
             cutoff,
+            keeps_hot_rows: catalog::keeps_hot_rows(foreign_table),
+            upper_bound: cutoff.or_else(|| Cutoff::of_rows(table)),
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
         });

@@ -6,9 +6,10 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
-use super::{custom_scan, lake::Lake, lookups};
+use super::{custom_scan, hot_paths, lake::Lake, lookups};
 use crate::{
     catalog::real_tables,
+    deparse::table_rows,
     error::Error,
     fdw::estimate,
     pg::{catalog, node},
@@ -44,6 +45,9 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
         {
             return;
         }
+        if table_rows::has_only_hot_rows(&**(*root).simple_rte_array.add((*rel).relid as usize)) {
+            return;
+        }
         with_real_table(relation, |table| {
             // An index build asks too, and needs no cold rows. A scan reports the error itself.
             let lake = Lake::of(table).ok().flatten().filter(|lake| !lake.is_empty_tier());
@@ -69,7 +73,8 @@ pub unsafe extern "C-unwind" fn replace(
             return;
         }
         with_real_table((*entry).relid, |table| {
-            if Lake::of(table).ok().flatten().is_some_and(|lake| lake.is_empty_tier()) {
+            let lake = Lake::of(table).ok().flatten();
+            if lake.as_ref().is_some_and(|lake| lake.is_empty_tier()) {
                 return pg_sys::mark_dummy_rel(rel);
             }
             ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
@@ -79,14 +84,20 @@ pub unsafe extern "C-unwind" fn replace(
                 (*rel).pathlist = node::list(paths.into_iter().filter(|path| (**path).pathtype == Tag::T_TidScan));
                 return;
             }
+            if table_rows::has_only_hot_rows(&*entry) {
+                return paths.into_iter().for_each(|path| add_hot_path(rel, path));
+            }
             refuse_blocks(&*entry, &restrictions);
+            if lake.is_some_and(|lake| lake.keeps_hot_rows) {
+                return paths.into_iter().for_each(|path| add_path(rel, table, (*path).param_info, false, Some(path)));
+            }
             let complete = pg_sys::get_baserel_parampathinfo(root, rel, (*rel).lateral_relids);
-            add_path(rel, table, complete, false);
+            add_path(rel, table, complete, false, None);
             // The index paths show which joins could supply a key.
             for parameters in
                 paths.into_iter().map(|path| (*path).param_info).filter(|info| !info.is_null() && *info != complete)
             {
-                add_path(rel, table, parameters, true);
+                add_path(rel, table, parameters, true, None);
             }
         });
     }
@@ -128,11 +139,39 @@ unsafe fn repeatable(
     }
 }
 
+unsafe fn new_path(rel: *mut RelOptInfo, parameters: *mut pg_sys::ParamPathInfo) -> *mut pg_sys::CustomPath {
+    // SAFETY: `parameters` is null or belongs to `rel`, and the path is new.
+    unsafe {
+        let custom: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
+        let path = &mut (*custom).path;
+        (path.pathtype, path.parent, path.pathtarget, path.param_info) =
+            (Tag::T_CustomScan, rel, (*rel).reltarget, parameters);
+        path.rows = parameters.as_ref().map_or((*rel).rows, |info| info.ppi_rows);
+        custom
+    }
+}
+
+/// Keeps one of PostgreSQL's paths for a hot tier. A sequential scan would return the cold rows too, so it is replaced.
+unsafe fn add_hot_path(rel: *mut RelOptInfo, own: *mut pg_sys::Path) {
+    // SAFETY: `own` is a path of `rel` that is not in its list.
+    unsafe {
+        if hot_paths::uses_index(own) {
+            return pg_sys::add_path(rel, own);
+        }
+        let path = &mut (*new_path(rel, (*own).param_info)).path;
+        (path.startup_cost, path.total_cost) = ((*own).startup_cost, (*own).total_cost);
+        pg_sys::add_path(rel, path);
+    }
+}
+
+/// `hot` is PostgreSQL's path for the heap part, if that is a hot tier and so too large to be read whole.
 unsafe fn add_path(
     rel: *mut RelOptInfo,
     table: pg_sys::Relation,
     parameters: *mut pg_sys::ParamPathInfo,
     needs_key: bool,
+    hot: Option<*mut pg_sys::Path>,
 ) {
     // SAFETY: `parameters` is null or belongs to `rel`, and the path is new.
     unsafe {
@@ -142,15 +181,14 @@ unsafe fn add_path(
         if needs_key && !is_lookup {
             return;
         }
-        let rows = parameters.as_ref().map_or((*rel).rows, |info| info.ppi_rows);
-        let returned = if conditions.is_empty() { (*rel).tuples } else { rows };
-        let custom: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
-        ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
+        let custom = new_path(rel, parameters);
         let path = &mut (*custom).path;
-        (path.pathtype, path.parent, path.pathtarget, path.param_info) =
-            (Tag::T_CustomScan, rel, (*rel).reltarget, parameters);
-        path.rows = rows;
+        let returned = if conditions.is_empty() { (*rel).tuples } else { path.rows };
         path.total_cost = QUERY_COST + if is_lookup { 0.0 } else { (*rel).tuples * READ_COST + returned * ROW_COST };
+        if let Some(hot) = hot.filter(|_| !is_lookup) {
+            path.total_cost += (*hot).total_cost;
+            (*custom).custom_paths = node::list(hot_paths::as_child(hot));
+        }
         pg_sys::add_path(rel, path);
     }
 }
@@ -169,16 +207,17 @@ unsafe extern "C-unwind" fn plan(
     _path: *mut pg_sys::CustomPath,
     targets: *mut pg_sys::List,
     clauses: *mut pg_sys::List,
-    _children: *mut pg_sys::List,
+    children: *mut pg_sys::List,
 ) -> *mut pg_sys::Plan {
     // SAFETY: the planner passes valid nodes, and has locked the relation.
     unsafe {
         let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
         let conditions = repeatable(rel, node::members(clauses));
-        let mut lookup = None;
-        with_real_table((**(*root).simple_rte_array.add(relid as usize)).relid, |table| {
-            lookup = lookups::find(table, relid, &conditions)
-        });
+        let (entry, mut lookup) = (&**(*root).simple_rte_array.add(relid as usize), None);
+        let child = node::members(children).first().map(|child| hot_paths::child_plan(*child, relid));
+        if child.is_none() {
+            with_real_table(entry.relid, |table| lookup = lookups::find(table, relid, &conditions));
+        }
         // A physical target list names all columns, but nothing reads the others.
         let mut used = std::ptr::null_mut();
         pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), relid, &raw mut used);
@@ -198,10 +237,13 @@ unsafe extern "C-unwind" fn plan(
                 .collect(),
             is_for_write,
             is_fetched_again,
+            has_only_hot_rows: table_rows::has_only_hot_rows(entry),
             index: lookup.as_ref().map(|lookup| lookup.index.to_u32()),
             operators: lookup.iter().flat_map(|lookup| &lookup.keys).map(|(operator, _)| operator.to_u32()).collect(),
         };
         let values = lookup.iter().flat_map(|lookup| &lookup.keys).map(|(_, value)| *value);
-        custom_scan::node(relid, targets, quals, &plan, node::copy(node::list(values.chain(conditions))))
+        let scan = custom_scan::node(relid, targets, quals, &plan, node::copy(node::list(values.chain(conditions))));
+        (*scan.cast::<pg_sys::CustomScan>()).custom_plans = node::list(child);
+        scan
     }
 }

@@ -45,6 +45,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                 if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION
                     || !matches!((*entry).relkind as u8, b'r' | b'p')
                     || is_inserted
+                    || table_rows::has_only_hot_rows(&*entry)
                 {
                     continue;
                 }
@@ -56,10 +57,20 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                 let rows = if real_tables::is_real(table) {
                     let has_children = (*entry).inh && (*(*table).rd_rel).relhassubclass;
                     let lake = (!has_children && is_wanted()).then(|| Lake::of(table).or_raise()).flatten();
-                    lake.filter(|lake| {
-                        query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
-                    })
-                    .and_then(|lake| cold_rows(table, &lake))
+                    match lake {
+                        Some(lake) if lake.keeps_hot_rows => Tiered::of(lake.table).and_then(|tiered| {
+                            if tier::reads_only_hot_rows(query, index, &tiered, params) {
+                                table_rows::restrict_to_hot_rows(&mut *entry);
+                                return None;
+                            }
+                            Some(tiers::union(&tiered))
+                        }),
+                        lake => lake
+                            .filter(|lake| {
+                                query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
+                            })
+                            .and_then(|lake| cold_rows(table, &lake)),
+                    }
                 } else if let Some(tiered) =
                     ((*entry).relkind as u8 == b'p').then(|| Tiered::of((*entry).relid)).flatten()
                 {

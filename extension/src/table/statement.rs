@@ -184,6 +184,7 @@ pub(super) unsafe fn collector(
         let at = known.unwrap_or_else(|| {
             let route = match (running.size, bulk::threshold()) {
                 (Size::Uncollected, _) => Route::Direct,
+                _ if lake.keeps_hot_rows && kind != ModifyKind::Delete => Route::Direct,
                 // Rows that are written directly would need a second snapshot.
                 _ if lake.is_on_path_lake => Route::Counting(0, 1),
                 (Size::Any, Some(rows)) => {

@@ -47,6 +47,9 @@ fn tier_query(tiered: &Tiered, side: &Side) -> *mut pg_sys::Query {
         let entry = &mut *node::members::<pg_sys::RangeTblEntry>((*query).rtable)[0];
         let permissions = &mut *node::members::<pg_sys::RTEPermissionInfo>((*query).rteperminfos)[0];
         entry.inh = entry.relkind as u8 == b'p';
+        if side.relation == tiered.table {
+            table_rows::restrict_to_hot_rows(entry);
+        }
         // The planner uses the statistics of a table only if this role may read it.
         (permissions.inh, permissions.checkAsUser) = (entry.inh, catalog::owner(tiered.table));
         let names = node::members::<pg_sys::String>((*entry.eref).colnames);

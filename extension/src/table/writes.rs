@@ -19,9 +19,11 @@ use super::{
     keys,
     lake::Lake,
     method::heap,
-    old_rows, statement, storable, tid,
+    old_rows, statement, tid,
 };
 use crate::{
+    catalog::real_tables,
+    convert::storable,
     delta::{row_identity, stubs::Stubs},
     error::{Error, OrRaise},
     pg::internals,
@@ -177,9 +179,14 @@ unsafe extern "C-unwind" fn collect_change(
 unsafe extern "C-unwind" fn before_write(table: Relation, slots: *const *mut TupleTableSlot, count: usize) {
     // SAFETY: the table is open, and `slots` has `count` rows of its type.
     unsafe {
+        let lake = Lake::of(table).or_raise();
+        // A hot tier accepts any row, because nothing forces it into the lake.
+        let is_rewritten_hot_tier = || real_tables::keeps_hot_rows((*(*table).rd_rel).relrewrite);
+        let count =
+            if lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows) { 0 } else { count };
         let check = |slot: &*mut TupleTableSlot| storable::check(table, *slot).or_raise();
         let bytes = in_temporary_context(|| std::slice::from_raw_parts(slots, count).iter().map(check).sum());
-        if let Some(lake) = Lake::of(table).or_raise() {
+        if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);
         }
@@ -263,8 +270,12 @@ unsafe extern "C-unwind" fn depart(
         let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
         let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
         pg_sys::ExecDropSingleTupleTableSlot(slot);
+        // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
+        let returns_to_lake =
+            lake.keeps_hot_rows && !new.is_null() && lake.upper_bound.is_some_and(|cutoff| cutoff.is_above(new));
         let new = (!new.is_null()).then(|| row_identity::of(table, new));
-        let Some(old) = old.filter(|old| new.as_ref().is_none_or(|new| new.hash != old.hash)) else { return unnoticed };
+        let is_followed = |hash| returns_to_lake || new.as_ref().is_none_or(|new| new.hash != hash);
+        let Some(old) = old.filter(|old| is_followed(old.hash)) else { return unnoticed };
         let keeps_key = old.key.is_empty() || new.is_some_and(|new| new.key == old.key);
         let is_blocked = !keeps_key
             && !Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.await_key_sharers(old.hash, wait));
@@ -400,7 +411,7 @@ pub unsafe extern "C-unwind" fn delete(
 unsafe extern "C-unwind" fn count_deletion(table: Relation) {
     // SAFETY: the table is open.
     if let Some(lake) = unsafe { Lake::of(table) }.or_raise() {
-        lake.count(1, 0);
+        lake.count((!lake.keeps_hot_rows).into(), 0);
     }
 }
 

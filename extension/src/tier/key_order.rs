@@ -24,7 +24,8 @@ pub unsafe fn first_tier(query: *mut Query, varno: i32, tiered: &Tiered) -> Opti
         let first = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
         let target = pg_sys::get_sortgroupclause_tle(first, (*query).targetList);
         let var = node::cast::<pg_sys::Var, _>((*target).expr, Tag::T_Var)?;
-        ((*var).varno == varno && (*var).varlevelsup == 0 && (*var).varattno == tiered.key).then_some(())?;
+        ((*var).varno == varno && (*var).varlevelsup == 0 && (*var).varattno == tiered.key && !tiered.is_by_rows())
+            .then_some(())?;
         let flags = pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR;
         let order = pg_sys::lookup_type_cache((*var).vartype, flags as i32);
         match (*first).sortop {

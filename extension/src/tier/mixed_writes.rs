@@ -26,7 +26,9 @@ pub unsafe fn refuse(query: *mut pg_sys::Query, values: &Values) -> Result<()> {
             return Ok(());
         }
         let varno = (*query).resultRelation;
-        let Some(tiered) = Tiered::of((*quals::entry(query, varno)).relid).filter(|tiered| !tiered.is_all_hot()) else {
+        let Some(tiered) = Tiered::of((*quals::entry(query, varno)).relid)
+            .filter(|tiered| !tiered.is_all_hot() && !tiered.is_by_rows())
+        else {
             return Ok(());
         };
         let where_clause = values.fold((*(*query).jointree).quals);

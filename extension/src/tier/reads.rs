@@ -153,7 +153,7 @@ unsafe fn matching_tiers(query: *mut pg_sys::Query, varno: i32, tiered: &view::T
                 .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))
         };
         match !tiered.is_all_hot() && may_have_rows(&tiered.cold) {
-            true => [may_have_rows(&tiered.hot), true],
+            true => [tiered.is_by_rows() || may_have_rows(&tiered.hot), true],
             // If neither tier can match, the hot one is kept, which does not need the engine.
             false => [true, false],
         }

@@ -80,8 +80,10 @@ impl Tiered {
     }
 
     fn look_up(table: pg_sys::Oid) -> Option<Self> {
-        let parts = Parts::of_shape(table)?;
-        let (cutoff, key) = (Cutoff::of(parts.cold)?, partition::key_column(table)?);
+        let (parts, cutoff, key) = match Parts::of_shape(table) {
+            Some(parts) => (parts, Cutoff::of(parts.cold)?, partition::key_column(table)?),
+            None => Cutoff::of_rows(table).map(|cutoff| (Parts { hot: table, cold: table }, cutoff, cutoff.key))?,
+        };
         // SAFETY: the descriptor is valid while the table is open.
         let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
             let column = |at| {
@@ -108,6 +110,11 @@ impl Tiered {
     /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`.
     pub fn condition(&self, side: &Side, varno: i32) -> *mut pg_sys::Node {
         quals::condition_on(side, node::column(varno, self.table, self.key).cast())
+    }
+
+    /// Whether the table is tiered by rows. It is then its own hot tier, which can have rows below the cutoff too.
+    pub fn is_by_rows(&self) -> bool {
+        self.hot.relation == self.table
     }
 
     /// Whether nothing has been archived yet.

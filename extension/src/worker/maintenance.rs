@@ -1,5 +1,5 @@
 //! Automatic maintenance. Every `coldfront.maintenance_naptime`, a worker visits each database in turn and runs the
-//! compactor if a task is due. The launcher of drains starts these workers, which saves a permanent worker slot.
+//! archiver and the compactor if they are due. The launcher of drains starts these workers, which saves a permanent worker slot.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,12 @@ use crate::{
     catalog::relocation::{is_installed, is_running},
     gucs::maintenance::{is_enabled, naptime},
 };
+
+/// Each program, the query that has a row if it is due, and the statement that records that it could not run.
+const PROGRAMS: [(&str, &str, &str); 2] = [
+    ("archiver", "SELECT 1 FROM coldfront._due_passes()", "SELECT coldfront._fail_due_passes($1)"),
+    ("compactor", "SELECT 1 FROM coldfront._due_maintenance()", "SELECT coldfront._fail_due_maintenance($1)"),
+];
 
 pub struct Rounds {
     began: Instant,
@@ -87,10 +93,14 @@ fn maintain() -> Result<(), String> {
     }
     // A crash may have interrupted the previous run.
     program::lock_role()?;
-    if !ask("SELECT 1 FROM coldfront._due_maintenance()")? {
-        return Ok(());
+    let mut outcome = Ok(());
+    for (name, due, record_failure) in PROGRAMS {
+        if ask(due)?
+            && let Err(cause) = program::run(name, is_enabled)
+        {
+            try_transaction(|| Spi::run_with_args(record_failure, &[cause.as_str().into()]))?;
+            outcome = Err(cause);
+        }
     }
-    let Err(cause) = program::run("compactor", is_enabled) else { return Ok(()) };
-    try_transaction(|| Spi::run_with_args("SELECT coldfront._fail_due_maintenance($1)", &[cause.as_str().into()]))?;
-    Err(cause)
+    outcome
 }

@@ -5,11 +5,8 @@ use std::{cell::RefCell, collections::HashMap};
 use coldfront_core::{frame::BATCH_TARGET_BYTES, types::ColumnType};
 use pgrx::pg_sys;
 
-use crate::{
-    convert::{row, target::targets, write::Column},
-    error::Result,
-    pg::inval,
-};
+use super::{row, target::targets, write::Column};
+use crate::{error::Result, pg::inval};
 
 /// The converters of a table's columns, whose output is discarded.
 struct Converters {

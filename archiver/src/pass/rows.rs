@@ -1,0 +1,165 @@
+//! The pass over a table that is tiered by rows: advance the cutoff, move the rows below it in short batches and, if those were
+//! most of the table, give their space back. `66_row_passes.sql` records the progress, so a pass can stop at any point.
+
+use std::time::{Duration, Instant};
+
+use coldfront_program::progress::Progress;
+use sqlx::postgres::types::Oid;
+use sqlx::{AssertSqlSafe, Postgres};
+
+use crate::db::{During, Queue, with_lock_retries};
+use crate::error::Result;
+use crate::failpoint;
+use crate::lifecycle::Lifecycle;
+use crate::metrics;
+use crate::work::Work;
+
+/// The bounds of the rows to look for in one batch. The server ends a batch early if it takes too long.
+const BATCH_ROWS: (i64, i64) = (5_000, 500_000);
+/// An automatic pass then lets the compactor and the other databases have their turn.
+const AUTOMATIC_TIME: Duration = Duration::from_secs(600);
+/// Rows that are inserted or locked meanwhile can keep the last pages in use.
+const SHRINK_ROUNDS: usize = 3;
+
+/// The table or one of its partitions.
+struct Tier<'a, 'w> {
+    work: &'a mut Work<'w>,
+    lifecycle: &'a Lifecycle,
+    began: Instant,
+    id: Oid,
+    /// The name as the server has quoted it.
+    name: String,
+}
+
+pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
+    let began = Instant::now();
+    let tiers: Vec<(Oid, String)> = sqlx::query_as("SELECT * FROM coldfront._row_tiers($1, $2)")
+        .bind(&lifecycle.schema)
+        .bind(&lifecycle.table)
+        .fetch_all(&mut work.connection)
+        .await
+        .during("looking for due rows")?;
+    for (id, name) in tiers {
+        if !(Tier { work, lifecycle, began, id, name }).run().await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Tier<'_, '_> {
+    /// Returns false if the pass has to stop early.
+    async fn run(&mut self) -> Result<bool> {
+        let advance = "SELECT coldfront._for_owner($1, '_advance_row_cutoff')";
+        self.step::<(Option<String>,)>("advancing the cutoff", advance, 0, Some(failpoint::ADVANCING)).await?;
+        let (mut phase,): (String,) =
+            self.step("beginning the pass", "SELECT coldfront._begin_row_pass($1)", 0, None).await?;
+        loop {
+            let is_complete = match phase.as_str() {
+                "moving rows" => self.move_rows().await?,
+                "shrinking the heap" => self.shrink().await?,
+                "rebuilding indexes" => self.reindex().await.map(|()| true)?,
+                _ => return Ok(true),
+            };
+            if !is_complete {
+                return Ok(false);
+            }
+            (phase,) = self.step("recording the progress", "SELECT coldfront._next_row_phase($1)", 0, None).await?;
+        }
+    }
+
+    /// Runs a query on the table and a number in a transaction of its own, which gives way to other sessions.
+    async fn step<T>(&mut self, what: &str, query: &'static str, number: i64, point: Option<&'static str>) -> Result<T>
+    where
+        T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
+    {
+        let (id, wait) = (self.id, self.work.settings.lock_wait);
+        with_lock_retries(&mut self.work.connection, what, Queue::Locks, wait, async |transaction| {
+            let row = sqlx::query_as(query).bind(id).bind(number).fetch_one(&mut **transaction).await?;
+            if let Some(point) = point {
+                failpoint::reach(point).await;
+            }
+            Ok(row)
+        })
+        .await
+    }
+
+    /// Leaves the writers that a step has blocked as much time as the step took. Returns whether the pass may continue.
+    async fn rest(&mut self, began: Instant, blocks_others: bool) -> Result<bool> {
+        if blocks_others {
+            tokio::time::sleep(began.elapsed().min(Duration::from_secs(2))).await;
+        }
+        let has_time = !self.work.settings.is_automatic || self.began.elapsed() < AUTOMATIC_TIME;
+        Ok(has_time && self.lifecycle.reload(&mut self.work.connection).await?.is_some())
+    }
+
+    async fn move_rows(&mut self) -> Result<bool> {
+        let (phase_began, mut limit) = (Instant::now(), BATCH_ROWS.0);
+        let (progress, mut shown) = (Progress::start(format!("{}: moving rows", self.name), 100), 0);
+        loop {
+            let (began, batch) = (Instant::now(), "SELECT * FROM coldfront._move_rows($1, $2)");
+            let (moved, percent, is_done, blocks_others): (i64, i64, bool, bool) =
+                self.step("moving rows", batch, limit, Some(failpoint::MOVING)).await?;
+            self.work.count(metrics::ROWS_TOTAL, moved);
+            progress.advance(percent.abs_diff(std::mem::replace(&mut shown, percent)));
+            if is_done {
+                break;
+            }
+            if !self.rest(began, blocks_others).await? {
+                return Ok(false);
+            }
+            limit = (moved + moved / 2).clamp(BATCH_ROWS.0, BATCH_ROWS.1);
+        }
+        self.work.record_phase("export", phase_began);
+        let (is_many,) = self.step("recording the progress", "SELECT coldfront._has_moved_many($1)", 0, None).await?;
+        if is_many {
+            self.maintain(format!("VACUUM (ANALYZE) {}", self.name)).await?;
+        }
+        Ok(true)
+    }
+
+    /// The old rows lay at the start of the table, and VACUUM returns only the space at its end.
+    async fn shrink(&mut self) -> Result<bool> {
+        let (pack, size) = (
+            "SELECT coldfront._pack_rows($1, $2), coldfront._blocks_others() FROM coldfront._lock_for_batch($1)",
+            "SELECT pg_relation_size($1)",
+        );
+        for _ in 0..SHRINK_ROUNDS {
+            let (before,): (i64,) = self.step("measuring the table", size, 0, None).await?;
+            let mut next = Some(i64::MAX);
+            while let Some(end) = next {
+                let began = Instant::now();
+                let blocks_others;
+                (next, blocks_others) = self.step("shrinking the heap", pack, end, Some(failpoint::PACKING)).await?;
+                if !self.rest(began, blocks_others).await? {
+                    return Ok(false);
+                }
+            }
+            self.maintain(format!("VACUUM {}", self.name)).await?;
+            let (after,): (i64,) = self.step("measuring the table", size, 0, None).await?;
+            if after <= before / 2 {
+                break;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn reindex(&mut self) -> Result<()> {
+        let query = "SELECT ARRAY(SELECT coldfront._abandoned_indexes($1))";
+        let (abandoned,): (Vec<String>,) =
+            self.step("rebuilding indexes", query, 0, Some(failpoint::REINDEXING)).await?;
+        for index in abandoned {
+            self.maintain(format!("DROP INDEX CONCURRENTLY IF EXISTS {index}")).await?;
+        }
+        self.maintain(format!("REINDEX TABLE CONCURRENTLY {}", self.name)).await
+    }
+
+    /// Runs a statement that blocks no reader or writer, and cannot be part of a transaction.
+    async fn maintain(&mut self, statement: String) -> Result<()> {
+        sqlx::raw_sql(AssertSqlSafe(statement.as_str()))
+            .execute(&mut self.work.connection)
+            .await
+            .during(&*statement)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+-- Trino's configuration for this lake, and its views of tiered tables. See docs/guides/trino.md.
+
+-- Returns the parts of the lake's configuration that are no secret. It is SECURITY DEFINER because they are stored with the
+-- credentials.
+CREATE OR REPLACE FUNCTION coldfront._lake_addresses(OUT warehouse text, OUT catalog_uri text, OUT catalog_login text, OUT store text,
+                                                     OUT endpoint text, OUT region text, OUT url_style text)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(coldfront._embedded_warehouse(), current_setting('coldfront.warehouse')),
+           CASE WHEN NOT coldfront._lake_is_embedded() THEN current_setting('coldfront.lakekeeper_endpoint') END,
+           (SELECT jsonb_object_keys(payload) FROM coldfront.storage_secret WHERE purpose = 'catalog'), s.key,
+           CASE WHEN s.value ->> 'endpoint' LIKE '%://%' THEN '' WHEN s.value ->> 'use_ssl' = 'false' THEN 'http://' ELSE 'https://' END || (s.value ->> 'endpoint'),
+           s.value ->> 'region', s.value ->> 'url_style'
+      FROM (SELECT) AS one LEFT JOIN (SELECT e.* FROM coldfront.storage_secret, jsonb_each(payload) AS e WHERE purpose = 'storage') AS s ON true;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._jdbc_url() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('jdbc:postgresql://${ENV:POSTGRES_HOST}:%s/%s', current_setting('port'),
+                  string_agg(CASE WHEN c ~ '[A-Za-z0-9_]' THEN c ELSE regexp_replace(encode(convert_to(c, 'UTF8'), 'hex'), '(..)', '%\1', 'g') END, '' ORDER BY n))
+      FROM string_to_table(current_database(), NULL) WITH ORDINALITY AS t (c, n);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._trino_lake_properties() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT concat_ws(E'\n', 'connector.name=iceberg', 'iceberg.security=READ_ONLY',
+        CASE WHEN catalog_uri IS NULL THEN concat_ws(E'\n',
+                 'iceberg.catalog.type=jdbc', 'iceberg.jdbc-catalog.catalog-name=ice', 'iceberg.jdbc-catalog.driver-class=org.postgresql.Driver',
+                 format('iceberg.jdbc-catalog.connection-url=%s?currentSchema=coldfront_catalog', coldfront._jdbc_url()),
+                 'iceberg.jdbc-catalog.connection-user=${ENV:POSTGRES_USER}', 'iceberg.jdbc-catalog.connection-password=${ENV:POSTGRES_PASSWORD}',
+                 'iceberg.jdbc-catalog.default-warehouse-dir=' || warehouse)
+             ELSE concat_ws(E'\n', 'iceberg.catalog.type=rest', 'iceberg.rest-catalog.uri=' || catalog_uri, 'iceberg.rest-catalog.warehouse=' || warehouse,
+                 CASE catalog_login WHEN 'OAuth2' THEN E'iceberg.rest-catalog.security=OAUTH2\niceberg.rest-catalog.oauth2.credential=${ENV:CATALOG_ID}:${ENV:CATALOG_SECRET}'
+                                    WHEN 'Bearer' THEN E'iceberg.rest-catalog.security=OAUTH2\niceberg.rest-catalog.oauth2.token=${ENV:CATALOG_TOKEN}'
+                                    ELSE '# Add the properties by which Trino logs in to the catalog with its ' || lower(catalog_login) || ' credentials.' END) END,
+        CASE WHEN catalog_uri IS NULL AND warehouse NOT LIKE '%://%' THEN E'# Every Trino node needs the warehouse directory under the same path.\nfs.hadoop.enabled=true'
+             WHEN store = 'S3' THEN concat_ws(E'\n', 'fs.hadoop.enabled=false', 'fs.native-s3.enabled=true', 's3.endpoint=' || endpoint, 's3.region=' || region,
+                 's3.path-style-access=' || (url_style = 'path'), 's3.aws-access-key=${ENV:S3_ACCESS_KEY}', 's3.aws-secret-key=${ENV:S3_SECRET_KEY}')
+             ELSE '# Add the properties of Trino''s file system for this object store.' END)
+      FROM coldfront._lake_addresses();
+$$;
+
+-- Returns the smallest time of a hot row that is below the cutoff of a table that is tiered by rows.
+CREATE OR REPLACE FUNCTION coldfront._oldest_hot_time(p_table oid) RETURNS text
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_oldest_hot_time_wrapper';
+
+-- Returns the time column of a tiered table, and the value below which all its rows are cold.
+CREATE OR REPLACE FUNCTION coldfront._cold_range(p_entry coldfront.tiered_views, OUT key_column name, OUT key_type text, OUT bound text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+BEGIN
+    IF coldfront._keeps_hot_rows(p_entry.foreign_table) THEN
+        key_column := coldfront._cold_option(p_entry.foreign_table, 'time_column');
+        bound := coalesce(coldfront._oldest_hot_time(coldfront._view_of(p_entry)), coldfront._cold_option(p_entry.foreign_table, 'cutoff'));
+    ELSE
+        SELECT partition_column, cutoff INTO key_column, bound FROM coldfront.archive_watermark WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name);
+    END IF;
+    key_type := CASE WHEN key_column IS NOT NULL THEN coldfront._time_type(coldfront._view_of(p_entry), key_column) END;
+END
+$$;
+
+-- The function is SECURITY DEFINER because it asks the engine. It checks the privileges of the session, and runs no code that a
+-- user defined.
+CREATE OR REPLACE FUNCTION coldfront.cold_snapshot(p_relation regclass, p_below text) RETURNS bigint
+    LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+DECLARE
+    v_entry coldfront.tiered_views := coldfront._entry_of(p_relation);
+    v_range record;
+BEGIN
+    IF NOT has_table_privilege(session_user, p_relation, 'SELECT') THEN
+        RAISE EXCEPTION 'permission denied for table %', p_relation USING ERRCODE = '42501';
+    END IF;
+    -- The lake is read with other credentials, so the policies would apply to the hot rows only.
+    IF EXISTS (SELECT FROM pg_class AS c, pg_roles AS r WHERE c.oid = p_relation AND r.rolname = session_user AND relrowsecurity AND NOT (rolsuper OR rolbypassrls)) THEN
+        RAISE EXCEPTION 'coldfront: role % must bypass the row security of %', session_user, p_relation USING ERRCODE = '42501';
+    END IF;
+    v_range := coldfront._cold_range(v_entry);
+    IF coldfront._is_below(v_range.bound, p_below, v_range.key_type) IS NOT FALSE THEN
+        RAISE EXCEPTION 'coldfront: % has rows below % that are not in Iceberg', p_relation, p_below
+            USING ERRCODE = '55000', HINT = 'Wait for the archiver''s next pass, or create the view again from coldfront.trino_setup().';
+    ELSIF (SELECT rows > 0 FROM coldfront._delta_status(coldfront._delta(v_entry.foreign_table))) THEN
+        RAISE EXCEPTION 'coldfront: % has changes of cold rows that are not in Iceberg yet', p_relation USING ERRCODE = '55000', HINT = 'Try again after the next drain.';
+    END IF;
+    RETURN coldfront._lake_head(v_entry.iceberg_table);
+END
+$$;
+COMMENT ON FUNCTION coldfront.cold_snapshot IS 'Returns the Iceberg snapshot that has all rows of a tiered table below a time, or raises an error';
+
+-- Maps a storage type of the engine to Trino's, or to NULL if Trino's PostgreSQL connector has none that agrees.
+CREATE OR REPLACE FUNCTION coldfront._trino_type(p_storage text) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p_storage ~ '^(BOOLEAN|INTEGER|BIGINT|DOUBLE|DATE|UUID|VARCHAR|DECIMAL\([0-9, ]+\))$' THEN lower(p_storage)
+                WHEN p_storage ~ '^(BOOLEAN|INTEGER|BIGINT|DOUBLE|VARCHAR)\[\]$' THEN format('array(%s)', lower(left(p_storage, -2)))
+                ELSE '{"FLOAT": "real", "FLOAT[]": "array(real)", "BLOB": "varbinary", "TIME": "time(6)", "TIMESTAMP": "timestamp(6)",
+                       "TIMESTAMPTZ": "timestamp(6) with time zone"}'::jsonb ->> p_storage END;
+$$;
+
+-- Returns each column's name in Trino's SQL, its type there, and the expression that gives PostgreSQL's value that type.
+CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass) RETURNS TABLE ("position" smallint, name text, type text, expression text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT c."position", coldfront._engine_ident(c.name), coldfront._trino_type(s.storage),
+           format(CASE WHEN s.storage = 'VARCHAR' AND c.type !~ '^(text|character)' THEN 'CASE WHEN %1$I IS NOT NULL THEN format(''%%s'', %1$I) END'
+                       WHEN s.storage = 'VARCHAR' THEN '%1$I::text'
+                       -- Trino 434 cannot read arrays of strings from a query.
+                       WHEN s.storage LIKE '%[]' THEN 'to_json(%1$I::' || CASE s.storage WHEN 'FLOAT[]' THEN 'real' ELSE 'text' END || '[])::text' ELSE '%1$I::%2$s' END || ' AS %1$I', c.name, c.type)
+      FROM coldfront._delta_columns(p_table, 0) AS c,
+           LATERAL (SELECT substr(coldfront._lake_definition('{c}', ARRAY[coldfront._declared_type(p_table, c.name)], '{}'), length('"c" ') + 1)) AS s (storage);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._in_postgres(p_query text) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('TABLE(postgres.system.query(query => ''%s''))', replace(p_query, '''', ''''''));
+$$;
+
+-- The view reads the rows below a fixed bound from Iceberg, and all others through PostgreSQL, whichever tier has them by then.
+-- Its third branch has no rows, and fails unless Iceberg is complete below the bound. Every column of that branch depends on the
+-- check, so that no condition of a query can remove it.
+CREATE OR REPLACE FUNCTION coldfront._trino_view(p_entry coldfront.tiered_views, p_view_schema text) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table   regclass := coldfront._view_of(p_entry);
+    v_range   record := coldfront._cold_range(p_entry);
+    v_key     text := coldfront._engine_ident(v_range.key_column);
+    v_lake    text[] := parse_ident(p_entry.iceberg_table);
+    v_columns record;
+BEGIN
+    SELECT string_agg(name, ', ' ORDER BY "position") AS names, string_agg(expression, ', ' ORDER BY "position") AS expressions,
+           string_agg(format(CASE WHEN type LIKE 'array%' THEN 'CAST(json_parse(failure) AS %s)' ELSE 'CAST(failure AS %s)' END, type), ', ' ORDER BY "position") AS nulls,
+           string_agg(format(CASE WHEN type LIKE 'array%' THEN 'CAST(json_parse(%s) AS %s)' ELSE '%s' END, name, type), ', ' ORDER BY "position") AS parsed,
+           string_agg(name, ', ' ORDER BY "position") FILTER (WHERE type IS NULL) AS unsupported
+      INTO v_columns FROM coldfront._trino_columns(v_table);
+    IF v_columns.unsupported IS NOT NULL THEN
+        RETURN '-- There is no view, because Trino cannot read these columns from PostgreSQL: ' || translate(v_columns.unsupported, E'\n\r', '  ');
+    END IF;
+    RETURN format(E'CREATE OR REPLACE VIEW %s.%s AS\nSELECT %s FROM lake.%s.%s WHERE %s\nUNION ALL SELECT %11$s FROM %7$s\nUNION ALL SELECT %8$s FROM (\n'
+                  '  SELECT IF(snapshot IS DISTINCT FROM (SELECT snapshot_id FROM lake.%4$s.%9$s WHERE name = ''main''),\n'
+                  '            CAST(fail(''The Iceberg table has changed during the query. Run it again.'') AS varchar)) AS failure\n'
+                  '  FROM %10$s) WHERE failure IS NOT NULL',
+        p_view_schema, coldfront._engine_ident(CASE WHEN p_entry.schema_name = 'public' THEN '' ELSE p_entry.schema_name || '_' END || p_entry.table_name),
+        v_columns.names, coldfront._engine_ident(v_lake[2]), coldfront._engine_ident(v_lake[3]),
+        CASE WHEN v_range.bound = '-infinity' THEN 'false'
+             WHEN v_range.key_type = 'uuid' THEN format('CAST(%s AS varchar) < %L', v_key, v_range.bound)
+             WHEN v_range.key_type IN ('integer', 'bigint') THEN format('%s < %s', v_key, v_range.bound)
+             ELSE format('%s < %s %L', v_key, split_part(v_range.key_type, ' ', 1), replace(v_range.bound, '+00', ' UTC')) END,
+        coldfront._in_postgres(format('SELECT %s FROM ONLY %s WHERE %3$I >= %4$L OR %3$I IS NULL', v_columns.expressions, v_table, v_range.key_column, v_range.bound)),
+        v_columns.nulls, coldfront._engine_ident(v_lake[3] || '$refs'),
+        coldfront._in_postgres(format('SELECT coldfront.cold_snapshot(%L, %L) AS snapshot', v_table, v_range.bound)), v_columns.parsed);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.trino_setup(p_view_schema text DEFAULT 'memory.default') RETURNS TABLE (name text, content text)
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'lake.properties', coldfront._trino_lake_properties()
+    UNION ALL
+    SELECT 'postgres.properties', concat_ws(E'\n', 'connector.name=postgresql', 'connection-url=' || coldfront._jdbc_url(), 'connection-user=${ENV:POSTGRES_USER}',
+                                            'connection-password=${ENV:POSTGRES_PASSWORD}', 'postgresql.array-mapping=AS_ARRAY')
+    UNION ALL
+    (SELECT format('%I.%I', schema_name, table_name), coldfront._trino_view(v, p_view_schema) FROM coldfront.tiered_views AS v
+      WHERE hot_table IS NOT NULL OR coldfront._keeps_hot_rows(foreign_table) ORDER BY 1);
+$$;
+COMMENT ON FUNCTION coldfront.trino_setup IS 'Returns Trino''s catalog files for this lake, without secrets, and a view of both tiers of each tiered table';

@@ -1,0 +1,197 @@
+//! The heap part of a table that is tiered by rows. It is the hot tier, so a drain takes only the rows that it is given, and
+//! only if they are below the cutoff. A row that the lake cannot store stays hot.
+
+use std::{
+    ptr::null_mut,
+    time::{Duration, Instant},
+};
+
+use pgrx::{
+    PgMemoryContexts, itemptr,
+    pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
+};
+
+use super::heap_part;
+use crate::{
+    catalog::tiers::Cutoff,
+    convert::storable,
+    error::Result,
+    pg::{catalog, internals, interrupts, privilege},
+    txn::row_sender::RowSender,
+};
+
+/// The statements that change rows wait while a batch is moved.
+const BATCH_TIME: Duration = Duration::from_millis(200);
+/// One search reads at most 1 GiB, because its snapshot holds back VACUUM.
+const SEARCH_BLOCKS: u32 = 1 << 17;
+
+/// The rows that a drain should move. It leaves those for which it had no time.
+pub type Batch = std::vec::IntoIter<ItemPointerData>;
+
+fn block_of(at: ItemPointerData) -> u32 {
+    itemptr::item_pointer_get_both(at).0
+}
+
+/// Passes the rows of a range of blocks to `visit`, until that returns false.
+unsafe fn scan_blocks(
+    table: Relation,
+    blocks: std::ops::Range<u32>,
+    snapshot: pg_sys::Snapshot,
+    mut visit: impl FnMut(*mut TupleTableSlot) -> Result<bool>,
+) -> Result<()> {
+    use pg_sys::ScanOptions::{SO_ALLOW_PAGEMODE, SO_ALLOW_STRAT, SO_TYPE_SEQSCAN};
+    // SAFETY: the table is open and has these blocks. After an error, PostgreSQL releases the scan and the slot.
+    unsafe {
+        let flags = SO_TYPE_SEQSCAN | SO_ALLOW_STRAT | SO_ALLOW_PAGEMODE;
+        let scan = pg_sys::heap_beginscan(table, snapshot, 0, null_mut(), null_mut(), flags);
+        pg_sys::heap_setscanlimits(scan, blocks.start, blocks.end - blocks.start);
+        let (row, mut memory) = (pg_sys::table_slot_create(table, null_mut()), PgMemoryContexts::new("coldfront row"));
+        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, row)
+            && memory.switch_to(|_| visit(row))?
+        {
+            memory.reset();
+            interrupts::serve();
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        pg_sys::heap_endscan(scan);
+        Ok(())
+    }
+}
+
+unsafe fn blocks(table: Relation) -> u32 {
+    // SAFETY: the table is open.
+    unsafe { pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM) }
+}
+
+unsafe fn is_due(table: Relation, cutoff: &Cutoff, row: *mut TupleTableSlot) -> bool {
+    // SAFETY: the slot has a row of the open table.
+    unsafe { cutoff.is_above(row) && storable::check(table, row).is_ok() }
+}
+
+/// Finds about `limit` due rows in the blocks from `first` on, without blocking writers. Also returns the block with which to
+/// continue, unless the table has ended.
+pub fn find_due(
+    table: pg_sys::Oid,
+    cutoff: &Cutoff,
+    first: u32,
+    limit: usize,
+) -> Result<(Vec<ItemPointerData>, Option<u32>)> {
+    // SAFETY: the table is open, and the calling statement has a snapshot.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
+        let (mut due, size) = (Vec::new(), blocks(table));
+        let mut end = first.saturating_add(SEARCH_BLOCKS).min(size);
+        if first < end {
+            scan_blocks(table, first..end, pg_sys::GetActiveSnapshot(), |row| {
+                let block = block_of((*row).tts_tid);
+                if due.len() >= limit && due.last().is_some_and(|last| block_of(*last) < block) {
+                    end = block;
+                    return Ok(false);
+                }
+                due.extend(is_due(table, cutoff, row).then_some((*row).tts_tid));
+                Ok(true)
+            })?;
+        }
+        Ok((due, (end < size).then_some(end)))
+    })
+}
+
+/// Returns the smallest time among the hot rows, if it is below the cutoff.
+pub fn oldest(table: pg_sys::Oid, mut cutoff: Cutoff) -> Result<Option<String>> {
+    let mut oldest = None;
+    // SAFETY: the table is open, and the calling statement has a snapshot.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
+        heap_part::for_each(table, pg_sys::GetActiveSnapshot(), |row| {
+            oldest = cutoff.lower_to(row).or(oldest.take());
+            Ok(())
+        })
+    })?;
+    Ok(oldest)
+}
+
+/// Moves the due rows among `updated`, which are the new versions of cold rows, and then those of the batch. Returns their
+/// number.
+///
+/// # Safety
+/// The snapshot is registered, and the transaction has the locks of a drain. The table is open.
+pub(super) unsafe fn drain(
+    (table, cutoff): (Relation, &Cutoff),
+    (updated, batch): (Vec<ItemPointerData>, &mut Batch),
+    snapshot: pg_sys::Snapshot,
+    sender: &mut RowSender,
+) -> Result<u64> {
+    // SAFETY: the table is open, and only blocks that it has are read.
+    unsafe {
+        // A deferred check skips a row that is deleted by then, and a running statement would skip it too.
+        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        let (row, size, mut moved) = (pg_sys::table_slot_create(table, null_mut()), blocks(table), Vec::new());
+        let fetch = |mut at: ItemPointerData| {
+            interrupts::serve();
+            block_of(at) < size && internals::fetch_stored(table, &raw mut at, snapshot, row)
+        };
+        let mut take = |at| {
+            moved.push(at);
+            sender.add(row).and_then(|()| heap_part::remove(table, at))
+        };
+        // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
+        let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);
+        let updated: std::collections::BTreeMap<_, _> = updated.into_iter().map(|at| (key(&at), at)).collect();
+        for at in updated.values().copied().filter(|at| fetch(*at) && is_due(table, cutoff, row)) {
+            take(at)?;
+        }
+        let began = Instant::now();
+        for at in batch {
+            if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) {
+                take(at)?;
+            }
+            if began.elapsed() > BATCH_TIME {
+                break;
+            }
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        Ok(moved.len() as u64)
+    }
+}
+
+/// Moves rows from the blocks before `end` to free space nearer the start of the table, last block first, so that VACUUM can
+/// truncate it. Returns the `end` with which to continue, unless the free space is used up. The transaction has just drained
+/// the table.
+pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
+    let (owner, began) = (catalog::owner(table), Instant::now());
+    // SAFETY: the table and its indexes are open, and the snapshot is registered. Each copy outlives its use in the slot.
+    let pack = |table: Relation| unsafe {
+        // This snapshot does not see the copies.
+        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        internals::forget_insert_targets(table);
+        let (estate, target) =
+            (pg_sys::CreateExecutorState(), pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast());
+        pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);
+        pg_sys::ExecOpenIndices(target, false);
+        let stored = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
+        let (mut end, mut has_room) = (end.min(blocks(table)), true);
+        while has_room && end > 0 && began.elapsed() < BATCH_TIME {
+            end -= 1;
+            scan_blocks(table, end..end + 1, snapshot, |row| {
+                let copy = pg_sys::heap_copytuple(pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut()));
+                internals::insert_moved(table, copy);
+                heap_part::remove(table, (*row).tts_tid)?;
+                pg_sys::ExecStoreHeapTuple(copy, stored, false);
+                (*stored).tts_tableOid = (*table).rd_id;
+                pg_sys::ExecInsertIndexTuples(target, stored, estate, false, false, null_mut(), null_mut(), false);
+                has_room = block_of((*copy).t_self) + 1 < end;
+                pg_sys::ExecClearTuple(stored);
+                (*estate).es_per_tuple_exprcontext.as_mut().into_iter().for_each(|context| {
+                    pg_sys::MemoryContextReset(context.ecxt_per_tuple_memory);
+                });
+                Ok(has_room)
+            })?;
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(stored);
+        pg_sys::ExecCloseIndices(target);
+        pg_sys::FreeExecutorState(estate);
+        pg_sys::UnregisterSnapshot(snapshot);
+        Ok((has_room && end > 0).then_some(end))
+    };
+    // The expressions of indexes are the owner's code.
+    privilege::as_restricted_owner(owner, || catalog::with_relation(table, pg_sys::RowExclusiveLock, pack))
+}

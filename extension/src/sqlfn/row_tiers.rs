@@ -1,0 +1,63 @@
+//! SQL functions on the hot tier of a table that is tiered by rows.
+
+use coldfront_core::sqlstate;
+use pgrx::{itemptr, iter::TableIterator, name, pg_extern, pg_sys};
+
+use super::tiers::require_ownership;
+use crate::{
+    catalog::{real_tables, tiers::Cutoff},
+    delta::{self, drain, hot_rows},
+    error::{Error, OrRaise},
+    pg::{catalog, locks, xact},
+};
+
+/// Returns the foreign table and the cutoff of a table that is tiered by rows.
+fn lock(table: pg_sys::Oid) -> (pg_sys::Oid, Cutoff) {
+    require_ownership(table);
+    locks::relation_to_read(table);
+    let foreign_table = real_tables::is_real_table(table).then(|| real_tables::foreign_table(table)).flatten();
+    foreign_table.zip(Cutoff::of_rows(table)).unwrap_or_else(|| {
+        let message = format!("coldfront: {} is not tiered by rows", catalog::qualified_name(table));
+        Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message).raise()
+    })
+}
+
+fn drain(foreign_table: pg_sys::Oid, batch: &mut hot_rows::Batch) -> u64 {
+    let delta = delta::of(foreign_table).expect("a real table has a delta");
+    drain::run_with_batch(foreign_table, delta, batch).or_raise()
+}
+
+#[pg_extern]
+fn _due_rows(
+    table: pg_sys::Oid,
+    first_block: i64,
+    limit: i64,
+) -> TableIterator<'static, (name!(rows, Vec<pg_sys::ItemPointerData>), name!(next_block, Option<i64>))> {
+    let (rows, next) = hot_rows::find_due(table, &lock(table).1, first_block as u32, limit as usize).or_raise();
+    TableIterator::once((rows, next.map(i64::from)))
+}
+
+/// `next_block` is that of the first row for which there was no time.
+#[pg_extern]
+fn _drain_rows(
+    table: pg_sys::Oid,
+    rows: Vec<pg_sys::ItemPointerData>,
+) -> TableIterator<'static, (name!(moved, i64), name!(next_block, Option<i64>))> {
+    let mut batch = rows.into_iter();
+    let moved = drain(lock(table).0, &mut batch);
+    TableIterator::once((moved as i64, batch.next().map(|at| itemptr::item_pointer_get_both(at).0.into())))
+}
+
+#[pg_extern]
+fn _oldest_hot_time(table: pg_sys::Oid) -> Option<String> {
+    locks::relation_to_read(table);
+    hot_rows::oldest(table, Cutoff::of_rows(table)?).or_raise()
+}
+
+#[pg_extern]
+fn _pack_rows(table: pg_sys::Oid, end_block: i64) -> Option<i64> {
+    // The drain excludes the writers, and removes the tombstones, which name rows by their TIDs.
+    drain(lock(table).0, &mut hot_rows::Batch::default());
+    xact::see_last_command();
+    hot_rows::pack(table, end_block.try_into().unwrap_or(u32::MAX)).or_raise().map(i64::from)
+}

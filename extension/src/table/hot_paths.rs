@@ -1,0 +1,67 @@
+//! Lets PostgreSQL's own index scans read the heap part of a table that is tiered by rows.
+//!
+//! A plain read gets them directly, for a range table entry that is restricted to hot rows. Any other scan is the custom scan,
+//! which then has the index scan as its child.
+
+use pgrx::pg_sys::{self, NodeTag as Tag};
+
+use crate::pg::node;
+
+/// # Safety
+/// The path is valid.
+pub unsafe fn uses_index(path: *mut pg_sys::Path) -> bool {
+    // SAFETY: the path is valid.
+    matches!(unsafe { (*path).pathtype }, Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan)
+}
+
+/// Returns a path as one that fetches whole rows, if it uses an index.
+///
+/// # Safety
+/// The path is valid, and has no other use.
+pub unsafe fn as_child(path: *mut pg_sys::Path) -> Option<*mut pg_sys::Path> {
+    // SAFETY: both kinds of index scans have the same kind of path.
+    unsafe {
+        if (*path).pathtype == Tag::T_IndexOnlyScan {
+            (*path).pathtype = Tag::T_IndexScan;
+        }
+        uses_index(path).then_some(path)
+    }
+}
+
+/// Reduces the plan of such a path to finding rows. The parent evaluates the conditions, each only once.
+///
+/// # Safety
+/// The plan is new, and scans the range table entry `relid`.
+pub unsafe fn child_plan(mut plan: *mut pg_sys::Plan, relid: pg_sys::Index) -> *mut pg_sys::Plan {
+    // SAFETY: a Result here has the conditions that are independent of rows, and the scan as its child.
+    unsafe {
+        while (*plan).type_ == Tag::T_Result {
+            plan = (*plan).lefttree;
+        }
+        // A bitmap scan without any output would not fetch its rows.
+        let attribute = pg_sys::SelfItemPointerAttributeNumber as i16;
+        let output = pg_sys::makeVar(relid as i32, attribute, pg_sys::TIDOID, -1, pg_sys::InvalidOid, 0);
+        (*plan).targetlist = node::list([pg_sys::makeTargetEntry(output.cast(), 1, std::ptr::null_mut(), false)]);
+        (*plan).qual = std::ptr::null_mut();
+        plan
+    }
+}
+
+/// Stores the child's next row in a slot, or returns false at the end.
+///
+/// # Safety
+/// The child was planned by [`child_plan`], and the slot has the table's row type and can hold a tuple in a buffer.
+pub unsafe fn next(child: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableSlot) -> bool {
+    // SAFETY: the child is a scan, whose slot has the row that it has just found. The boundary turns an ERROR into a panic.
+    unsafe {
+        let fetch = (*child).ExecProcNode.expect("an initialized node has a function");
+        let output = pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(child));
+        let is_found = !output.is_null() && u32::from((*output).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0;
+        if is_found {
+            let row = (*child.cast::<pg_sys::ScanState>()).ss_ScanTupleSlot;
+            pg_sys::ExecCopySlot(slot, row);
+            ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
+        }
+        is_found
+    }
+}
