@@ -11,7 +11,7 @@ from applications import APPLICATIONS
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from probe import fails
+from probe import Running, fails, waits_for
 from stack import wait_until
 from warehouse import started
 
@@ -211,6 +211,60 @@ def test_a_killed_pass_is_resumed(twins, db, schema, archiver, point):
     twins.agree(*READS)
 
 
+def test_an_old_snapshot_delays_only_the_return_of_space(stack, twins, db, schema, archiver):
+    twins.create(EVENTS)
+    with stack.connect() as old:
+        old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        for hot_period, cold in (("30 days", 4250), ("1 hour", 4950)):
+            db.execute(TIER.replace("30 days", hot_period))
+            assert "still needs the rows" in archiver.run(f"{schema}.t", code=1, COLDFRONT_ARCHIVER_LOCK_WAIT_S="1").stderr
+            assert cold_rows(db) > cold
+        assert old.execute(f"SELECT count(*), (SELECT kind FROM {schema}.t WHERE id = 5) FROM {schema}.t").fetchone() == (5000, 5)
+    archiver.run(f"{schema}.t")
+    assert value(db, "SELECT heap_bytes < bytes_before / 3 FROM coldfront.tiering_progress WHERE schema_name = current_schema")
+
+
+def test_a_writer_that_waits_for_packing_finds_its_row(stack, twins, db, schema, archiver):
+    twins.create(EVENTS)
+    db.execute(TIER)
+    archiver.pause_at("packing", "run", "--table", f"{schema}.t").kill()
+    with stack.connect() as packer, stack.connect() as writer:
+        packer.execute(f"BEGIN; SELECT coldfront._pack_rows('{schema}.t'::regclass, 100000)")
+        update = Running(writer, f"UPDATE {schema}.t SET kind = -1 WHERE id = 5000")
+        waits_for(db, update.pid, "Lock")
+        packer.execute("COMMIT")
+        update.works()
+    assert value(db, "SELECT kind FROM t WHERE id = 5000") == -1
+
+
+@pytest.mark.parametrize("conversion", [TIER, "ALTER TABLE t SET ACCESS METHOD iceberg; SELECT coldfront.drain('t')"])
+def test_equal_rows_without_a_key_are_told_apart(stack, db, schema, archiver, conversion):
+    db.execute("CREATE TABLE t (ts date, v int, n int); INSERT INTO t VALUES ('2020-01-01', 0, 0), ('2020-01-01', 0, 0)")
+    db.execute(conversion)
+    if conversion == TIER:
+        archiver.run(f"{schema}.t")
+    db.execute("INSERT INTO t VALUES ('2020-01-01', 0, 0)")
+    with stack.connect() as other:
+        db.execute("BEGIN; UPDATE t SET v = 1; UPDATE t SET v = v; UPDATE t SET v = v; UPDATE t SET v = 2")
+        update = Running(other, f"UPDATE {schema}.t SET n = n + 1")
+        with stack.connect() as watcher:
+            waits_for(watcher, update.pid, "Lock")
+        db.execute("COMMIT")
+        update.works()
+    assert db.execute("SELECT v, n FROM t").fetchall() == [(2, 1)] * 3
+
+
+def test_a_lifecycle_follows_its_partitioned_table(db, schema, archiver):
+    db.execute("CREATE TABLE t (id int, ts date) PARTITION BY HASH (id); CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 1, REMAINDER 0)")
+    db.execute(f"{TIER}; ALTER TABLE t RENAME ts TO day; INSERT INTO t VALUES (1, '2020-01-01')")
+    archiver.run(f"{schema}.t")
+    assert cold_rows(db, "t0") == 1
+    fails(db, "CALL coldfront.untier_table('t0')", "55000")
+    archiver.call("set", "--table", f"{schema}.t", "--premake", "3", code=1)
+    assert "untier_table" in archiver.call("restore", "--table", f"{schema}.t", "--from=-infinity", code=None).stderr
+    db.execute("ALTER TABLE t DETACH PARTITION t0; CALL coldfront.tier_table('t0', hot_period => '1 day')")
+
+
 def test_a_dry_run_names_all_obstacles(db, schema):
     db.execute("CREATE TABLE t (ts timestamptz, rowid int, a int, \"A\" int, during tsrange, EXCLUDE USING gist (during WITH &&))")
     report = notices(db, TIER.replace(")", ", dry_run => true)"))
@@ -218,6 +272,8 @@ def test_a_dry_run_names_all_obstacles(db, schema):
     assert fails(db, TIER, "42939").diag.message_detail in report
     db.execute("DROP TABLE t; CREATE TABLE t AS SELECT now() - i * interval '1 day' + '1 hour' AS ts, i AS serial FROM generate_series(1, 100) AS i")
     assert "about 70 of its 100 rows are due, which frees about" in notices(db, TIER.replace(")", ", dry_run => true)"))
+    db.execute("CREATE TABLE u (ts text, m money)")
+    assert all(text in notices(db, "CALL coldfront.tier_table('u', 'ts', '1 day', dry_run => true)") for text in ("unsupported type text", "money"))
     fails(db, TIER.replace("'ts'", "'serial'"), "22023")
     fails(db, TIER.replace("'ts'", "'serial', time_unit => 'seconds'"), "22023")
     fails(db, TIER.replace("'ts'", "'TS'"), "42703")
@@ -247,7 +303,11 @@ def test_the_server_moves_the_rows_and_a_dump_restores_them(tmp_path):
         db.execute("INSERT INTO p VALUES ('2020-05-05'); CREATE PUBLICATION changes FOR TABLE t")
         db.execute("SELECT pg_create_logical_replication_slot('changes', 'pgoutput')")
         rows = db.execute(ROWS).fetchall()
-        db.execute(f"{TIER}; CALL coldfront.tier_table('p', hot_period => '1 year')")
+        with bare.connect() as old:
+            old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+            db.execute(f"{TIER}; CALL coldfront.tier_table('p', hot_period => '1 year')")
+            wait_until("rows to move", lambda: cold_rows(db), tail=bare.pg.log)
+            assert (old.execute(ROWS).fetchall(), value(old, "SELECT count(*) FROM t")) == (rows, 5000)
         phases = "SELECT array_agg(phase) FROM coldfront.tiering_progress"
         wait_until("both passes", lambda: value(db, phases) == ["done", "done"], tail=bare.pg.log)
         assert (cold_rows(db) > 4250, value(db, "SELECT count(*) FROM _p"), value(db, "SELECT count(*) FROM p")) == (True, 0, 1)

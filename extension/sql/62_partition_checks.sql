@@ -144,6 +144,7 @@ DECLARE
     v_root  regclass;
     v_parts text[];
 BEGIN
+    NEW.makes_partitions := NEW.makes_partitions OR (NEW.premake <> OLD.premake) IS TRUE;
     IF NEW.time_column IS NOT NULL THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
         RETURN NEW;

@@ -90,6 +90,8 @@ BEGIN
     RETURN QUERY SELECT * FROM coldfront._column_obstacles(v_root, v_root::text);
     RETURN QUERY SELECT '0A000', format('%s is tiered by rows, which needs a hot period and has no retention period', v_root),
                         'Delete expired rows with DELETE, or drop their partitions.' WHERE p_config.hot_period IS NULL OR p_config.retention_period IS NOT NULL;
+    RETURN QUERY SELECT '0A000', format('%s is tiered by rows, so the archiver cannot create its partitions', v_root),
+                        'Omit premake, and remove an existing lifecycle.' WHERE p_config.makes_partitions;
     RETURN QUERY SELECT '0A000', format('%s cannot be tiered by rows on a member of a mesh', v_root), 'Partition it by time.'
                    FROM pg_publication WHERE pubname = 'coldfront_news';
     RETURN QUERY SELECT '0A000', format('%s is %s', c.oid::regclass, CASE WHEN m.amname = 'iceberg' THEN 'stored in Iceberg already' ELSE 'not an ordinary, logged heap table' END),

@@ -56,6 +56,9 @@ BEGIN
         PERFORM coldfront._write_lake_table(v_entry.iceberg_table, jsonb_build_array(jsonb_build_object('set_properties', jsonb_build_object('coldfront.cutoff', v_cutoff))));
     END IF;
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase = 'done';
+    -- Returning space may keep failing, and must not delay the rows that have become due since.
+    UPDATE coldfront.row_pass SET phase = 'moving rows', next_block = 0, blocks = pg_relation_size(p_table) / current_setting('block_size')::integer
+     WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'moving rows';
     INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before)
     VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer, pg_total_relation_size(p_table)) ON CONFLICT DO NOTHING;
     RETURN (SELECT phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table);
@@ -130,7 +133,16 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._abandoned_indexes(p_table regclass) RETURNS SETOF text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT c.oid::regclass::text FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
-     WHERE indrelid = p_table AND NOT indisvalid AND c.relname ~ '_cc(new|old)\d*$';
+     WHERE indrelid IN (p_table, (SELECT reltoastrelid FROM pg_class WHERE oid = p_table)) AND NOT indisvalid AND c.relname ~ '_cc(new|old)\d*$'
+       AND has_schema_privilege(c.relnamespace, 'USAGE');
+$$;
+
+-- Returns a process whose snapshot or transaction began before p_horizon, and so keeps VACUUM from removing rows.
+CREATE OR REPLACE FUNCTION coldfront._holder_of_old_rows(p_horizon bigint) RETURNS integer
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT min(pid) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
+       AND backend_type IS DISTINCT FROM 'autovacuum worker' AND coalesce(query, '') !~* '^VACUUM'
+       AND greatest(age(backend_xmin), age(backend_xid)) > age(p_horizon::text::xid8::xid);
 $$;
 
 -- Restricts the rows that a take-over sets aside to those that the original may have moved to the lake.

@@ -19,7 +19,10 @@ BEGIN
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table AND hot_table IS NOT NULL;
     SELECT * INTO v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
-    IF v_entry IS NULL AND v_config.table_name IS NOT NULL THEN
+    IF v_config.time_column IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot restore a range of %.% because it is tiered by rows', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '0A000', HINT = 'coldfront.untier_table() brings all its rows back.';
+    ELSIF v_entry IS NULL AND v_config.table_name IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: %.% has no cold rows: it has not been archived yet', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
     ELSIF v_entry IS NULL OR v_config IS NULL THEN
         RAISE EXCEPTION 'coldfront: %.% is not a tiered table with a registered lifecycle', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';

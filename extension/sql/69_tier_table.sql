@@ -1,13 +1,19 @@
 -- The procedures that start and end tiering, and the view of its progress.
 
+-- Returns the table, or those of its partitions, that are tiered by rows.
+CREATE OR REPLACE FUNCTION coldfront._row_tiered_parts(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT t FROM coldfront._leaf_tables(p_table) AS t WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table);
+$$;
+
 -- Returns the unit of a time column if its type or its values leave no doubt.
 CREATE OR REPLACE FUNCTION coldfront._guess_time_unit(p_table regclass, p_column name) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_type    text := coldfront._time_type(p_table, p_column);
+    v_type    text := (SELECT type FROM coldfront._columns(p_table) WHERE name = p_column);
     v_typical numeric;
 BEGIN
-    IF v_type NOT IN ('integer', 'bigint') THEN
+    IF (v_type IN ('integer', 'bigint')) IS NOT TRUE THEN
         RETURN CASE v_type WHEN 'uuid' THEN 'uuidv7' END;
     END IF;
     EXECUTE format('SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM (SELECT %1$I FROM %2$s WHERE %1$I > 0 LIMIT 10000) AS s (v)', p_column, p_table) INTO v_typical;
@@ -110,6 +116,7 @@ CREATE OR REPLACE FUNCTION coldfront._complete_lifecycle(p coldfront.partition_c
 DECLARE
     v_table regclass := coldfront._configured_table(p);
 BEGIN
+    p.time_column := coalesce(p.time_column, coldfront._cold_option((coldfront._entry_of(v_table)).foreign_table, 'time_column'));
     IF p.time_column IS NULL AND EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = v_table) THEN
         p.time_column := (coldfront._range_key(coldfront._hot_table(p.schema_name, p.table_name))).key_column;
     END IF;
@@ -135,10 +142,11 @@ CREATE OR REPLACE PROCEDURE coldfront.tier_table(relation regclass, time_column 
     dry_run boolean DEFAULT false) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config    coldfront.partition_config := coldfront._own_lifecycle(relation);
-    v_is_tiered boolean := v_config.time_column IS NOT NULL OR coldfront._keeps_hot_rows((coldfront._entry_of(relation)).foreign_table)
-                           OR (coldfront._entry_of(relation)).hot_table IS NOT NULL;
-    v_former    text := CASE WHEN (coldfront._entry_of(relation)).hot_table IS NOT NULL THEN 'partitions' WHEN v_is_tiered THEN 'rows' END;
-    v_method    text := coalesce(lower(method), v_former, (SELECT 'rows' FROM pg_class WHERE oid = relation AND relkind = 'r'));
+    -- The method is fixed once the table has a cold tier.
+    v_former    text := CASE WHEN (coldfront._entry_of(relation)).hot_table IS NOT NULL THEN 'partitions'
+                             WHEN EXISTS (SELECT FROM coldfront._row_tiered_parts(relation)) THEN 'rows' END;
+    v_method    text := coalesce(lower(method), v_former, (SELECT 'rows' FROM pg_class WHERE oid = relation AND (relkind = 'r' OR v_config.time_column IS NOT NULL)));
+    v_has_times boolean;
     v_column    name;
     v_whole     coldfront._obstacle[] := '{}';
     v_obstacles coldfront._obstacle[];
@@ -146,7 +154,7 @@ DECLARE
 BEGIN
     IF v_method NOT IN ('partitions', 'rows') THEN
         RAISE EXCEPTION 'coldfront: invalid method "%"', method USING ERRCODE = '22023', HINT = 'Valid methods are partitions and rows.';
-    ELSIF v_method <> v_former OR time_column <> v_config.time_column OR (v_is_tiered AND lower(time_unit) <> v_config.id_scheme) THEN
+    ELSIF v_method <> v_former OR (v_former IS NOT NULL AND (time_column <> v_config.time_column OR lower(time_unit) <> v_config.id_scheme)) THEN
         RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
     SELECT coalesce(time_column, v_config.time_column), coalesce(hot_period, v_config.hot_period), coalesce(retention_period, v_config.retention_period),
@@ -155,19 +163,18 @@ BEGIN
       INTO v_config.time_column, v_config.hot_period, v_config.retention_period, v_config.id_scheme, v_config.period, v_config.premake, v_config.makes_partitions;
     v_config := coldfront._complete_lifecycle(v_config);
     v_column := v_config.time_column;
+    v_has_times := NOT EXISTS (SELECT FROM coldfront._obstacle_of(format('SELECT coldfront._time_type(%L, %L)', relation, v_column)));
     IF v_method IS DISTINCT FROM 'rows' THEN
         v_whole := ARRAY(SELECT o FROM coldfront._partition_obstacles(v_config, v_column) AS o);
     END IF;
     v_method := coalesce(v_method, CASE WHEN v_whole = '{}' THEN 'partitions' ELSE 'rows' END);
     IF v_method = 'rows' THEN
-        v_config.period := coalesce(v_config.period, CASE WHEN v_config.hot_period < '2 days' AND coldfront._time_type(relation, v_column) <> 'date' THEN 'hourly' ELSE 'daily' END);
-        v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config) AS o
-                             UNION ALL SELECT ('0A000', 'the archiver creates no partitions for a table that is tiered by rows', 'Omit premake, and remove an existing lifecycle.')::coldfront._obstacle
-                                        WHERE v_config.makes_partitions);
+        v_config.period := coalesce(v_config.period, (SELECT 'hourly' FROM coldfront._columns(relation) WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'), 'daily');
+        v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config) AS o);
     ELSE
         SELECT coalesce(v_config.period, 'monthly'), NULL, v_whole, '{}' INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
     END IF;
-    v_obstacles := v_obstacles || ARRAY(SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o WHERE NOT v_is_tiered
+    v_obstacles := v_obstacles || ARRAY(SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o WHERE v_former IS NULL AND v_has_times
                                                   AND NOT EXISTS (SELECT FROM unnest(v_obstacles) WHERE state IN ('22023', '42809')));
     IF v_whole <> '{}' THEN
         RAISE NOTICE 'coldfront: the partitions of % cannot be archived whole, so each is tiered by rows', relation USING DETAIL = coldfront._list_obstacles(v_whole);
@@ -177,7 +184,7 @@ BEGIN
     ELSIF v_obstacles <> '{}' THEN
         RAISE EXCEPTION 'coldfront: % cannot be tiered', relation USING ERRCODE = v_obstacles[1].state, DETAIL = coldfront._list_obstacles(v_obstacles);
     END IF;
-    IF NOT (v_is_tiered OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
+    IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
         v_summary := ': ' || coldfront._estimate_savings(v_config, v_column);
     END IF;
@@ -207,8 +214,11 @@ BEGIN
         PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_archiver:' || relation::oid, 0));
     END IF;
     v_entry := coldfront._entry_of(relation);
-    v_tiers := ARRAY(SELECT t FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table));
-    IF v_entry.hot_table IS NOT NULL THEN
+    v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(relation));
+    IF v_config.time_column IS NULL AND (coldfront._row_lifecycle(relation)).time_column IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %', relation, coldfront._configured_table(coldfront._row_lifecycle(relation))
+            USING ERRCODE = '55000', HINT = 'Pass that table, or detach the partition first.';
+    ELSIF v_entry.hot_table IS NOT NULL THEN
         UPDATE coldfront.partition_config SET enabled = false WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
         PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
         PERFORM coldfront.drain(relation) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
@@ -219,7 +229,9 @@ BEGIN
             USING ERRCODE = '55000', HINT = 'ALTER TABLE … SET ACCESS METHOD heap converts a table whose rows are all in Iceberg.';
     END IF;
     FOREACH v_table IN ARRAY v_tiers LOOP
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
+        -- The rewrite would make the indexes of an interrupted pass valid.
+        EXECUTE format('LOCK TABLE ONLY %1$s; %2$s ALTER TABLE %1$s SET ACCESS METHOD heap', v_table,
+                       (SELECT string_agg(format('DROP INDEX %s;', i), ' ') FROM coldfront._abandoned_indexes(v_table) AS i));
     END LOOP;
     DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
 END

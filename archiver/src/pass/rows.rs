@@ -7,7 +7,7 @@ use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
 use sqlx::{AssertSqlSafe, Postgres};
 
-use crate::db::{During, Queue, with_lock_retries};
+use crate::db::{During, LockRetries, Queue, with_lock_retries};
 use crate::error::Result;
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -124,6 +124,7 @@ impl Tier<'_, '_> {
             "SELECT coldfront._pack_rows($1, $2), coldfront._blocks_others() FROM coldfront._lock_for_batch($1)",
             "SELECT pg_relation_size($1)",
         );
+        self.vacuum_after_snapshots().await?;
         for _ in 0..SHRINK_ROUNDS {
             let (before,): (i64,) = self.step("measuring the table", size, 0, None).await?;
             let mut next = Some(i64::MAX);
@@ -135,13 +136,26 @@ impl Tier<'_, '_> {
                     return Ok(false);
                 }
             }
-            self.maintain(format!("VACUUM {}", self.name)).await?;
+            self.vacuum_after_snapshots().await?;
             let (after,): (i64,) = self.step("measuring the table", size, 0, None).await?;
             if after <= before / 2 {
                 break;
             }
         }
         Ok(true)
+    }
+
+    /// VACUUM cannot remove the rows that an older snapshot still sees.
+    async fn vacuum_after_snapshots(&mut self) -> Result<()> {
+        let (what, now) = ("shrinking the heap", "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint");
+        let (horizon,): (i64,) = self.step(what, now, 0, None).await?;
+        let mut tries = LockRetries::new(Queue::Locks, self.work.settings.lock_wait);
+        while let (Some::<i32>(pid),) =
+            self.step(what, "SELECT coldfront._holder_of_old_rows($2)", horizon, None).await?
+        {
+            tries.skip(what, format!("the transaction of process {pid} still needs the rows that were moved")).await?;
+        }
+        self.maintain(format!("VACUUM {}", self.name)).await
     }
 
     async fn reindex(&mut self) -> Result<()> {

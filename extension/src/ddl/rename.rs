@@ -9,7 +9,7 @@ use super::{
     tiers::{self, Role},
 };
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::{extension_version, real_tables, registry},
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -22,6 +22,8 @@ pub enum Pending {
     Tier { relation: pg_sys::Oid, entry: registry::Entry, role: Role },
     /// A partitioned table that is not tiered, but may have a lifecycle.
     Partitioned { relation: pg_sys::Oid, schema: String, table: String },
+    /// A column of such a table.
+    Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
     Schema { old: String, new: String },
 }
@@ -40,7 +42,13 @@ pub unsafe fn before_rename(statement: *mut pg_sys::RenameStmt) -> Option<Pendin
                 new: catalog::text((*statement).newname),
             });
         }
-        pending((*statement).relation)
+        match pending((*statement).relation)? {
+            Pending::Partitioned { relation, .. } if (*statement).renameType == pg_sys::ObjectType::OBJECT_COLUMN => {
+                let (old, new) = (catalog::text((*statement).subname), catalog::text((*statement).newname));
+                extension_version::check().is_ok().then_some(Pending::Column { relation, old, new })
+            }
+            other => Some(other),
+        }
     }
 }
 
@@ -92,6 +100,14 @@ pub fn propagate(pending: &Pending) {
             let (new_schema, new_table) = catalog::schema_and_name(*relation);
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
             (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)
+        }
+        Pending::Column { relation, old, new } => {
+            let (schema, table) = catalog::schema_and_name(*relation);
+            (
+                include_str!("../../sql/query/lifecycle_rename_column.sql"),
+                vec![schema, table, old.clone(), new.clone()],
+                None,
+            )
         }
         Pending::Schema { old, new } => {
             let names = vec![old.clone(), new.clone()];

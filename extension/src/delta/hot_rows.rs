@@ -157,6 +157,7 @@ pub(super) unsafe fn drain(
 /// the table.
 pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
+    super::shmem::note_packing();
     // SAFETY: the table and its indexes are open, and the snapshot is registered. Each copy outlives its use in the slot.
     let pack = |table: Relation| unsafe {
         // This snapshot does not see the copies.

@@ -24,6 +24,8 @@ static STATE: PgLwLock<SharedState> =
 
 #[derive(Clone, Copy)]
 struct SharedState {
+    /// The greatest transaction ID that has called [`note_packing`].
+    last_packer: i64,
     /// Sequence number of the latest drain request or commit.
     last: u64,
     /// Address of the drain launcher's latch in shared memory.
@@ -115,7 +117,21 @@ impl SharedState {
 /// Requests the shared memory. Runs once, when the library is loaded.
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
-    pgrx::pg_shmem_init!(STATE = SharedState { last: 0, launcher: 0, used: 0, deltas: [Delta::default(); DELTAS_MAX] });
+    pgrx::pg_shmem_init!(
+        STATE = SharedState { last_packer: 0, last: 0, launcher: 0, used: 0, deltas: [Delta::default(); DELTAS_MAX] }
+    );
+}
+
+/// Records that this transaction moves rows within a heap part, which changes nothing in the lake.
+pub fn note_packing() {
+    let (id, mut state) = (crate::pg::xact::current_id(), STATE.exclusive());
+    state.last_packer = state.last_packer.max(id);
+}
+
+/// Whether a snapshot may still see rows in the places from which they have been moved.
+pub fn may_miss_packing(snapshot: &pg_sys::SnapshotData) -> bool {
+    let last = STATE.share().last_packer;
+    last != 0 && (last as u32).wrapping_sub(snapshot.xmin.into_inner()) as i32 >= 0
 }
 
 fn database() -> u32 {

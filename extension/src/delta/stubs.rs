@@ -219,12 +219,22 @@ impl Stubs {
         unsafe { self.replace(stub, self.form_tombstone(place(id), self.next_number(), successor), command) };
     }
 
-    /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one.
-    pub fn follow(&self, hash: i64, successor: Option<Successor>, command: u32) {
+    /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one. `rank` gets the
+    /// successor of each tombstone with the row's hash. It returns `None` if that is another row, and the lowest rank wins.
+    pub fn follow(
+        &self,
+        hash: i64,
+        rank: impl Fn(pg_sys::ItemPointerData) -> Option<u8>,
+        successor: Option<Successor>,
+        command: u32,
+    ) {
         let (mode, wait) = (pg_sys::LockTupleMode::LockTupleNoKeyExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
         // A tombstone that is locked belongs to an equal row, which another transaction is changing.
         let is_free = |(stub, ..): &(Stub, _, _)| self.lock_tuple(stub.at, mode, wait) == pg_sys::TM_Result::TM_Ok;
-        if let Some((stub, place, number)) = self.updates_with(hash).into_iter().find(is_free) {
+        let ranked = |found: (Stub, _, _)| Some((rank(found.0.tombstone?.successor?)?, found));
+        let mut candidates: Vec<_> = self.updates_with(hash).into_iter().filter_map(ranked).collect();
+        candidates.sort_by_key(|(rank, _)| *rank);
+        if let Some((stub, place, number)) = candidates.into_iter().map(|(_, found)| found).find(is_free) {
             // SAFETY: the delta is open, and the stub is locked.
             unsafe { self.replace(stub, self.form_tombstone(place, number, successor), command) };
         }

@@ -71,7 +71,11 @@ pub fn newest(table: &TableRef) -> Result<Option<Source>> {
 
 fn seen(table: &TableRef) -> Result<Option<Source>> {
     // SAFETY: the active snapshot remains on the stack during the lookup.
-    unsafe { source(table, xact::active_snapshot()) }
+    match unsafe { source(table, xact::active_snapshot()) }? {
+        // The table is newer than the snapshot. A scan then asks for no rows, but the engine still needs its columns.
+        None if embedded::is_used() => newest(table),
+        found => Ok(found),
+    }
 }
 
 /// Returns the state of a table that a snapshot sees, or the latest one.

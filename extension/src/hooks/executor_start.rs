@@ -7,7 +7,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     ddl::{real_statements, real_tables::settle},
-    delta::bulk,
+    delta::{bulk, shmem},
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, xact},
@@ -104,7 +104,8 @@ unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, b
     // SAFETY: the statement's snapshot is registered; the executor has just started.
     unsafe {
         let snapshot = (*description).snapshot;
-        let is_stale = taken.iter().any(|table| !matches!(joint::version(table, snapshot), Ok(Version::Head)));
+        let is_stale = shmem::may_miss_packing(&*snapshot)
+            || taken.iter().any(|table| !matches!(joint::version(table, snapshot), Ok(Version::Head)));
         if is_stale {
             executor::undo_start(description);
         }

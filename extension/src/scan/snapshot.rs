@@ -65,7 +65,13 @@ pub fn choose(node: &ScanNode, table: &ScanTable, access: Access) -> Result<Choi
     }
     if embedded::is_used() {
         // SAFETY: the snapshot stays registered while the node runs.
-        unsafe { joint::refuse_unreadable(name, node.snapshot()) }?;
+        let seen = unsafe {
+            joint::refuse_unreadable(name, node.snapshot()).and_then(|()| embedded::read(name, node.snapshot()))
+        }?;
+        if seen.is_none() && embedded::newest(name)?.is_some() {
+            // The table was created or tiered after the snapshot.
+            return fixed(Version::Empty);
+        }
         // The request names the metadata file that the snapshot sees, so the head of that file is the right version.
         return fixed(Version::Head);
     }
