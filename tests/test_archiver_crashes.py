@@ -18,7 +18,9 @@ pytestmark = pytest.mark.coldfront
 
 FAILPOINTS = re.findall(r'const [A-Z_]+: &str = "([a-z_]+)"', (REPO / "archiver/src/failpoint.rs").read_text())
 RESTORE = [point for point in FAILPOINTS if point.startswith("restor")]
-PASS = [point for point in FAILPOINTS if point not in RESTORE]
+# test_tier_table.py covers the pass over a table that is tiered by rows.
+BY_ROWS = ["advancing", "moving", "packing", "reindexing"]
+PASS = [point for point in FAILPOINTS if point not in RESTORE + BY_ROWS]
 # At these the archiver holds locks that keep everybody out of the table.
 LOCKED = {"converting", "locked", "flipped", "restoring"}
 # At these it holds the write claim: statements that may concern cold rows wait for it, hot ones do not.
