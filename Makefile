@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk remote compact archive turns vectors keys,$(WHAT))
+BENCHES = $(filter growth bulk files remote compact archive turns vectors keys,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday,$(WHAT)),everyday.py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
 export PROFILE COLDFRONT_CACHE MODE DIR
 
@@ -20,7 +20,7 @@ install: build ## install the extension and the programs in .local/pg18
 package: install ## build Debian packages and a tar archive in .local/package; VERSION=18|17|16 PROFILE=release
 	@ops/package/package.sh $(VERSION)
 .PHONY: test-package
-test-package: install ## test the packages in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side
+test-package: install ## test the packages and the programs from Cargo in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side
 	@ops/package/test.sh $(VERSION)
 up: install ## start the local stack (PostgreSQL, S3 and a REST catalog) and write .local/env
 	@ops/dev/stack.sh up
@@ -67,7 +67,7 @@ crowd: install ## check that none of many writers on three servers starves; SECO
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors|keys
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors|keys
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)

@@ -5,6 +5,7 @@ pub mod cli;
 pub mod duckdb;
 pub mod engine;
 pub mod error;
+pub mod files;
 pub mod gateway;
 pub mod instance;
 pub mod ipc;

@@ -1,12 +1,18 @@
 -- Schemas and roles.
 
 DO $$
+DECLARE
+    v_role text;
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'coldfront_admin') THEN
-        CREATE ROLE coldfront_admin NOLOGIN;
-    END IF;
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
+    FOREACH v_role IN ARRAY ARRAY['coldfront_admin', 'coldfront_read_files', 'coldfront_write_files'] LOOP
+        BEGIN
+            IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = v_role) THEN
+                EXECUTE pg_catalog.format('CREATE ROLE %I NOLOGIN', v_role);
+            END IF;
+        EXCEPTION WHEN duplicate_object OR unique_violation THEN
+            NULL;
+        END;
+    END LOOP;
 END
 $$;
 

@@ -86,6 +86,8 @@ pub enum Kind {
     Protocol = 41,
     /// JSON [`crate::history::History`]. Response: `Done`, with a JSON list of states.
     History = 30,
+    /// JSON [`crate::files::Request`], whose step determines the response.
+    Files = 42,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -136,6 +138,7 @@ impl TryFrom<u8> for Kind {
             FetchShared,
             Protocol,
             History,
+            Files,
             Ready,
             Kind::Error,
             Schema,

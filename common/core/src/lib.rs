@@ -11,6 +11,7 @@ pub mod config;
 pub mod conninfo;
 pub mod cpu_yield;
 pub mod epoch;
+pub mod files;
 pub mod frame;
 pub mod history;
 pub mod ident;

@@ -99,6 +99,15 @@ impl Input {
         Self::new(number, spill, Content::Spooled { parts: Vec::new(), bytes: 0, file: None })
     }
 
+    /// Creates a complete input that stands for data files which the engine has written by itself.
+    pub fn without_rows(number: u64, spill: Arc<Spill>) -> Arc<Self> {
+        let input = Self::spooled(number, spill);
+        let mut state = input.lock();
+        (state.progress, state.ended) = (Progress::Complete, true);
+        drop(state);
+        input
+    }
+
     fn new(number: u64, spill: Arc<Spill>, content: Content) -> Arc<Self> {
         let state =
             State { schema: None, rows: 0, progress: Progress::Arriving, content, ended: false, discarded: false };

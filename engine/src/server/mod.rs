@@ -4,6 +4,7 @@
 //! HTTP.
 
 mod cancel;
+mod file_jobs;
 mod handlers;
 mod inbox;
 mod input;

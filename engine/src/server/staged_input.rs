@@ -51,6 +51,11 @@ impl StagedInput {
         Ok(Self { metadata, input, thread: Some(thread), receiver, outcome: None })
     }
 
+    pub fn written(input: Arc<Input>, metadata: Arc<TableMetadata>, files: Vec<NewFile>) -> Self {
+        input.files.get_or_init(|| files.clone());
+        Self { metadata, input, thread: None, receiver: mpsc::channel().1, outcome: Some(Ok(files)) }
+    }
+
     /// Waits for the files. Returns `None` at once while the input is still arriving.
     pub fn files(&mut self, request: &Request) -> Result<Option<Vec<NewFile>>, Failure> {
         while self.outcome.is_none() && !self.input.is_arriving() {

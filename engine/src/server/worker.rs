@@ -8,6 +8,7 @@ use coldfront_core::frame::{Failure, Frame, Kind, MetadataLocation};
 use coldfront_core::ident::TableRef;
 use metrics::{counter, histogram};
 
+use super::file_jobs::FileJob;
 use super::handlers;
 use super::inbox::{Job, Next};
 use super::request::Request;
@@ -24,6 +25,7 @@ pub struct Worker {
     pub session: Arc<Session>,
     pub scopes: Scopes,
     pub streams: Streams,
+    pub file_jobs: HashMap<u64, FileJob>,
     pub instance: Option<Arc<Instance>>,
     /// The metadata locations of the tables, for the next request.
     pub places: Vec<MetadataLocation>,
@@ -47,6 +49,7 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         session: session.clone(),
         scopes,
         streams: Streams::default(),
+        file_jobs: HashMap::new(),
         instance: None,
         places: Vec::new(),
         served: HashMap::new(),
@@ -129,6 +132,7 @@ impl Worker {
             Kind::History => handlers::history(self, request, frame),
             Kind::Vectors => handlers::vectors(self, request, frame),
             Kind::Prewarm => handlers::prewarm(self, request, frame),
+            Kind::Files => handlers::files(self, request, frame),
             Kind::Exec => handlers::exec(self, request, frame),
             Kind::Write => handlers::write(self, request, frame),
             Kind::Stage => handlers::stage(self, request, frame),
@@ -167,6 +171,7 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Vectors => "vectors",
         Kind::Exec | Kind::Write => "exec",
         Kind::Stage => "stage",
+        Kind::Files => "files",
         Kind::Commit => "commit",
         Kind::Protocol => "publish",
         Kind::Rollback => "rollback",

@@ -47,10 +47,7 @@ fn fingerprint() -> u64 {
 
 /// Reads settings and secrets.
 pub fn current() -> Result<Lake> {
-    let stored = privilege::as_bootstrap_superuser(|| {
-        extension_version::check()?;
-        config::with_all_relation_kinds(read_secrets)
-    })?;
+    let stored = stored()?;
     if embedded::is_used() {
         crate::catalog::relocation::await_relocation();
         let lake = Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
@@ -73,6 +70,19 @@ pub fn current() -> Result<Lake> {
         catalog_auth: stored.catalog.unwrap_or_default(),
         storage: stored.storage,
         properties: stored.properties,
+    })
+}
+
+/// Returns the warehouse and the storage credentials, even if the warehouse needs none.
+pub fn for_files() -> Result<Lake> {
+    let Stored { storage, properties, .. } = stored()?;
+    Ok(Lake { storage, properties, catalog_auth: CatalogAuth::None, ..current()? })
+}
+
+fn stored() -> Result<Stored> {
+    privilege::as_bootstrap_superuser(|| {
+        extension_version::check()?;
+        config::with_all_relation_kinds(read_secrets)
     })
 }
 

@@ -22,7 +22,7 @@ pub enum Storage {
 
 pub struct Attribute {
     pub number: i16,
-    name: String,
+    pub name: String,
     pub type_oid: pg_sys::Oid,
     typmod: i32,
 }
@@ -151,7 +151,7 @@ pub fn base_type(type_oid: pg_sys::Oid, mut typmod: i32) -> (pg_sys::Oid, i32) {
 }
 
 /// Returns the element type of an array whose text is a list with commas, which excludes `box[]` and `int2vector`.
-fn element_type(type_oid: pg_sys::Oid) -> Option<pg_sys::Oid> {
+pub fn element_type(type_oid: pg_sys::Oid) -> Option<pg_sys::Oid> {
     // SAFETY: the catalog lookups accept any OID, and the output pointers refer to local variables.
     unsafe {
         let element = pg_sys::get_element_type(type_oid);

@@ -8,11 +8,15 @@ use std::ffi::{CString, c_char};
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::CopyCold, dispatch::Plan, older_views};
+use super::{copy_cold::Target, dispatch::Plan, older_views};
 use crate::{
     catalog::{real_tables, registry},
     error::Error,
-    pg::{catalog, node::c_string, privilege},
+    pg::{
+        catalog,
+        node::{self, c_string},
+        privilege,
+    },
 };
 
 /// # Safety
@@ -32,38 +36,74 @@ pub unsafe fn handle(plan: &mut Plan) {
             // Lock the view before its tables, and resolve its name again, because concurrent DDL may have replaced it.
             view = catalog::resolve_to_write((*original).relation);
         }
-        let Some(entry) = registry::find(view).filter(|entry| entry.view() == view) else { return };
-        let statement = pg_sys::copyObjectImpl(plan.statement.cast()).cast::<pg_sys::PlannedStmt>();
-        let copy = (*statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        if (*copy).is_from {
-            require_insert(copy, view, || default_columns(&entry));
-            // The foreign table of a read-only view raises the error.
-            let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
-            (*copy).attlist = to_stored_names((*copy).attlist, view, table);
-            plan.copy_cold = Some(CopyCold { statement: copy, view, table });
-        } else {
-            let columns = match names((*copy).attlist) {
-                listed if listed.is_empty() => default_columns(&entry),
-                listed => listed,
-            };
-            let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
-            let (schema, name) = catalog::schema_and_name(view);
-            let text = format!("SELECT {} FROM {}.{}", list.join(", "), quote::ident(&schema), quote::ident(&name));
-            (*copy).query = (*parse(c_string(&text))).stmt;
-            (*copy).relation = std::ptr::null_mut();
-            (*copy).attlist = std::ptr::null_mut();
+        if registered(view).is_none() {
+            return;
         }
-        plan.statement = statement;
+        plan.statement = node::copy(plan.statement);
+        let copy = (*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
+        match (*copy).is_from {
+            true => plan.copy_cold = Some(target(copy)),
+            false => select_from_relation(copy),
+        }
+    }
+}
+
+fn registered(view: pg_sys::Oid) -> Option<registry::Entry> {
+    registry::find(view).filter(|entry| entry.view() == view)
+}
+
+/// Locks the relation of a COPY FROM, and returns the table that gets the rows.
+///
+/// # Safety
+/// The statement is a copy that may be changed.
+pub unsafe fn target(copy: *mut pg_sys::CopyStmt) -> Target {
+    // SAFETY: COPY FROM always has a relation.
+    unsafe {
+        let relation = lock((*copy).relation, pg_sys::RowExclusiveLock);
+        let Some(entry) = (catalog::relation_kind(relation) == b'v').then(|| registered(relation)).flatten() else {
+            return Target { statement: copy, view: None, table: relation };
+        };
+        require_insert(copy, relation, || default_columns(relation));
+        // The foreign table of a read-only view raises the error.
+        let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
+        (*copy).attlist = to_stored_names((*copy).attlist, relation, table);
+        Target { statement: copy, view: Some(relation), table }
+    }
+}
+
+unsafe fn lock(range: *mut pg_sys::RangeVar, mode: u32) -> pg_sys::Oid {
+    // SAFETY: the name is valid, and the function raises an error if it finds no relation.
+    unsafe { pg_sys::RangeVarGetRelidExtended(range, mode as i32, 0, None, std::ptr::null_mut()) }
+}
+
+/// Replaces the relation of a COPY TO with a query. Like PostgreSQL's COPY, it leaves out the children of a plain table.
+///
+/// # Safety
+/// The statement is a copy that may be changed, and has a relation.
+pub unsafe fn select_from_relation(copy: *mut pg_sys::CopyStmt) {
+    // SAFETY: the column list holds String nodes.
+    unsafe {
+        let relation = lock((*copy).relation, pg_sys::AccessShareLock);
+        let columns = match names((*copy).attlist) {
+            listed if listed.is_empty() => default_columns(relation),
+            listed => listed,
+        };
+        let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
+        let (schema, name) = catalog::schema_and_name(relation);
+        let only = if catalog::relation_kind(relation) == b'r' { "ONLY " } else { "" };
+        let text = format!("SELECT {} FROM {only}{}.{}", list.join(", "), quote::ident(&schema), quote::ident(&name));
+        (*copy).query = (*parse(c_string(&text))).stmt;
+        (*copy).relation = std::ptr::null_mut();
+        (*copy).attlist = std::ptr::null_mut();
     }
 }
 
 /// Returns the columns of a COPY without a column list, which are all except generated columns.
-fn default_columns(entry: &registry::Entry) -> Vec<String> {
-    let shown = catalog::column_names(entry.view());
-    let relation = if catalog::relation_kind(entry.view()) == b'p' {
-        entry.view()
-    } else {
-        real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold())
+fn default_columns(named: pg_sys::Oid) -> Vec<String> {
+    let shown = catalog::column_names(named);
+    let relation = match (catalog::relation_kind(named) == b'v').then(|| registered(named)).flatten() {
+        Some(entry) => real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold()),
+        None => named,
     };
     // Dropped columns leave gaps in the numbers.
     let number = |name: String| catalog::column_number(relation, &CString::new(name).ok()?);

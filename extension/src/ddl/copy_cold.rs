@@ -1,6 +1,6 @@
-//! COPY FROM into a view: PostgreSQL's COPY runs on its base table, which is opened by OID.
+//! Runs PostgreSQL's COPY FROM on a table that is opened by OID: the base table of a view, or the target of files.
 //!
-//! Users have no access to the schema of that table. As for INSERT, the user needs privileges on the view, and its owner on
+//! Users have no access to the schema of a base table. As for INSERT, the user needs privileges on the view, and its owner on
 //! the table.
 
 use std::{ffi::c_char, ptr::null_mut};
@@ -9,21 +9,20 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     error::Error,
-    pg::{catalog, node},
+    pg::{catalog, node, privilege},
 };
 
 unsafe extern "C-unwind" {
     /// `commands/copy.h`, without the guard of the generated binding, which drops fields such as the constraint's name.
-    fn CopyFrom(state: pg_sys::CopyFromState) -> u64;
+    pub fn CopyFrom(state: pg_sys::CopyFromState) -> u64;
 }
 
-/// A COPY whose privileges on the view have been checked.
+/// A COPY FROM whose privileges on the view, if there is one, have been checked.
 #[derive(Clone, Copy)]
-#[repr(C)]
-pub struct CopyCold {
+pub struct Target {
     /// A private copy of the statement, with the table's column names.
     pub statement: *mut pg_sys::CopyStmt,
-    pub view: pg_sys::Oid,
+    pub view: Option<pg_sys::Oid>,
     pub table: pg_sys::Oid,
 }
 
@@ -31,11 +30,11 @@ pub struct CopyCold {
 ///
 /// # Safety
 /// No frame between here and PostgreSQL holds a value with a destructor: an error leaves by a long jump.
-pub unsafe fn run(copy: CopyCold, query_string: *const c_char) -> u64 {
+pub unsafe fn run(copy: Target, query_string: *const c_char) -> u64 {
     let mut relation = null_mut();
     // SAFETY: `begin` opens the relation and the state, and `end` closes them; an abort releases both.
     unsafe {
-        let state = begin(copy, query_string, &raw mut relation);
+        let state = begin(&raw const copy, None, query_string, &raw mut relation);
         let rows = CopyFrom(state);
         end(state, relation);
         rows
@@ -43,24 +42,28 @@ pub unsafe fn run(copy: CopyCold, query_string: *const c_char) -> u64 {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn begin(
-    copy: CopyCold,
+pub unsafe extern "C-unwind" fn begin(
+    copy: *const Target,
+    source: pg_sys::copy_data_source_cb,
     query_string: *const c_char,
     opened: *mut pg_sys::Relation,
 ) -> pg_sys::CopyFromState {
     // SAFETY: the statement is a CopyStmt; the range table has the one locked entry that CopyFrom expects.
     unsafe {
-        pg_sys::PreventCommandIfReadOnly(c"COPY FROM".as_ptr());
+        let copy = *copy;
         let (statement, lock) = (&*copy.statement, pg_sys::RowExclusiveLock as i32);
         let relation = pg_sys::table_open(copy.table, lock);
         *opened = relation;
+        if !(*relation).rd_islocaltemp {
+            pg_sys::PreventCommandIfReadOnly(c"COPY FROM".as_ptr());
+        }
         let parse = pg_sys::make_parsestate(null_mut());
         (*parse).p_sourcetext = query_string;
         let alias = pg_sys::makeAlias((*statement.relation).relname, null_mut());
         let item = pg_sys::addRangeTableEntryForRelation(parse, relation, lock, alias, false, false);
         let permissions = (*item).p_perminfo;
         (*permissions).requiredPerms = pg_sys::ACL_INSERT.into();
-        (*permissions).checkAsUser = catalog::owner(copy.view);
+        (*permissions).checkAsUser = copy.view.map_or(pg_sys::InvalidOid, catalog::owner);
         for column in node::integers(pg_sys::CopyGetAttnums((*relation).rd_att, relation, statement.attlist)) {
             let member = column - pg_sys::FirstLowInvalidHeapAttributeNumber;
             (*permissions).insertedCols = pg_sys::bms_add_member((*permissions).insertedCols, member);
@@ -68,8 +71,12 @@ unsafe extern "C-unwind" fn begin(
         pg_sys::addNSItemToQuery(parse, item, false, true, true);
         let filter = filter(parse, statement.whereClause, copy.table);
         pg_sys::ExecCheckPermissions((*parse).p_rtable, (*parse).p_rteperminfos, true);
+        if privilege::has_row_security(copy.table, (*permissions).checkAsUser) {
+            let message = "COPY FROM not supported with row-level security";
+            Error::refused("0A000", message, "Use INSERT statements instead.").raise();
+        }
         let pg_sys::CopyStmt { filename, is_program, attlist, options, .. } = *statement;
-        pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, None, attlist, options)
+        pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, source, attlist, options)
     }
 }
 
@@ -96,7 +103,7 @@ unsafe fn filter(parse: *mut pg_sys::ParseState, clause: *mut pg_sys::Node, tabl
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn end(state: pg_sys::CopyFromState, relation: pg_sys::Relation) {
+pub unsafe extern "C-unwind" fn end(state: pg_sys::CopyFromState, relation: pg_sys::Relation) {
     // SAFETY: `begin` opened both; the lock stays until the transaction ends.
     unsafe {
         pg_sys::EndCopyFrom(state);

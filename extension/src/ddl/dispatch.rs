@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, copy_cold::CopyCold, dump, former_names, guard, late_locks, like, owner::NewOwner, real_statements,
-    rename, tiers, triggers, types, using_iceberg, views,
+    analyze, copy, copy_cold::Target, dump, files, former_names, guard, late_locks, like, owner::NewOwner,
+    real_statements, rename, tiers, triggers, types, using_iceberg, views,
 };
 use crate::{
     engine::session,
@@ -26,7 +26,11 @@ pub struct Plan {
     /// A domain whose new constraints cold rows must satisfy.
     domain: Option<types::AlteredDomain>,
     /// A COPY into a decoupled table that is run in place of the statement.
-    pub copy_cold: Option<CopyCold>,
+    pub copy_cold: Option<Target>,
+    /// Null, or a COPY with files that is run in place of the statement.
+    pub transfer: *mut files::Transfer,
+    /// Null, or the text of a COPY that fills the new table at the very end.
+    pub load: *const std::ffi::c_char,
     /// A new owner to give to the other parts of a relation afterwards.
     owner: Option<NewOwner>,
     /// A change of a view to apply to its base table afterwards.
@@ -112,6 +116,8 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         like_sources: Vec::new(),
         domain: None,
         copy_cold: None,
+        transfer: std::ptr::null_mut(),
+        load: std::ptr::null(),
         owner: None,
         view: None,
         is_done: false,
@@ -150,7 +156,9 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
                 watermark::await_minimum().or_raise();
             }
         } else if is_a(node, pg_sys::NodeTag::T_CopyStmt) {
-            copy::handle(&mut plan);
+            if !files::handle(&mut plan) {
+                copy::handle(&mut plan);
+            }
             plan.has_snapshot = late_locks::lock_first((*plan.statement).utilityStmt);
         } else if is_a(node, pg_sys::NodeTag::T_ExecuteStmt)
             || is_a(node, pg_sys::NodeTag::T_ExplainStmt)
@@ -159,6 +167,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
             plan.has_snapshot = late_locks::lock_first(node);
             using_iceberg::handle(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_CreateStmt) || is_a(node, pg_sys::NodeTag::T_CreateForeignTableStmt) {
+            files::create::handle(&mut plan);
             like::handle(&mut plan);
             using_iceberg::handle(&mut plan);
         } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {

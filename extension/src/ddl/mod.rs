@@ -8,6 +8,7 @@ mod copy;
 pub mod copy_cold;
 pub mod dispatch;
 pub mod dump;
+pub mod files;
 pub mod former_names;
 pub mod guard;
 pub mod identity;

@@ -1,8 +1,13 @@
-//! The settings of new tables.
+//! The settings of new tables and of COPY.
 
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
 static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
+static COPY_FILES: GucSetting<bool> = GucSetting::<bool>::new(true);
+
+pub fn copies_files() -> bool {
+    COPY_FILES.get()
+}
 
 pub fn creates_real_tables() -> bool {
     REAL_TABLES.get()
@@ -13,6 +18,14 @@ pub fn unchecked_keys() -> bool {
 }
 
 pub(super) fn init() {
+    GucRegistry::define_bool_guc(
+        c"coldfront.copy_files",
+        c"Lets COPY read and write Parquet, JSON Lines and URLs.",
+        c"Turn it off to leave such statements to another extension.",
+        &COPY_FILES,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
     GucRegistry::define_bool_guc(
         c"coldfront.real_tables",
         c"Makes USING iceberg create a table instead of a view.",

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::table_changes,
-    ddl::{base_names, copy_cold, dispatch, real_tables, views},
+    ddl::{base_names, copy_cold, dispatch, files, real_tables, views},
     delta::tokens,
     pg::node,
     table,
@@ -74,23 +74,26 @@ unsafe extern "C-unwind" fn process_utility(
             settle();
             return;
         }
-        if let Some(copy) = (*plan).copy_cold {
-            let copied = base_names::reporting_views(|| copy_cold::run(copy, query_string));
+        let (to_hide, load, transfer, copy) = ((*plan).to_hide, (*plan).load, (*plan).transfer, (*plan).copy_cold);
+        if copy.is_some() || !transfer.is_null() {
+            let copied = base_names::reporting_views(|| match copy {
+                Some(copy) => copy_cold::run(copy, query_string),
+                None => files::run(transfer, query_string),
+            });
             if let Some(completion) = completion.as_mut() {
                 completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
                 completion.nprocessed = copied;
             }
-            settle();
-            return;
-        }
-        let to_hide = (*plan).to_hide;
-        if !(*plan).is_done {
+        } else if !(*plan).is_done {
             next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
         }
         dispatch::after(plan);
         settle();
         if !to_hide.is_null() {
             views::hide(to_hide);
+        }
+        if !load.is_null() {
+            files::create::load(load);
         }
     }
 }

@@ -355,3 +355,51 @@ pub unsafe fn store_generated(column: *mut pg_sys::ColumnDef) {
         }
     }
 }
+
+/// Runs a started executor to its end, without pgrx's guard, so that errors pass through unchanged.
+///
+/// # Safety
+/// No frame between here and PostgreSQL holds a value with a destructor.
+pub unsafe fn run_executor(description: *mut pg_sys::QueryDesc) {
+    unsafe extern "C-unwind" {
+        fn ExecutorRun(
+            description: *mut pg_sys::QueryDesc,
+            direction: pg_sys::ScanDirection::Type,
+            count: u64,
+            #[cfg(not(feature = "pg18"))] once: bool,
+        );
+    }
+    // SAFETY: the executor has started.
+    unsafe {
+        ExecutorRun(
+            description,
+            pg_sys::ScanDirection::ForwardScanDirection,
+            0,
+            #[cfg(not(feature = "pg18"))]
+            true,
+        );
+    }
+}
+
+/// The leading fields of `CopyFromStateData` in `commands/copyfrom_internal.h`, for which pgrx has no bindings.
+#[repr(C)]
+pub struct CopyFromStart {
+    #[cfg(feature = "pg18")]
+    routine: *const libc::c_void,
+    source: libc::c_int,
+    file_and_buffer: [*const libc::c_void; 2],
+    line_ending_and_encoding: [libc::c_int; 2],
+    needs_transcoding: bool,
+    conversion: pg_sys::Oid,
+    pub relation: pg_sys::Relation,
+    columns_and_file_name: [*const libc::c_void; 2],
+    is_program: bool,
+    data_source: pg_sys::copy_data_source_cb,
+    options: pg_sys::CopyFormatOptions,
+    flags_and_condition: [*const libc::c_void; 2],
+    pub relation_name: *const libc::c_char,
+    pub line: u64,
+    column_and_value: [*const libc::c_char; 2],
+    /// The context of an error names only the table.
+    pub is_hidden: bool,
+}

@@ -167,3 +167,14 @@ pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::
         pg_sys::table_close(classes, pg_sys::RowExclusiveLock as i32);
     }
 }
+
+/// Returns the part of a COPY's state that has the current line.
+///
+/// # Safety
+/// The state is valid.
+pub unsafe fn copy_position(state: pg_sys::CopyFromState) -> *mut super::compat::CopyFromStart {
+    let start = state.cast::<super::compat::CopyFromStart>();
+    // SAFETY: the layout is part of the major version's ABI, and the relation is open.
+    debug_assert!(unsafe { (*start).relation_name == (*(*(*start).relation).rd_rel).relname.data.as_ptr() });
+    start
+}

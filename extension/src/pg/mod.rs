@@ -3,6 +3,7 @@
 pub mod auth;
 pub mod cast;
 pub mod catalog;
+pub mod client_copy;
 pub mod collation;
 pub mod compat;
 pub mod config;

@@ -15,6 +15,7 @@ mod hot_paths;
 mod key_summary;
 mod keys;
 mod lake;
+pub mod load;
 mod lookups;
 pub mod method;
 mod moves;

@@ -7,6 +7,7 @@ use crate::server::worker::{Response, Worker};
 
 pub fn rollback(worker: &mut Worker) -> Result<Response, Failure> {
     worker.streams.clear();
+    worker.file_jobs.clear();
     worker.session.inputs.clear();
     worker.scopes.roll_back();
     done(0)

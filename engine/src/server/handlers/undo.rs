@@ -9,6 +9,7 @@ use crate::server::worker::{Response, Worker};
 pub fn undo(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let Undo { writes, streams_from, inputs_from } = parse(frame)?;
     worker.streams.close_from(streams_from, &mut worker.scopes);
+    worker.file_jobs.retain(|number, _| *number < inputs_from);
     worker.session.inputs.clear_from(inputs_from);
     worker.scopes.is_write_lost &= writes > 0;
     if worker.scopes.existing(Scope::Write).is_some_and(|transaction| transaction.raw.own_writes.is_some()) {

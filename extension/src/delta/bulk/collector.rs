@@ -189,20 +189,44 @@ impl Collector {
         Ok(())
     }
 
-    fn begin_upload(&self) -> Result<()> {
+    /// Lets the engine write all rows of the statement. `stage` gets an input number and the smallest number of rows, and
+    /// returns how many it has staged, if any. The write has no spool then, so it can never be materialized.
+    pub fn load(&mut self, stage: impl FnOnce(u64, u64) -> Result<Option<u64>>) -> Result<Option<u64>> {
+        match self.prepare_upload() {
+            Err(_) if !self.write.is_on_path_lake => return Ok(None),
+            prepared => prepared?,
+        }
+        let upload = RowBatches::new(self.plan.columns.clone(), false);
+        let Some(rows) = stage(upload.input, self.missing_rows)? else { return Ok(None) };
+        self.write.upload.replace(Some(upload));
+        self.write.phase.set(Phase::Large);
+        self.write.is_referenced.set(true);
+        self.count(rows, rows)?;
+        if !self.write.seal()? {
+            return Err(Error::EngineLost { cause: "It no longer has the files of this COPY.".into() });
+        }
+        Ok(Some(rows))
+    }
+
+    fn prepare_upload(&self) -> Result<()> {
         let table = &self.plan.table;
         lake::require_configured()?;
         if self.write.is_on_path_lake { session::ensure_connected() } else { prepare_joint_commit(table) }?;
-        if self.plan.kind != ModifyKind::Delete {
-            if !locks::try_staging_xact(&table.to_string()) {
-                if !self.write.is_on_path_lake {
-                    return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
-                }
-                // The write lock protects the new files too.
-                txn::take_turn(table, &self.plan.relation)?;
+        if self.plan.kind != ModifyKind::Delete && !locks::try_staging_xact(&table.to_string()) {
+            if !self.write.is_on_path_lake {
+                return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
             }
+            // The write lock protects the new files too.
+            txn::take_turn(table, &self.plan.relation)?;
+        }
+        Ok(())
+    }
+
+    fn begin_upload(&self) -> Result<()> {
+        self.prepare_upload()?;
+        if self.plan.kind != ModifyKind::Delete {
             let mut upload = RowBatches::new(self.plan.columns.clone(), false);
-            write::stage(table, &upload)?;
+            write::stage(&self.plan.table, &upload)?;
             // SAFETY: the input was created for the table's columns.
             self.write.replay(|_, row| unsafe { upload.add(row) })?;
             self.write.upload.replace(Some(upload));

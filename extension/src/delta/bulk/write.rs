@@ -57,7 +57,8 @@ pub struct BulkWrite {
     pub upload: RefCell<Option<RowBatches>>,
     /// The ID of the first row of each staged file.
     pub files: RefCell<BTreeSet<u64>>,
-    /// A later change refers to a position in a staged file, so the write can no longer be materialized.
+    /// The write cannot be materialized, because a later change refers to a position in a staged file, or because the
+    /// engine has read the rows from files.
     pub is_referenced: Cell<bool>,
     /// The TIDs of the rows that materialization has created in the heap part.
     pub numbers: RefCell<RoaringTreemap>,
@@ -178,7 +179,7 @@ impl BulkWrite {
     pub fn materialize(&self) -> Result<()> {
         if self.is_referenced.get() {
             let relation = catalog::cold_table(self.foreign_table).relation;
-            let cause = format!("It had staged rows of {relation} that this transaction has changed since.");
+            let cause = format!("It had staged rows of {relation}, which this transaction cannot write again.");
             return Err(Error::EngineLost { cause });
         }
         // SAFETY: the statement's locks are still held, and each relation is open while its rows are added.

@@ -1,0 +1,188 @@
+//! The requests with which COPY reads and writes files.
+//!
+//! A *job* belongs to one COPY statement. It has the number of an input, so a rollback ends it together with that input.
+
+use serde::{Deserialize, Serialize};
+
+use crate::frame::Lake;
+use crate::ident::TableRef;
+use crate::types::ColumnType;
+
+/// The payload of [`crate::frame::Kind::Files`].
+#[derive(Serialize, Deserialize)]
+pub struct Request {
+    pub job: u64,
+    pub step: Step,
+}
+
+/// Unless it says otherwise, a step has the response `Done` with JSON null.
+#[derive(Serialize, Deserialize)]
+pub enum Step {
+    /// Starts a job that reads files. Without a path, the job's input has the content of one file, in a binary column.
+    Open(Place),
+    /// The response has a JSON [`Description`].
+    Describe(Format),
+    /// The response has the JSON number of rows, or null if the rows must pass through PostgreSQL.
+    Load(Load),
+    /// Begins to convert the files to a stream that PostgreSQL's COPY can read.
+    Convert {
+        format: Format,
+        columns: Columns,
+    },
+    /// Starts a job that writes its input to a file. Without a path, [`Step::Next`] returns the file.
+    Create {
+        place: Place,
+        content: Content,
+        compression: Compression,
+    },
+    /// Reports a failure to write the file. If the input has ended, it waits until the file is complete.
+    Await,
+    /// The response is `Batch` with an encoded [`Chunk`], or `End`.
+    Next,
+    Close,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Place {
+    /// A URL or an absolute path. One that is read may have wildcards.
+    pub path: Option<String>,
+    /// The credentials, which the lake of a session lacks if its warehouse is a directory.
+    pub lake: Lake,
+    /// Whether the files of Iceberg tables may be read. They are never written.
+    pub may_read_tables: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Format {
+    Parquet,
+    Json,
+    Csv(Dialect),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dialect {
+    /// [`Step::Describe`] finds a missing delimiter.
+    pub delimiter: Option<u8>,
+    pub quote: u8,
+    pub escape: u8,
+    pub has_header: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compression {
+    None,
+    Snappy,
+    Gzip,
+    Zstd,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Content {
+    /// The input has one binary column, whose values are the consecutive parts of the file.
+    Bytes,
+    /// The input has columns with these names and Iceberg types.
+    Parquet(Vec<(String, serde_json::Value)>),
+}
+
+/// The columns that a COPY fills, which are found in the files by name.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Columns {
+    pub wanted: Vec<Column>,
+    /// The statement names its columns. A Parquet file must then have all of them, and any file may have others.
+    pub are_listed: bool,
+    /// The table's generated columns, whose values in a file are ignored.
+    pub generated: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    pub shape: Shape,
+    pub has_default: bool,
+}
+
+/// What the text of a value must look like for the input function of a PostgreSQL type.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Shape {
+    Json,
+    Bytea,
+    Uuid,
+    Interval,
+    Array(Box<Shape>),
+    Record(Vec<(String, Shape)>),
+    Other,
+}
+
+/// Writes the rows of Parquet files to staged data files, as [`crate::write::Stage`] does for an input.
+#[derive(Serialize, Deserialize)]
+pub struct Load {
+    pub table: TableRef,
+    pub input: u64,
+    pub columns: Columns,
+    /// One rule for each of the wanted columns.
+    pub rules: Vec<Rule>,
+    /// Files with fewer rows than this are not loaded.
+    pub min_rows: u64,
+}
+
+/// The values that PostgreSQL accepts in a column without changing them.
+#[derive(Serialize, Deserialize)]
+pub struct Rule {
+    /// The name of the column in the Iceberg table.
+    pub name: String,
+    pub ty: ColumnType,
+    pub max_characters: Option<usize>,
+    pub is_required: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Description {
+    /// The names of the columns and of their PostgreSQL types.
+    pub columns: Vec<(String, String)>,
+    pub delimiter: Option<u8>,
+}
+
+/// A part of a stream of bytes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Chunk {
+    pub start: Option<FileStart>,
+    pub bytes: Vec<u8>,
+}
+
+/// Tells that a chunk has the first rows of a file.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileStart {
+    pub name: String,
+    /// The number of lines that PostgreSQL has counted before this file.
+    pub lines_before: u64,
+    /// The number of leading lines of the file that are not in the stream.
+    pub lines_omitted: u64,
+}
+
+impl Chunk {
+    /// Compact JSON has no line break, so the last one separates the bytes from the start.
+    pub fn encode(mut self) -> Vec<u8> {
+        self.bytes.push(b'\n');
+        self.bytes.extend(serde_json::to_vec(&self.start).expect("protocol types always serialize"));
+        self.bytes
+    }
+
+    pub fn decode(mut bytes: Vec<u8>) -> Option<Self> {
+        let end = bytes.iter().rposition(|byte| *byte == b'\n')?;
+        let start = serde_json::from_slice(&bytes[end + 1..]).ok()?;
+        bytes.truncate(end);
+        Some(Self { start, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_keeps_line_breaks_in_its_bytes_and_its_name() {
+        let start = FileStart { name: "a\nb".into(), lines_before: 3, lines_omitted: 1 };
+        let decoded = Chunk::decode(Chunk { start: Some(start), bytes: b"x\n\n".to_vec() }.encode()).unwrap();
+        assert_eq!((decoded.start.unwrap().name.as_str(), decoded.bytes.as_slice()), ("a\nb", b"x\n\n".as_slice()));
+    }
+}

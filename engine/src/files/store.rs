@@ -1,0 +1,241 @@
+//! Finds the files that a path names, and keeps COPY away from the files of Iceberg tables.
+//!
+//! The credentials are those of the database. Whoever could read or replace the files of a table with them would bypass
+//! the table's privileges.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use coldfront_core::files::Place;
+use coldfront_core::frame::Failure;
+use coldfront_core::sqlstate;
+use coldfront_lake::store::{self, ErrorKind, ObjectUrl, Stores};
+use coldfront_lake::{LakeError, Profile};
+use futures::{StreamExt, TryStreamExt};
+use glob::{MatchOptions, Pattern};
+use object_store::{ObjectMeta, ObjectStoreExt};
+use tokio::task::JoinHandle;
+
+use super::with_hint;
+use crate::error::failure;
+use crate::storage::Objects;
+use crate::txn::IsCanceled;
+
+const UNDEFINED_FILE: &str = "58P01";
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+const MATCHING: MatchOptions =
+    MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
+/// Hadoop and Spark put this marker beside their output.
+const SUCCESS_MARKER: &str = "_SUCCESS";
+/// The search for Iceberg's metadata looks at this many objects of a directory.
+const LISTED_MAX: usize = 1000;
+
+#[derive(Clone)]
+pub struct File {
+    pub url: String,
+    /// The name in messages.
+    pub name: String,
+    pub size: u64,
+    pub e_tag: Option<String>,
+}
+
+#[derive(Clone)]
+pub struct FileStore {
+    objects: Arc<Objects>,
+    may_read_tables: bool,
+}
+
+impl FileStore {
+    /// The store has none of the credentials that a catalog has vended for its tables.
+    pub fn new(place: &Place, of_instance: &Objects) -> Self {
+        let stores = Arc::new(Stores::new(&place.lake, Profile::Interactive));
+        let objects = Objects::new(&place.lake, stores, of_instance.cache.clone(), of_instance.runtime.clone());
+        Self { objects, may_read_tables: place.may_read_tables }
+    }
+
+    pub fn stores(&self) -> &Arc<Stores> {
+        &self.objects.stores
+    }
+
+    /// Works like [`Objects::wait`], with errors whose advice does not concern the warehouse.
+    pub fn wait<T>(
+        &self,
+        is_canceled: IsCanceled<'_>,
+        work: impl Future<Output = coldfront_lake::Result<T>>,
+    ) -> Result<T, Failure> {
+        self.objects.wait(is_canceled, async { Ok(work.await) })?.map_err(|error| self.failure(&error))
+    }
+
+    pub fn failure(&self, error: &LakeError) -> Failure {
+        let general = self.objects.failure(error);
+        let (LakeError::Store { what, .. } | LakeError::Upload { what, .. }) = error else { return general };
+        match error.store_error() {
+            Some(object_store::Error::Precondition { .. }) => {
+                failure(sqlstate::IO_ERROR, format!("file \"{what}\" changed while it was being read"))
+            }
+            Some(cause) => match store::classify(cause) {
+                ErrorKind::NotFound => failure(UNDEFINED_FILE, format!("file \"{what}\" does not exist")),
+                _ if ObjectUrl::parse(what).scheme == "file" => Failure { hint: None, ..general },
+                ErrorKind::NoBucket => with_hint(general, "Check the name of the bucket in the URL."),
+                ErrorKind::Forbidden => with_hint(general, "Allow the storage credentials to access this URL."),
+                _ => general,
+            },
+            None => general,
+        }
+    }
+
+    /// Returns the files in the order of their names. There is at least one.
+    pub fn find(&self, pattern: &str, is_canceled: IsCanceled<'_>) -> Result<Vec<File>, Failure> {
+        let mut files = match pattern.find(WILDCARDS) {
+            None => vec![self.wait(is_canceled, self.head(pattern))?],
+            Some(wildcard) => {
+                let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |at| at + 1));
+                let segments = rest.split('/').map(Pattern::new).collect::<Result<Vec<_>, _>>();
+                let segments = segments.map_err(|cause| {
+                    failure(sqlstate::INVALID_PARAMETER, format!("invalid pattern \"{pattern}\": {}", cause.msg))
+                })?;
+                self.wait(is_canceled, self.search(directory, &segments))?
+            }
+        };
+        if files.is_empty() {
+            return Err(failure(UNDEFINED_FILE, format!("no file matches \"{pattern}\"")));
+        }
+        files.sort_by(|a, b| a.url.cmp(&b.url));
+        if !self.may_read_tables {
+            self.refuse_tables(files.iter().map(|file| file.url.as_str()), is_canceled)?;
+        }
+        Ok(files)
+    }
+
+    async fn head(&self, url: &str) -> coldfront_lake::Result<File> {
+        let (client, path) = self.stores().locate(url)?;
+        let meta = match client.head(&path).await {
+            Ok(meta) => Ok(meta),
+            // Unlike that of HEAD, the response to GET says why it has failed.
+            Err(_) => client.get(&path).await.map(|response| response.meta),
+        };
+        Ok(file(url.to_owned(), meta.map_err(|error| LakeError::Store { action: "read", what: url.into(), error })?))
+    }
+
+    /// Lists only the directories that can have a match.
+    async fn search(&self, directory: &str, segments: &[Pattern]) -> coldfront_lake::Result<Vec<File>> {
+        let (mut found, mut pending) = (Vec::new(), vec![(directory.to_owned(), segments)]);
+        while let Some((directory, [segment, rest @ ..])) = pending.pop() {
+            if !rest.is_empty() && !segment.as_str().contains(WILDCARDS) {
+                pending.push((format!("{directory}{segment}/"), rest));
+                continue;
+            }
+            let (client, path) = self.stores().locate(&directory)?;
+            let failed = |error| LakeError::Store { action: "list", what: directory.clone(), error };
+            let (objects, pattern) = if segment.as_str() == "**" {
+                let whole = [segment].into_iter().chain(rest).map(Pattern::as_str).collect::<Vec<_>>().join("/");
+                let objects = client.list(Some(&path)).try_collect().await.map_err(failed)?;
+                (objects, Pattern::new(&whole).expect("each segment is a valid pattern"))
+            } else {
+                let listing = client.list_with_delimiter(Some(&path)).await.map_err(failed)?;
+                if !rest.is_empty() {
+                    let names = listing.common_prefixes.iter().filter_map(|prefix| prefix.filename());
+                    let matching = names.filter(|name| segment.matches_with(name, MATCHING));
+                    pending.extend(matching.map(|name| (format!("{directory}{name}/"), rest)));
+                    continue;
+                }
+                (listing.objects, segment.clone())
+            };
+            for meta in objects.into_iter().filter(|meta| meta.location.filename() != Some(SUCCESS_MARKER)) {
+                let relative = meta.location.as_ref().strip_prefix(path.as_ref()).unwrap_or_default();
+                let relative = relative.trim_start_matches('/');
+                if !relative.is_empty() && pattern.matches_with(relative, MATCHING) {
+                    found.push(file(format!("{directory}{relative}"), meta));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails if a URL is in the embedded lake, or in the directory `data` or `metadata` of any Iceberg table. Local
+    /// files are exempt, because the roles that may use them have access to all files of the server.
+    pub fn refuse_tables<'a>(
+        &self,
+        urls: impl Iterator<Item = &'a str>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<(), Failure> {
+        let lake = &self.stores().lake;
+        let warehouse = lake.is_embedded().then(|| bucket_and_key(&lake.warehouse) + "/");
+        let mut checked = HashSet::new();
+        for url in urls.filter(|url| ObjectUrl::parse(url).scheme != "file") {
+            let mut is_table = warehouse.as_ref().is_some_and(|prefix| bucket_and_key(url).starts_with(prefix));
+            // Azure reads a backslash as a slash.
+            let plain = url.replace('\\', "/");
+            let key_start = plain.len() - ObjectUrl::parse(&plain).key.len();
+            let directories = plain.match_indices("/data/").chain(plain.match_indices("/metadata/"));
+            for (end, _) in directories.filter(|(end, _)| end + 1 >= key_start) {
+                let metadata = format!("{}/metadata", plain[..end].trim_end_matches('/'));
+                is_table = is_table
+                    || checked.insert(metadata.clone()) && self.wait(is_canceled, self.has_metadata(&metadata))?;
+            }
+            if is_table {
+                let message =
+                    format!("permission denied for file \"{url}\", which is among the files of Iceberg tables");
+                let hint = "Use a location outside the warehouse, and read a table with a query.";
+                return Err(with_hint(failure(sqlstate::INSUFFICIENT_PRIVILEGE, message), hint));
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_metadata(&self, directory: &str) -> coldfront_lake::Result<bool> {
+        let mut objects = self.stores().list(directory)?.take(LISTED_MAX);
+        while let Some((url, _)) = objects.try_next().await? {
+            if url.contains(".metadata.json") || url.ends_with(".avro") {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs up to `depth` of the reads concurrently, ahead of their consumer.
+    pub fn ahead<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        depth: usize,
+        reads: impl Iterator<Item = F> + Send + 'static,
+    ) -> Ahead<T> {
+        let runtime = self.objects.runtime.clone();
+        let tasks = Box::new(reads.map(move |read| runtime.spawn(read)));
+        Ahead { store: self.clone(), tasks, started: VecDeque::new(), depth }
+    }
+}
+
+fn file(url: String, meta: ObjectMeta) -> File {
+    File { name: url.clone(), url, size: meta.size, e_tag: meta.e_tag }
+}
+
+/// The scheme is left out, because several schemes can lead to one store.
+fn bucket_and_key(url: &str) -> String {
+    let plain = url.replace('\\', "/");
+    let (_, bucket, key) = ObjectUrl::parse(&plain).identity();
+    format!("{}/{key}", bucket.to_ascii_lowercase()).trim_end_matches('/').to_owned()
+}
+
+pub struct Ahead<T> {
+    store: FileStore,
+    tasks: Box<dyn Iterator<Item = JoinHandle<T>> + Send>,
+    started: VecDeque<JoinHandle<T>>,
+    depth: usize,
+}
+
+impl<T> Ahead<T> {
+    /// The inner error tells that the read has panicked.
+    pub fn next(&mut self, is_canceled: IsCanceled<'_>) -> Result<Option<coldfront_lake::Result<T>>, Failure> {
+        self.started.extend(self.tasks.by_ref().take(self.depth - self.started.len()));
+        let Some(task) = self.started.front_mut() else { return Ok(None) };
+        let outcome = self.store.wait(is_canceled, async { Ok(task.await.map_err(LakeError::Task)) })?;
+        self.started.pop_front();
+        Ok(Some(outcome))
+    }
+}
+
+impl<T> Drop for Ahead<T> {
+    fn drop(&mut self) {
+        self.started.iter().for_each(JoinHandle::abort);
+    }
+}

@@ -1,0 +1,162 @@
+//! `CREATE TABLE … () WITH (definition_from = 'path')` takes the columns from files, and `load_from` also loads them.
+
+use std::ffi::{c_char, c_int, c_long};
+
+use coldfront_core::{
+    files::{Description, Format, Step},
+    quote, sqlstate,
+};
+use pgrx::pg_sys::{self, DefElem, NodeTag};
+
+use super::options::{Options, option};
+use crate::{
+    ddl::dispatch::Plan,
+    engine::file_job::FileJob,
+    error::{Error, OrRaise, Result},
+    pg::{
+        catalog,
+        node::{self, c_string},
+    },
+};
+
+const SOURCES: [&str; 2] = ["definition_from", "load_from"];
+/// The options that describe the files.
+const FILE_OPTIONS: [&str; 5] = ["format", "header", "delimiter", "quote", "escape"];
+
+/// # Safety
+/// The plan's statement is a PlannedStmt with a utility statement.
+pub unsafe fn handle(plan: &mut Plan) {
+    // SAFETY: the cast follows a check of the tag, and the tree is only changed in a copy.
+    unsafe {
+        let Some(original) = node::cast::<pg_sys::CreateStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CreateStmt)
+        else {
+            return;
+        };
+        if node::members((*original).options).iter().any(|option| is_one_of(*option, &SOURCES)) && super::is_enabled() {
+            plan.statement = node::copy(plan.statement);
+            plan.load = define(&mut *(*plan.statement).utilityStmt.cast())
+                .or_raise()
+                .map_or(std::ptr::null(), |copy| c_string(&copy));
+        }
+    }
+}
+
+unsafe fn is_one_of(option: *mut DefElem, names: &[&str]) -> bool {
+    // SAFETY: the name of an option is a C string.
+    unsafe { (*option).defnamespace.is_null() && names.contains(&catalog::text((*option).defname).as_str()) }
+}
+
+/// Adds the columns to the statement, and returns the COPY that loads the table.
+unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
+    // SAFETY: the statement is a copy whose options are DefElem nodes.
+    unsafe {
+        let (sources, rest): (Vec<_>, Vec<_>) =
+            node::members(create.options).into_iter().partition(|it| is_one_of(*it, &SOURCES));
+        let (mut given, rest): (Vec<_>, Vec<_>) = rest.into_iter().partition(|it| is_one_of(*it, &FILE_OPTIONS));
+        create.options = node::list(rest);
+        let [source] = sources[..] else {
+            return Err(Error::value(
+                sqlstate::SYNTAX_ERROR,
+                "coldfront: a table can have only one of definition_from and load_from",
+            ));
+        };
+        let schema = catalog::text(pg_sys::get_namespace_name(pg_sys::RangeVarGetCreationNamespace(create.relation)));
+        let table = catalog::text((*create.relation).relname);
+        if catalog::relation_oid(&schema, &table) != 0 {
+            return Ok(None);
+        }
+        let path = catalog::text(pg_sys::defGetString(source));
+        let (mut options, _) = Options::new(Some(path.clone()), true, given.clone())?;
+        options.require_privilege()?;
+        if let Format::Csv(dialect) = &mut options.format
+            && !given.iter().any(|it| is_one_of(*it, &["header"]))
+        {
+            dialect.has_header = true;
+            given.push(option("header", "true"));
+        }
+        let job = FileJob::for_bytes(Step::Open(options.place()?))?;
+        let description: Description = job.run(Step::Describe(options.format))?;
+        job.run::<()>(Step::Close)?;
+        let names = add_columns(create, description.columns)?;
+
+        let mut columns = String::new();
+        if let Format::Csv(dialect) = options.format {
+            columns = format!(" ({})", names.iter().map(|name| quote::ident(name)).collect::<Vec<_>>().join(", "));
+            let found = description.delimiter.filter(|_| dialect.delimiter.is_none());
+            given.extend(found.map(|byte| option("delimiter", &char::from(byte).to_string())));
+            given.push(option("encoding", "UTF8"));
+        }
+        let literal = |text| catalog::text(pg_sys::quote_literal_cstr(text));
+        let value =
+            |it: *mut DefElem| if (*it).arg.is_null() { String::new() } else { literal(pg_sys::defGetString(it)) };
+        let given: Vec<_> =
+            given.into_iter().map(|it| format!("{} {}", catalog::text((*it).defname), value(it))).collect();
+        let given = if given.is_empty() { String::new() } else { format!(" ({})", given.join(", ")) };
+        let copy = format!(
+            "COPY {}.{}{columns} FROM {}{given}",
+            quote::ident(&schema),
+            quote::ident(&table),
+            literal(c_string(&path))
+        );
+        Ok(is_one_of(source, &["load_from"]).then_some(copy))
+    }
+}
+
+/// Puts the file's columns first, and returns their names. A column that the statement declares keeps its definition.
+unsafe fn add_columns(create: &mut pg_sys::CreateStmt, columns: Vec<(String, String)>) -> Result<Vec<String>> {
+    // SAFETY: the elements are nodes, whose tags are checked before the casts.
+    unsafe {
+        let mut declared = node::members::<pg_sys::Node>(create.tableElts);
+        let (mut elements, mut names) = (Vec::new(), Vec::new());
+        for (original, type_name) in &columns {
+            // A name in lower case needs no quotes in queries.
+            let is_unique = columns.iter().filter(|(other, _)| other.eq_ignore_ascii_case(original)).count() == 1;
+            let name = if is_unique { original.to_ascii_lowercase() } else { original.clone() };
+            if name.is_empty() || name.len() >= pg_sys::NAMEDATALEN as usize || name.contains('\0') {
+                let message = format!("coldfront: the file's column name {original:?} is not a valid identifier");
+                return Err(Error::refused("42602", message, "A name must have between 1 and 63 bytes."));
+            }
+            let name_of = |it: &*mut pg_sys::Node| {
+                node::cast::<pg_sys::ColumnDef, _>(*it, NodeTag::T_ColumnDef)
+                    .map(|column| catalog::text((*column).colname))
+            };
+            let element =
+                match declared.iter().position(|it| name_of(it).is_some_and(|own| own == name || own == *original)) {
+                    Some(at) => declared.remove(at),
+                    None => {
+                        let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
+                        pg_sys::parseTypeString(
+                            c_string(type_name),
+                            &raw mut type_oid,
+                            &raw mut typmod,
+                            std::ptr::null_mut(),
+                        );
+                        pg_sys::makeColumnDef(c_string(&name), type_oid, typmod, pg_sys::InvalidOid).cast()
+                    }
+                };
+            names.extend(name_of(&element));
+            elements.push(element);
+        }
+        create.tableElts = node::list(elements.into_iter().chain(declared));
+        Ok(names)
+    }
+}
+
+/// Runs the COPY for a table that has been created.
+///
+/// # Safety
+/// No frame between here and PostgreSQL holds a value with a destructor.
+pub unsafe fn load(copy: *const c_char) {
+    // Declared without pgrx's guard, so that errors pass through unchanged.
+    unsafe extern "C-unwind" {
+        fn SPI_connect() -> c_int;
+        fn SPI_execute(statement: *const c_char, is_read_only: bool, max_rows: c_long) -> c_int;
+        fn SPI_finish() -> c_int;
+    }
+    // SAFETY: the statement is a COPY with a file, whose failures are all raised as errors.
+    unsafe {
+        SPI_connect();
+        SPI_execute(copy, false, 0);
+        SPI_finish();
+    }
+}

@@ -1,0 +1,129 @@
+//! COPY FROM files. The engine turns them into a stream for PostgreSQL's COPY, unless it can load them directly.
+
+use std::{
+    ffi::{c_char, c_int, c_void},
+    ptr::null_mut,
+};
+
+use coldfront_core::files::{Column, Columns, Format, Load, Shape, Step};
+use pgrx::{pg_guard, pg_sys};
+
+use super::Transfer;
+use crate::{
+    convert::nested,
+    ddl::copy_cold::{self, Target},
+    engine::file_job::FileJob,
+    error::{OrRaise, Result},
+    pg::{catalog, client_copy, compat, internals, node},
+    table,
+};
+
+/// # Safety
+/// See [`super::run`].
+pub unsafe fn run(transfer: *mut Transfer, target: Target, query_string: *const c_char) -> u64 {
+    let (mut relation, mut rows) = (null_mut(), 0);
+    // SAFETY: `begin` opens the relation and the state, and `end` closes them; an abort releases both.
+    unsafe {
+        // This checks the privileges and the options before any file is opened.
+        (*transfer).state = copy_cold::begin(&raw const target, Some(read), query_string, &raw mut relation);
+        if !open(transfer, relation, &raw mut rows) {
+            rows = copy_cold::CopyFrom((*transfer).state);
+        }
+        copy_cold::end(std::mem::take(&mut (*transfer).state), relation);
+    }
+    rows
+}
+
+/// Starts the job. Returns true if the engine has loaded the rows by itself.
+#[pg_guard]
+unsafe extern "C-unwind" fn open(transfer: *mut Transfer, relation: pg_sys::Relation, rows: *mut u64) -> bool {
+    // SAFETY: the relation is open, and the transfer lives as long as the statement.
+    unsafe { try_open(&mut *transfer, relation).or_raise().map(|loaded| *rows = loaded).is_some() }
+}
+
+unsafe fn try_open(transfer: &mut Transfer, relation: pg_sys::Relation) -> Result<Option<u64>> {
+    let (options, format) = (&transfer.options, transfer.options.format);
+    let job = transfer.job.insert(FileJob::for_bytes(Step::Open(options.place()?))?);
+    if options.path.is_none() {
+        client_copy::receive(format == Format::Parquet, |bytes| job.add_bytes(bytes))?;
+        job.finish()?;
+    }
+    // SAFETY: the relation is open, and the statement is valid.
+    unsafe {
+        let statement = &*transfer.statement;
+        let numbers = node::integers(pg_sys::CopyGetAttnums((*relation).rd_att, relation, statement.attlist));
+        let columns =
+            columns(relation, transfer.target.expect("COPY FROM has a table"), &numbers, !statement.attlist.is_null());
+        let has_all = numbers.is_sorted() && numbers.len() == catalog::column_names((*relation).rd_id).len();
+        if format == Format::Parquet && has_all && !options.has_others && statement.whereClause.is_null() {
+            let loaded = table::load::directly(relation, |table, input, rules, min_rows| {
+                job.run(Step::Load(Load { table: table.clone(), input, columns: columns.clone(), rules, min_rows }))
+            })?;
+            if loaded.is_some() {
+                return Ok(loaded);
+            }
+        }
+        job.run(Step::Convert { format, columns }).map(|()| None)
+    }
+}
+
+/// Describes the columns with these numbers, under the names that the user sees.
+unsafe fn columns(relation: pg_sys::Relation, target: Target, numbers: &[i32], are_listed: bool) -> Columns {
+    let (stored, shown) =
+        (catalog::column_names(target.table), catalog::column_names(target.view.unwrap_or(target.table)));
+    let name = |number: i32| {
+        let name = catalog::column_name(target.table, number as i16);
+        stored.iter().position(|other| *other == name).and_then(|at| shown.get(at).cloned()).unwrap_or(name)
+    };
+    // SAFETY: the relation is open, and has columns with these numbers.
+    unsafe {
+        let attribute = |number: i32| &*compat::attribute((*relation).rd_att, number - 1);
+        let column = |number: &i32| Column {
+            name: name(*number),
+            shape: shape(attribute(*number).atttypid),
+            has_default: !pg_sys::build_column_default(relation, *number).is_null(),
+        };
+        let is_generated = |number: &i32| !attribute(*number).attisdropped && attribute(*number).attgenerated != 0;
+        let generated = (1..=(*(*relation).rd_att).natts).filter(is_generated).map(name).collect();
+        Columns { wanted: numbers.iter().map(column).collect(), are_listed, generated }
+    }
+}
+
+fn shape(type_oid: pg_sys::Oid) -> Shape {
+    match nested::base_type(type_oid, -1).0 {
+        pg_sys::JSONOID | pg_sys::JSONBOID => Shape::Json,
+        pg_sys::BYTEAOID => Shape::Bytea,
+        pg_sys::UUIDOID => Shape::Uuid,
+        pg_sys::INTERVALOID => Shape::Interval,
+        base if let Some(element) = nested::element_type(base) => Shape::Array(Box::new(shape(element))),
+        // SAFETY: the type exists.
+        base if unsafe { pg_sys::type_is_rowtype(base) } => Shape::Record(
+            nested::attributes(base).into_iter().map(|field| (field.name, shape(field.type_oid))).collect(),
+        ),
+        _ => Shape::Other,
+    }
+}
+
+/// Gives PostgreSQL the next bytes of the stream. It asks for at least one, and zero ends the COPY.
+#[pg_guard]
+unsafe extern "C-unwind" fn read(out: *mut c_void, _min_bytes: c_int, max_bytes: c_int) -> c_int {
+    // SAFETY: the COPY of the current transfer is running, and `out` has room for `max_bytes`.
+    unsafe {
+        let transfer = super::current();
+        while transfer.consumed == transfer.chunk.bytes.len() {
+            // The errors of the engine name their own row.
+            let position = internals::copy_position(transfer.state);
+            (*position).is_hidden = true;
+            let next = transfer.job().next().or_raise();
+            (*position).is_hidden = false;
+            let Some(chunk) = next else { return 0 };
+            (transfer.chunk, transfer.consumed) = (chunk, 0);
+            transfer.starts.extend(transfer.chunk.start.take());
+        }
+        let rest = &transfer.chunk.bytes[transfer.consumed..];
+        let length = rest.len().min(max_bytes as usize);
+        std::ptr::copy_nonoverlapping(rest.as_ptr(), out.cast(), length);
+        transfer.consumed += length;
+        length as c_int
+    }
+}

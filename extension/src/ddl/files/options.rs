@@ -1,0 +1,243 @@
+//! The location and the options of a COPY, and the privileges that they need.
+
+use coldfront_core::{
+    files::{Compression, Dialect, Format, Place},
+    sqlstate,
+};
+use pgrx::pg_sys::{self, DefElem};
+
+use crate::{
+    catalog::lake,
+    error::{Error, Result},
+    pg::{
+        catalog, client_copy,
+        node::{self, c_string},
+        privilege,
+    },
+};
+
+const FORMATS_HINT: &str = "Use the option FORMAT with parquet, csv or jsonl.";
+/// PostgreSQL's options that do not depend on the format.
+const GENERAL_OPTIONS: [&str; 4] = ["freeze", "on_error", "reject_limit", "log_verbosity"];
+
+pub struct Options {
+    /// `None` stands for the client.
+    pub path: Option<String>,
+    pub format: Format,
+    pub compression: Compression,
+    is_from: bool,
+    /// The statement has options that only PostgreSQL's own COPY implements.
+    pub has_others: bool,
+}
+
+fn is_url(path: &str) -> bool {
+    path.split_once("://")
+        .is_some_and(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+}
+
+/// Whether a COPY is one that PostgreSQL cannot run. This looks at nothing but the statement.
+///
+/// # Safety
+/// The statement is valid.
+pub unsafe fn names_file(statement: *mut pg_sys::CopyStmt) -> bool {
+    // SAFETY: the options are DefElem nodes, and the file name is null or a C string.
+    unsafe {
+        let path = if (*statement).is_program { String::new() } else { catalog::text((*statement).filename) };
+        let mut options = node::members::<DefElem>((*statement).options).into_iter();
+        match options.find(|option| catalog::text((**option).defname) == "format") {
+            _ if is_url(&path) => true,
+            Some(format) => matches!(format_named(&text_of(format)), Some(Format::Parquet | Format::Json)),
+            None => path.to_ascii_lowercase().ends_with(".parquet"),
+        }
+    }
+}
+
+unsafe fn text_of(option: *mut DefElem) -> String {
+    // SAFETY: the function returns a C string or raises an error.
+    unsafe { catalog::text(pg_sys::defGetString(option)) }
+}
+
+fn format_named(name: &str) -> Option<Format> {
+    match name.to_ascii_lowercase().as_str() {
+        "parquet" => Some(Format::Parquet),
+        // PostgreSQL's grammar accepts `FORMAT json` only with quotes.
+        "json" | "jsonl" | "ndjson" => Some(Format::Json),
+        "csv" => Some(Format::Csv(Dialect { delimiter: None, quote: b'"', escape: b'"', has_header: false })),
+        _ => None,
+    }
+}
+
+fn compression_named(name: &str) -> Option<Compression> {
+    match name.to_ascii_lowercase().as_str() {
+        "none" | "uncompressed" => Some(Compression::None),
+        "snappy" => Some(Compression::Snappy),
+        "gzip" | "gz" => Some(Compression::Gzip),
+        "zstd" | "zst" => Some(Compression::Zstd),
+        _ => None,
+    }
+}
+
+pub fn option(name: &str, value: &str) -> *mut DefElem {
+    // SAFETY: both strings are allocated in the current memory context, like the nodes.
+    unsafe { pg_sys::makeDefElem(c_string(name), pg_sys::makeString(c_string(value)).cast(), -1) }
+}
+
+fn invalid(message: String, hint: &str) -> Error {
+    Error::refused(sqlstate::INVALID_PARAMETER, format!("coldfront: {message}"), hint)
+}
+
+impl Options {
+    /// Removes the file name from a statement, and replaces its options with those for PostgreSQL's COPY.
+    ///
+    /// # Safety
+    /// The statement is a copy that may be changed.
+    pub unsafe fn take(statement: *mut pg_sys::CopyStmt) -> Result<Self> {
+        // SAFETY: the options are DefElem nodes, and the file name is null or a C string.
+        unsafe {
+            let statement = &mut *statement;
+            let path = (!statement.filename.is_null()).then(|| catalog::text(statement.filename));
+            if statement.is_program || (path.is_none() && !client_copy::has_client()) {
+                let message = "coldfront: this format can be used only with a file, a URL or a connected client";
+                return Err(Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message));
+            }
+            let (options, others) = Self::new(path, statement.is_from, node::members(statement.options))?;
+            (statement.filename, statement.options) = (std::ptr::null_mut(), node::list(others));
+            Ok(options)
+        }
+    }
+
+    /// Also returns the options for PostgreSQL's COPY, which validates them.
+    ///
+    /// # Safety
+    /// The options are valid.
+    pub unsafe fn new(
+        path: Option<String>,
+        is_from: bool,
+        given: Vec<*mut DefElem>,
+    ) -> Result<(Self, Vec<*mut DefElem>)> {
+        // SAFETY: the name of an option is a C string.
+        let name = |option: &*mut DefElem| unsafe { catalog::text((**option).defname) };
+        let find = |wanted: &str| match given.iter().filter(|option| name(option) == wanted).collect::<Vec<_>>()[..] {
+            [] => Ok(None),
+            [option] => Ok(Some(*option)),
+            _ => Err(Error::value(sqlstate::SYNTAX_ERROR, "conflicting or redundant options")),
+        };
+        // SAFETY: the option is valid.
+        let value = |wanted: &str| find(wanted).map(|found| found.map(|option| unsafe { text_of(option) }));
+
+        let path = path.map(|path| checked_path(path, is_from)).transpose()?;
+        let file_name = path.as_deref().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let mut suffixes = file_name.split('.').skip(1).collect::<Vec<_>>();
+        let by_suffix = suffixes.pop_if(|last| compression_named(last).is_some()).and_then(compression_named);
+        let mut format = match value("format")? {
+            Some(given) => format_named(&given)
+                .ok_or_else(|| invalid(format!("format \"{given}\" cannot be used with this file"), FORMATS_HINT)),
+            None => suffixes
+                .pop()
+                .and_then(format_named)
+                .ok_or_else(|| invalid(format!("the name \"{file_name}\" does not tell the format"), FORMATS_HINT)),
+        }?;
+        let compression = match value("compression")? {
+            Some(given) => compression_named(&given)
+                .filter(|named| *named != Compression::Snappy || format == Format::Parquet)
+                .ok_or_else(|| {
+                    invalid(
+                        format!("compression \"{given}\" is not supported"),
+                        "Use none, gzip or zstd, or snappy for Parquet.",
+                    )
+                })?,
+            None if format == Format::Parquet => Compression::Snappy,
+            None => by_suffix.unwrap_or(Compression::None),
+        };
+
+        let mut others: Vec<_> = given
+            .iter()
+            .copied()
+            .filter(|option| !["format", "compression"].contains(&name(option).as_str()))
+            .collect();
+        let has_others = !others.is_empty();
+        if let Format::Csv(dialect) = &mut format {
+            let byte = |wanted| value(wanted).map(|text| text.and_then(|text| text.bytes().next()));
+            (dialect.delimiter, dialect.quote) = (byte("delimiter")?, byte("quote")?.unwrap_or(dialect.quote));
+            dialect.escape = byte("escape")?.unwrap_or(dialect.quote);
+            // SAFETY: the option is valid, and has a value if its text is asked for.
+            dialect.has_header = find("header")?.is_some_and(|header| unsafe {
+                (*header).arg.is_null()
+                    || text_of(header).eq_ignore_ascii_case("match")
+                    || pg_sys::defGetBoolean(header)
+            });
+            others.push(option("format", "csv"));
+        } else if let Some(other) =
+            others.iter().map(name).find(|other| !is_from || !GENERAL_OPTIONS.contains(&other.as_str()))
+        {
+            let message = format!("coldfront: option \"{other}\" cannot be used with this format");
+            return Err(Error::value(sqlstate::SYNTAX_ERROR, message));
+        } else {
+            others.extend([option("encoding", "UTF8"), option("default", "\\D")]);
+        }
+        Ok((Self { path, format, compression, is_from, has_others }, others))
+    }
+
+    /// A URL needs a role of this extension, and a file of the server needs PostgreSQL's role for that.
+    pub fn require_privilege(&self) -> Result<()> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let role = match (is_url(path), self.is_from) {
+            (true, true) => c"coldfront_read_files",
+            (true, false) => c"coldfront_write_files",
+            (false, true) => c"pg_read_server_files",
+            (false, false) => c"pg_write_server_files",
+        };
+        if privilege::has_role(role) {
+            return Ok(());
+        }
+        let (verb, role) = (if self.is_from { "read" } else { "write" }, role.to_string_lossy());
+        Err(Error::Refused {
+            sqlstate: sqlstate::INSUFFICIENT_PRIVILEGE,
+            message: format!("permission denied to {verb} file \"{path}\""),
+            detail: Some(format!("Only roles with privileges of the \"{role}\" role may do this.")),
+            hint: Some("Anyone can use STDIN, STDOUT or psql's \\copy with the option FORMAT.".into()),
+        })
+    }
+
+    pub fn place(&self) -> Result<Place> {
+        Ok(Place { path: self.path.clone(), lake: lake::for_files()?, may_read_tables: privilege::is_superuser() })
+    }
+}
+
+/// Returns the URL of an object store or an absolute path.
+fn checked_path(path: String, is_from: bool) -> Result<String> {
+    const SCHEMES: [&str; 10] = ["s3", "s3a", "s3n", "gs", "gcs", "az", "azure", "abfs", "abfss", "wasbs"];
+    let path = match path
+        .split_once("://")
+        .filter(|_| is_url(&path))
+        .map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest))
+    {
+        Some((scheme, rest)) if SCHEMES.contains(&scheme.as_str()) => format!("{scheme}://{rest}"),
+        Some((scheme, rest)) if scheme == "file" && rest.starts_with('/') => rest.to_owned(),
+        // The URL is not repeated, because it may have a password or a signature.
+        Some((scheme, _)) => {
+            let message = format!("coldfront: COPY does not support URLs that begin with {scheme}://");
+            return Err(Error::refused(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                message,
+                "Use a URL that begins with s3://, gs:// or az://.",
+            ));
+        }
+        None if path.starts_with('/') => path,
+        // SAFETY: the variable is a C string that is constant after process start.
+        None if is_from => format!("{}/{path}", unsafe { catalog::text(pg_sys::DataDir) }),
+        None => return Err(Error::value("42602", "relative path not allowed for COPY to file")),
+    };
+    // The engine must not take a local path for a URL, which needs another privilege.
+    let is_ambiguous = !is_url(&path) && path.contains("://");
+    let is_bucket = is_url(&path) && path.matches('/').count() < 3;
+    if path.ends_with('/') || is_bucket || is_ambiguous || (!is_from && path.contains('*')) {
+        let hint = if is_from {
+            "To read all files of a directory, add /* or /** to its name."
+        } else {
+            "COPY TO writes one file."
+        };
+        return Err(invalid(format!("\"{path}\" is not the name of a file"), hint));
+    }
+    Ok(path)
+}
