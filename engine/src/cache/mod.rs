@@ -35,6 +35,11 @@ impl Key {
         Self(u128::from_le_bytes(context.finish().as_ref().first_chunk().copied().unwrap_or_default()))
     }
 
+    /// Derives the key of something that depends on `other` too.
+    pub fn combined(self, other: Self) -> Self {
+        self.child(other.0.to_le_bytes())
+    }
+
     /// Derives the key of a file's block.
     pub fn block(self, index: u64) -> Self {
         Self(self.0.wrapping_add(u128::from(index) + 1))

@@ -14,7 +14,7 @@ use coldfront_lake::view::File;
 use coldfront_lake::{LakeError, Result};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, Struct};
-use roaring::RoaringTreemap;
+use roaring::{MultiOps, RoaringTreemap};
 use tokio::sync::OnceCell;
 
 use super::pruning::Predicates;
@@ -116,21 +116,39 @@ impl Scan {
         let index = self.delete_index().await?;
         let reader = Reader::uncached(Arc::new(self.io.clone()));
 
-        let mut loaded = Vec::new();
-        if let Some(group) = index.positions_by_file.get(&*file.url) {
-            loaded.push(cache.get_or_parse(group.key, self.read_positions(&reader, group)).await?);
-        }
-        for group in groups_of(&index.positions_by_partition, file, file.sequence_number) {
-            loaded.push(self.shared_group(group, self.read_positions(&reader, group)).await?);
-        }
-        for (sequence_number, bitmap) in loaded.iter().filter_map(|positions| positions.get(&*file.url)).flatten() {
-            bitmaps.extend((*sequence_number >= file.sequence_number).then(|| bitmap.clone()));
+        let own = index.positions_by_file.get(&*file.url);
+        let shared = groups_of(&index.positions_by_partition, file, file.sequence_number);
+        if own.is_some() || !shared.is_empty() {
+            // A lookup of one row must not merge the bitmaps of all delete files again.
+            let name = self.io.key.child(format!("deleted {} {}", file.sequence_number, file.url));
+            let key = own.iter().chain(&shared).fold(name, |key, group| key.combined(group.key));
+            bitmaps.push(cache.get_or_parse(key, self.merge_positions(&reader, own, &shared, file)).await?);
         }
         for group in groups_of(&index.equality_by_partition, file, file.sequence_number + 1) {
             let key = group.key.child(format!("{} {}", file.sequence_number, file.url));
             bitmaps.push(cache.get_or_parse(key, self.apply_equality(&reader, group, file)).await?);
         }
         Ok(())
+    }
+
+    async fn merge_positions(
+        &self,
+        reader: &Reader,
+        own: Option<&Group>,
+        shared: &[&Group],
+        file: &DataFile,
+    ) -> Result<(RoaringTreemap, usize)> {
+        let mut loaded = Vec::new();
+        if let Some(group) = own {
+            loaded.push(Arc::new(self.read_positions(reader, group).await?.0));
+        }
+        for group in shared {
+            loaded.push(self.shared_group(group, self.read_positions(reader, group)).await?);
+        }
+        let named = loaded.iter().filter_map(|positions| positions.get(&*file.url)).flatten();
+        let deleted = named.filter(|(number, _)| *number >= file.sequence_number).map(|(_, bitmap)| &**bitmap).union();
+        let bytes = deleted.serialized_size();
+        Ok((deleted, bytes))
     }
 
     pub(super) async fn delete_index(&self) -> Result<&Arc<DeleteIndex>> {
