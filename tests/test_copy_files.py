@@ -8,6 +8,7 @@ import io
 import json
 import os
 import random
+import subprocess
 from decimal import Decimal
 
 import duckdb
@@ -21,7 +22,7 @@ from bare import Bare
 from conftest import SCRATCH
 from gate import Gate
 from probe import Running, fails, kill_engine
-from stack import BUCKET, wait_until
+from stack import BUCKET, PG_HOME, wait_until
 
 pytestmark = pytest.mark.coldfront
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "200", "timezone": "America/New_York"}
@@ -159,10 +160,13 @@ def test_globs_names_defaults_and_partition_directories(db, files, method):
     files.put("year=2024/a.parquet", pa.table({"V": ["a"], "id": [1], "twice": [0]}))
     files.put("year=2025/b.parquet", pa.table({"id": [2, 3]}))
     files.put("year=2025/_SUCCESS", "")
+    files.put("_temporary/d.parquet", pa.table({"id": [9]}))
+    files.put("year=2024/folder/", "")
     files.put("year=2025/.b.parquet.crc", "x")
     files.put("year=__HIVE_DEFAULT_PARTITION__/deeper/c.parquet", pa.table({"id": [4]}))
     db.execute(f"CREATE TABLE t (id int PRIMARY KEY, v text DEFAULT 'none', year int, twice int GENERATED ALWAYS AS (id * 2) STORED) USING {method}")
     assert db.execute(f"COPY t FROM '{files.url('*/*')}' (FORMAT parquet) WHERE id <> 3").rowcount == 2
+    assert db.execute(f"COPY t FROM '{files.url('**')}' (FORMAT parquet) WHERE id = 9").rowcount == 0
     assert db.execute(f"COPY t (id, year) FROM '{files.url('**/[c-z].parquet')}'").rowcount == 1
     assert rows(db, "t") == ["(1,a,2024,2)", "(2,none,2025,4)", "(4,none,,8)"]
     assert fails(db, f"COPY t FROM '{files.url('year=202?/b.parquet')}'", "23505").diag.constraint_name == "t_pkey"
@@ -179,6 +183,7 @@ def test_text_files_as_people_bring_them(db, files):
     db.execute("CREATE TABLE t (id int, v text); CREATE TABLE log (n int)")
     db.execute(f"CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN COPY log FROM '{files.put('n.json', '{}')}'; RETURN NULL; END $$")
     db.execute("CREATE TRIGGER once BEFORE INSERT ON t EXECUTE FUNCTION note()")
+    db.execute("SET client_encoding = latin1")
     db.execute(f"COPY t FROM '{files.url('*.csv')}' (HEADER match, DELIMITER ';')")
     expected = [(1, "a\r\nb"), (2, None), (3, "é"), (4, ""), (5, "x")]
     assert db.execute("DELETE FROM t RETURNING *").fetchall() == expected and rows(db, "log") == ["()"]
@@ -222,6 +227,22 @@ def test_a_bad_file_is_named_and_nothing_is_loaded(bare, db, files, method):
         assert (f'"{url}", {row}' if row.startswith("row") else row) in text and url in text and column in text, text
     assert rows(db, "t") == []
     wait_until("the staged files to go", lambda: bare.files() == before)
+
+
+@pytest.mark.parametrize("key", ["", "PRIMARY KEY"])
+def test_the_row_of_a_value_that_iceberg_cannot_store(db, files, key):
+    db.execute(f"CREATE TABLE t (id int {key}, n numeric(5, 2), v text) USING iceberg")
+    url = files.put("1.csv", '0,0,"a\nb"\n' + "".join(f"{i},{'NaN' if i == 1500 else 1},\n" for i in range(1, 1600)))
+    files.put("2.csv", "5000,1,\n")
+    assert f'"{url}", row 1502' in whole_error(fails(db, f"COPY t FROM '{files.url('*.csv')}'", "22003"))
+    with pytest.raises(psycopg.DataError, match="COPY t, line 2"), db.cursor().copy("COPY t (id, n) FROM STDIN") as copy:
+        copy.write("1\t1\n2\tNaN\n3\t1\n")
+
+
+def test_page_checksums_are_verified(db, files):
+    files.put("a.parquet", pa.table({"id": [1000001, 1000002, 1000003]}), write_page_checksum=True, compression="none")
+    url = files.put("a.parquet", files.get("a.parquet").replace((1000002).to_bytes(8, "little"), (999938).to_bytes(8, "little")))
+    assert "checksum" in whole_error(fails(db, f"CREATE TABLE t () WITH (load_from = '{url}')", "22P04"))
 
 
 def test_damage_never_stops_the_engine(db, files):
@@ -312,11 +333,15 @@ def test_the_client_and_the_server_s_disk(bare, db):
         copy.write('{"id": 1}\n')
         raise KeyError
     path = bare.run_dir / "a.parquet"
+    script = f"\\copy (SELECT 7 AS id) TO '{path}.gz' (FORMAT jsonl, COMPRESSION gzip)\n\\copy one FROM '{path}.gz' (FORMAT jsonl, COMPRESSION gzip)\nTABLE one"
+    psql = [PG_HOME / "bin/psql", "-qXAt", db.info.dsn, "-c", "CREATE TEMP TABLE one (id int)", "-f", "-"]
+    assert subprocess.run(psql, input=script, capture_output=True, text=True, check=True).stdout == "7\n"
     db.execute("SET ROLE app")
     for statement in (f"COPY (SELECT 1) TO '{path}'", f"COPY (SELECT 1) TO 'file://{path}'", f"CREATE TABLE u () WITH (load_from = '{path}')"):
         assert "_server_files" in fails(db, statement, "42501").diag.message_detail
     db.execute(f"RESET ROLE; COPY t TO '{path}'")
     assert pq.read_metadata(path).num_rows == db.execute(f"COPY t FROM '{bare.run_dir}/*.parquet'").rowcount == 100000
+    assert path.stat().st_mode & 0o777 == 0o644
     db.execute("SET coldfront.copy_files = off")
     fails(db, "COPY t TO STDOUT (FORMAT parquet)", "22023")
 
@@ -334,6 +359,8 @@ def test_privileges(db, files):
     fails(db, f"COPY secret (id) FROM '{url}'", "0A000")
     db.execute(f"COPY secret (id) TO '{files.url('b.json')}'")
     assert files.get("b.json") == b'{"id":1}\n' * 2
+    for secret in (url.replace("//", "//key:hunter/2@"), f"{url}?X-Amz-Signature=hunter/2"):
+        assert "hunter" not in str(fails(db, f"COPY t FROM '{secret}'", "22023"))
     fails(db, f"BEGIN READ ONLY; COPY t FROM '{url}'", "25006")
 
 
@@ -393,7 +420,11 @@ def test_a_table_from_a_file_s_schema(db, files):
     assert columns("b") == "id bigint, zip text, a;b double precision, column4 text, when timestamp without time zone"
     assert rows(db, "(SELECT * FROM b WHERE id = 2)") == ['(2,01067,2.5,,"2024-01-01 10:00:00")']
 
-    url = files.put("c.jsonl", '{"a": 1, "b": {"x": 1}}\n{"a": 123456789012345678901234567890, "c": true}\n')
+    url = files.put("e.csv", b"1|NA|\xe9\n2|5|x\n")
+    db.execute(f"CREATE TABLE e () WITH (load_from = '{url}', header = 0, null = 'NA', encoding = 'latin1')")
+    assert columns("e") == "column1 bigint, column2 bigint, column3 text" and rows(db, "e") == ["(1,,é)", "(2,5,x)"]
+
+    url = files.put("c.jsonl", '{"a": 1, "b": {"x": 1}}\n{"A": 123456789012345678901234567890, "c": true}\n')
     db.execute(f"CREATE TEMP TABLE c () WITH (definition_from = '{url}')")
     assert columns("c") == "a numeric, b jsonb, c boolean" and rows(db, "c") == []
     assert "row 2" in whole_error(fails(db, f"CREATE TABLE d (a int) USING iceberg WITH (load_from = '{url}')", "22003"))

@@ -20,8 +20,11 @@ pub struct Request {
 pub enum Step {
     /// Starts a job that reads files. Without a path, the job's input has the content of one file, in a binary column.
     Open(Place),
-    /// The response has a JSON [`Description`].
-    Describe(Format),
+    /// The response has a JSON [`Description`]. `null` is the text that stands for NULL in CSV.
+    Describe {
+        format: Format,
+        null: Option<String>,
+    },
     /// The response has the JSON number of rows, or null if the rows must pass through PostgreSQL.
     Load(Load),
     /// Begins to convert the files to a stream that PostgreSQL's COPY can read.

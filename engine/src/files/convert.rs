@@ -79,11 +79,13 @@ fn from_csv(
         return Ok(());
     }
     let is_omitted = dialect.has_header && !header.check(file, &record, dialect.quote)?;
-    out.begin_file(file, if is_omitted { records.lines } else { 0 })?;
+    // PostgreSQL counts carriage returns in quotes until it has seen how lines end.
+    let counted = |record: &[u8], lines: u64| csv::count(record, if lines == 0 { b'\r' } else { b'\n' });
+    let uncounted = (records.lines - 1).saturating_sub(counted(&record, out.lines));
+    out.begin_file(file, if is_omitted { records.lines } else { uncounted })?;
     let mut has_record = !is_omitted || records.next(&mut record)?;
     while has_record {
-        // PostgreSQL counts carriage returns in quotes until it has seen how lines end.
-        out.lines += csv::count(&record, if out.lines == 0 { b'\r' } else { b'\n' });
+        out.lines += counted(&record, out.lines);
         // Before version 18, this line would end the COPY.
         let quoted = [dialect.quote, dialect.quote, b'\\', b'.'];
         out.add_line(if record == b"\\." { &quoted } else { &record })?;

@@ -21,18 +21,18 @@ const DELIMITERS: [u8; 4] = [b'|', b';', b'\t', b','];
 pub fn run(
     (store, files): (&FileStore, &[File]),
     pattern: &str,
-    format: Format,
+    (format, null): (Format, Option<String>),
     is_canceled: IsCanceled<'_>,
 ) -> Result<Description, Failure> {
-    let (mut table, mut delimiter) = (Table::default(), None);
+    let (mut table, mut delimiter) = (Table { null, ..Table::default() }, None);
     match format {
         Format::Parquet => drop(parquet::each_file(store, files, is_canceled, |parquet| {
-            parquet.fields.iter().try_for_each(|field| table.add(parquet.file, field.name(), of_field(field)))?;
+            table.add_all(parquet.file, parquet.fields.iter().map(|field| (field.name().as_str(), of_field(field))))?;
             Ok(true)
         })?),
         Format::Json => lines::each_file(store, files, is_canceled, |file, text| {
             json::each_row(file, text, |_, json::Members(members)| {
-                members.iter().try_for_each(|(name, value)| table.add(file, name, of_json(value.get())))
+                table.add_all(file, members.iter().map(|(name, value)| (name.as_str(), of_json(value.get()))))
             })
         })?,
         Format::Csv(mut dialect) => {
@@ -48,8 +48,11 @@ pub fn run(
         let (fixed, stored) = (names::partitions(pattern).collect::<Vec<_>>(), table.columns.len());
         for file in files {
             for (name, value) in names::partitions(&file.name).filter(|found| !fixed.contains(found)) {
-                if table.places.get(&name).is_none_or(|at| *at >= stored) {
-                    table.add(file, &name, value.as_deref().map_or(Type::Unknown, of_text))?;
+                if !table.columns[..stored].iter().any(|(other, _)| other.eq_ignore_ascii_case(&name)) {
+                    table.add_all(
+                        file,
+                        [(name.as_str(), value.as_deref().map_or(Type::Unknown, of_text))].into_iter(),
+                    )?;
                 }
             }
         }
@@ -91,6 +94,10 @@ impl Type {
         }
     }
 
+    fn is_number(&self) -> bool {
+        matches!(self, Self::Integer(..) | Self::Double | Self::Numeric | Self::Decimal(..) | Self::Named("real"))
+    }
+
     /// Returns a type that holds the values of both.
     fn join(self, other: Self) -> Self {
         use Type::*;
@@ -99,7 +106,7 @@ impl Type {
             (one, other) if one == other => one,
             (Integer(a, a_fits), Integer(b, b_fits)) => Integer(a.max(b), a_fits && b_fits),
             (Integer(_, true) | Double | Named("real"), Integer(_, true) | Double | Named("real")) => Double,
-            (Integer(..) | Double | Numeric | Decimal(..), Integer(..) | Double | Numeric | Decimal(..)) => Numeric,
+            (a, b) if a.is_number() && b.is_number() => Numeric,
             (Array(a), Array(b)) => Array(Box::new(a.join(*b))),
             (Named("date"), Named("timestamp")) | (Named("timestamp"), Named("date")) => Named("timestamp"),
             _ => TEXT,
@@ -111,9 +118,27 @@ impl Type {
 struct Table {
     columns: Vec<(String, Type)>,
     places: HashMap<String, usize>,
+    null: Option<String>,
 }
 
 impl Table {
+    /// Adds the columns of one file or row. Names that differ only in case are one column, unless they occur together.
+    fn add_all<'a>(
+        &mut self,
+        file: &File,
+        found: impl Iterator<Item = (&'a str, Type)> + Clone,
+    ) -> Result<(), Failure> {
+        for (name, ty) in found.clone() {
+            let is_alone = || found.clone().filter(|(other, _)| other.eq_ignore_ascii_case(name)).count() == 1;
+            let same = || self.columns.iter().position(|(known, _)| known.eq_ignore_ascii_case(name));
+            match self.places.get(name).copied().or_else(|| same().filter(|_| is_alone())) {
+                Some(at) => self.widen(at, ty),
+                None => self.add(file, name, ty)?,
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, file: &File, name: &str, ty: Type) -> Result<(), Failure> {
         match self.places.get(name) {
             Some(at) => self.widen(*at, ty),
@@ -145,6 +170,9 @@ impl Table {
         if !records.next(&mut record)? {
             return Ok(());
         }
+        if record.len() == 5 && record.starts_with(b"sep=") {
+            return Err(bad_file(file, "begins with Excel's line for the separator, which is not a part of CSV"));
+        }
         let likeliest = DELIMITERS.into_iter().max_by_key(|byte| csv::fields(&record, *byte, *dialect).len());
         let delimiter = *dialect.delimiter.get_or_insert(likeliest.unwrap_or(b','));
         if self.columns.is_empty() {
@@ -155,7 +183,10 @@ impl Table {
                         && !name.is_empty()
                         && self.columns.iter().all(|(other, _)| !other.eq_ignore_ascii_case(name))
                 };
-                let name = name.filter(is_usable).unwrap_or_else(|| format!("column{}", at + 1));
+                let mut name = name.filter(is_usable).unwrap_or_else(|| format!("column{}", at + 1));
+                while self.places.contains_key(&name) {
+                    name.push('_');
+                }
                 self.add(file, &name, Type::Unknown)?;
             }
         }
@@ -167,7 +198,9 @@ impl Table {
             for (at, value) in
                 csv::fields(&record, delimiter, *dialect).into_iter().take(self.columns.len()).enumerate()
             {
-                if let Some(value) = value.filter(|_| self.columns[at].1 != TEXT) {
+                if let Some(value) =
+                    value.filter(|value| self.columns[at].1 != TEXT && Some(value) != self.null.as_ref())
+                {
                     self.widen(at, of_text(&value));
                 }
             }

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::lines::{ROW_MAX_BYTES, unreadable};
 use super::store::File;
-use super::values::{DIMENSIONS_MAX, record_fields};
+use super::values::{DIMENSIONS_MAX, NO_UNIT, record_fields};
 use super::{bad_row, with_hint};
 
 /// The members of an object, in their order.
@@ -76,6 +76,7 @@ pub fn write(out: &mut String, value: &RawValue, shape: &Shape) -> Result<(), St
         (_, Shape::Json) => out.push_str(text),
         (b'"', _) if !text.contains('\\') => out.push_str(&text[1..text.len() - 1]),
         (b'"', _) => out.push_str(&parse::<String>(text)?),
+        (b'-' | b'0'..=b'9', Shape::Interval) => return Err(NO_UNIT.into()),
         (b'[', Shape::Array(element)) => write_array(out, text, element, 1)?,
         (b'{', Shape::Record(fields)) => {
             let Members(members) = parse(text)?;

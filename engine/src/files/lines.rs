@@ -53,7 +53,8 @@ pub fn each_file(
 }
 
 pub fn unreadable(file: &File, cause: &io::Error) -> Failure {
-    bad_file(file, format_args!("cannot be decompressed: {cause}"))
+    let hint = "Check that the file is complete. psql sends a compressed file intact only with the option COMPRESSION.";
+    with_hint(bad_file(file, format_args!("cannot be decompressed: {cause}")), hint)
 }
 
 fn decode<'a>(file: &File, raw: impl Read + 'a) -> Result<impl BufRead + 'a, Failure> {

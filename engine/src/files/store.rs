@@ -25,8 +25,8 @@ const UNDEFINED_FILE: &str = "58P01";
 const WILDCARDS: [char; 3] = ['*', '?', '['];
 const MATCHING: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
-/// Hadoop and Spark put this marker beside their output.
-const SUCCESS_MARKER: &str = "_SUCCESS";
+/// No name can have the second character.
+const HIDING: &str = ".\0";
 /// The search for Iceberg's metadata looks at this many objects of a directory.
 const LISTED_MAX: usize = 1000;
 
@@ -90,7 +90,8 @@ impl FileStore {
             None => vec![self.wait(is_canceled, self.head(pattern))?],
             Some(wildcard) => {
                 let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |at| at + 1));
-                let segments = rest.split('/').map(Pattern::new).collect::<Result<Vec<_>, _>>();
+                let segments =
+                    rest.split('/').map(|segment| Pattern::new(&hidden(segment))).collect::<Result<Vec<_>, _>>();
                 let segments = segments.map_err(|cause| {
                     failure(sqlstate::INVALID_PARAMETER, format!("invalid pattern \"{pattern}\": {}", cause.msg))
                 })?;
@@ -99,6 +100,13 @@ impl FileStore {
         };
         if files.is_empty() {
             return Err(failure(UNDEFINED_FILE, format!("no file matches \"{pattern}\"")));
+        }
+        // A pipe or a device would look like an empty file.
+        if let Some(other) = files
+            .iter()
+            .find(|file| file.size == 0 && file.url.starts_with('/') && !std::path::Path::new(&file.url).is_file())
+        {
+            return Err(super::bad_file(other, "is not a regular file"));
         }
         files.sort_by(|a, b| a.url.cmp(&b.url));
         if !self.may_read_tables {
@@ -122,7 +130,7 @@ impl FileStore {
         let (mut found, mut pending) = (Vec::new(), vec![(directory.to_owned(), segments)]);
         while let Some((directory, [segment, rest @ ..])) = pending.pop() {
             if !rest.is_empty() && !segment.as_str().contains(WILDCARDS) {
-                pending.push((format!("{directory}{segment}/"), rest));
+                pending.push((format!("{directory}{}/", segment.as_str().trim_start_matches(HIDING)), rest));
                 continue;
             }
             let (client, path) = self.stores().locate(&directory)?;
@@ -135,16 +143,21 @@ impl FileStore {
                 let listing = client.list_with_delimiter(Some(&path)).await.map_err(failed)?;
                 if !rest.is_empty() {
                     let names = listing.common_prefixes.iter().filter_map(|prefix| prefix.filename());
-                    let matching = names.filter(|name| segment.matches_with(name, MATCHING));
+                    let matching = names.filter(|name| segment.matches_with(&hidden(name), MATCHING));
                     pending.extend(matching.map(|name| (format!("{directory}{name}/"), rest)));
                     continue;
                 }
                 (listing.objects, segment.clone())
             };
-            for meta in objects.into_iter().filter(|meta| meta.location.filename() != Some(SUCCESS_MARKER)) {
+            for meta in objects {
                 let relative = meta.location.as_ref().strip_prefix(path.as_ref()).unwrap_or_default();
                 let relative = relative.trim_start_matches('/');
-                if !relative.is_empty() && pattern.matches_with(relative, MATCHING) {
+                let is_match = !relative.is_empty() && pattern.matches_with(&hidden(relative), MATCHING);
+                // A listing has the empty objects that stand for directories under names without their final slash.
+                if is_match
+                    && (meta.size > 0
+                        || !matches!(client.head(&meta.location).await, Err(object_store::Error::NotFound { .. })))
+                {
                     found.push(file(format!("{directory}{relative}"), meta));
                 }
             }
@@ -203,6 +216,15 @@ impl FileStore {
         let tasks = Box::new(reads.map(move |read| runtime.spawn(read)));
         Ahead { store: self.clone(), tasks, started: VecDeque::new(), depth }
     }
+}
+
+/// Gives a leading period to each name that begins with an underscore, so that wildcards skip it as Hive and Spark do. They
+/// keep markers and uncommitted files under such names. The directory of a partition is exempt.
+fn hidden(path: &str) -> String {
+    let hide = |name: &str| {
+        if name.starts_with('_') && !name.contains('=') { format!("{HIDING}{name}") } else { name.to_owned() }
+    };
+    path.split('/').map(hide).collect::<Vec<_>>().join("/")
 }
 
 fn file(url: String, meta: ObjectMeta) -> File {

@@ -13,6 +13,7 @@ use super::parquet::{Meaning, meaning};
 
 /// The maximum number of dimensions of an array in PostgreSQL.
 pub const DIMENSIONS_MAX: usize = 6;
+pub const NO_UNIT: &str = "a number has no unit, so it is not an interval";
 
 type Outcome = Result<(), String>;
 
@@ -63,7 +64,7 @@ pub fn write(out: &mut String, array: &dyn Array, field: &Field, row: usize, sha
             write_json(out, array, field, row)?;
         }
         (kind, Shape::Interval) if kind.is_numeric() => {
-            return Err("a number has no unit, so it is not an interval".into());
+            return Err(NO_UNIT.into());
         }
         _ => write_scalar(out, array, field, row, shape)?,
     }

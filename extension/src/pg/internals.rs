@@ -178,3 +178,38 @@ pub unsafe fn copy_position(state: pg_sys::CopyFromState) -> *mut super::compat:
     debug_assert!(unsafe { (*start).relation_name == (*(*(*start).relation).rd_rel).relname.data.as_ptr() });
     start
 }
+
+/// `CopyMultiInsertBuffer` in `copyfrom.c`.
+#[repr(C)]
+struct CopyBuffer {
+    slots: [*mut pg_sys::TupleTableSlot; 1000],
+    target: *mut pg_sys::ResultRelInfo,
+    bulk_state: *mut std::ffi::c_void,
+    used: i32,
+    lines: [u64; 1000],
+}
+
+/// Makes the context of the coming error name the line of a row that COPY has buffered, instead of the last line read.
+///
+/// # Safety
+/// `batch` is null or the argument of a multi-insert into `table`, and `row` points to one of its elements.
+pub unsafe fn blame_copied_row(
+    table: pg_sys::Relation,
+    batch: *const *mut pg_sys::TupleTableSlot,
+    row: *const *mut pg_sys::TupleTableSlot,
+) {
+    type Callback = unsafe extern "C-unwind" fn(*mut std::ffi::c_void);
+    unsafe extern "C-unwind" {
+        fn CopyFromErrorCallback(state: *mut std::ffi::c_void);
+    }
+    // SAFETY: if COPY has the innermost context, it is the caller, and passes the first member of its buffer.
+    unsafe {
+        let is_copy = |callback: Callback| std::ptr::fn_addr_eq(callback, CopyFromErrorCallback as Callback);
+        if let Some(context) = pg_sys::error_context_stack.as_ref().filter(|it| it.callback.is_some_and(is_copy))
+            && let Some(buffer) = batch.cast::<CopyBuffer>().as_ref()
+            && (*buffer.target).ri_RelationDesc == table
+        {
+            (*copy_position(context.arg.cast())).line = buffer.lines[row.offset_from_unsigned(batch)];
+        }
+    }
+}

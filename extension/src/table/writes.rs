@@ -118,13 +118,15 @@ pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPoin
     }
 }
 
-/// Hands new rows to the statement's bulk write, and returns how many of them it has taken.
+/// Hands new rows to the statement's bulk write, and returns how many of them it has taken. `batch` is null, or the argument
+/// of [`insert_many`] that `slots` is a part of.
 #[pg_guard]
 unsafe extern "C-unwind" fn collect_rows(
     table: Relation,
     slots: *const *mut TupleTableSlot,
     count: usize,
     command: u32,
+    batch: *const *mut TupleTableSlot,
 ) -> usize {
     // SAFETY: the table is open, and `slots` has `count` rows of its type.
     unsafe {
@@ -138,7 +140,9 @@ unsafe extern "C-unwind" fn collect_rows(
         let mut collector = collector.borrow_mut();
         let take = |slot: &&*mut TupleTableSlot| {
             collector.is_open() && {
-                collector.add(0, Some(**slot)).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+                let added =
+                    collector.add(0, Some(**slot)).inspect_err(|_| internals::blame_copied_row(table, batch, *slot));
+                added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
                 (***slot).tts_tableOid = lake.table;
                 true
             }
@@ -176,7 +180,12 @@ unsafe extern "C-unwind" fn collect_change(
 
 /// Validates and counts new rows, and prepares the indexes into which the executor inserts them next.
 #[pg_guard]
-unsafe extern "C-unwind" fn before_write(table: Relation, slots: *const *mut TupleTableSlot, count: usize) {
+unsafe extern "C-unwind" fn before_write(
+    table: Relation,
+    slots: *const *mut TupleTableSlot,
+    count: usize,
+    batch: *const *mut TupleTableSlot,
+) {
     // SAFETY: the table is open, and `slots` has `count` rows of its type.
     unsafe {
         let lake = Lake::of(table).or_raise();
@@ -184,7 +193,9 @@ unsafe extern "C-unwind" fn before_write(table: Relation, slots: *const *mut Tup
         let is_rewritten_hot_tier = || real_tables::keeps_hot_rows((*(*table).rd_rel).relrewrite);
         let count =
             if lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows) { 0 } else { count };
-        let check = |slot: &*mut TupleTableSlot| storable::check(table, *slot).or_raise();
+        let check = |slot: &*mut TupleTableSlot| {
+            storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
+        };
         let bytes = in_temporary_context(|| std::slice::from_raw_parts(slots, count).iter().map(check).sum());
         if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
@@ -203,8 +214,8 @@ pub unsafe extern "C-unwind" fn insert(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        if collect_rows(table, &raw const slot, 1, command) == 0 {
-            before_write(table, &raw const slot, 1);
+        if collect_rows(table, &raw const slot, 1, command, null_mut()) == 0 {
+            before_write(table, &raw const slot, 1, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
         }
     }
@@ -220,7 +231,7 @@ pub unsafe extern "C-unwind" fn insert_speculative(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        before_write(table, &raw const slot, 1);
+        before_write(table, &raw const slot, 1, null_mut());
         heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
     }
 }
@@ -235,9 +246,9 @@ pub unsafe extern "C-unwind" fn insert_many(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        let taken = collect_rows(table, slots, count as usize, command);
+        let (batch, taken) = (slots, collect_rows(table, slots, count as usize, command, slots));
         if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
-            before_write(table, slots, count as usize);
+            before_write(table, slots, count as usize, batch);
             heap!(multi_insert(table, slots, count, command, options, bulk));
         }
     }
@@ -346,7 +357,7 @@ pub unsafe extern "C-unwind" fn update(
             (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
             return TM_Result::TM_Ok;
         }
-        before_write(table, &raw const new, 1);
+        before_write(table, &raw const new, 1, null_mut());
         let result = if tid::is_cold(*at) {
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
             update_cold(table, at, new, command, crosscheck, waits, failure, mode)

@@ -1,6 +1,8 @@
 //! `Files` runs one step of a COPY that reads or writes files.
 
+use std::fs::Permissions;
 use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
 
 use coldfront_core::files::{self, Chunk, Compression, Content, Load, Place, Step};
 use coldfront_core::frame::{BATCH_TARGET_BYTES, Failure, Frame, Kind, Scope};
@@ -36,9 +38,9 @@ pub fn files(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
             worker.file_jobs.insert(number, job);
         }
         Step::Await => await_file(job(worker, number)?, request)?,
-        Step::Describe(format) => {
+        Step::Describe { format, null } => {
             let job = job(worker, number)?;
-            return json(Kind::Done, &describe::run((&job.store, &job.files), &job.path, format, is_canceled)?);
+            return json(Kind::Done, &describe::run((&job.store, &job.files), &job.path, (format, null), is_canceled)?);
         }
         Step::Load(load) => return json(Kind::Done, &stage(worker, request, number, load)?),
         Step::Convert { format, columns } => {
@@ -121,7 +123,10 @@ fn await_file(job: &mut FileJob, request: &Request) -> Result<(), Failure> {
         return Ok(());
     }
     job.writer.take().map(|writer| writer.next(request)).transpose()?;
-    if job.temporary.is_some() {
+    if job.temporary.is_none() && job.path.starts_with('/') {
+        // This is the mode that PostgreSQL's COPY gives a file. Some file systems have no modes.
+        let _ = std::fs::set_permissions(&job.path, Permissions::from_mode(0o644));
+    } else if job.temporary.is_some() {
         let size = std::fs::metadata(&job.path).map_err(no_temporary_file)?.len();
         job.files = [File { url: job.path.clone(), name: "STDIN".into(), size, e_tag: None }].into();
     }

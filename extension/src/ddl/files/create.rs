@@ -21,7 +21,7 @@ use crate::{
 
 const SOURCES: [&str; 2] = ["definition_from", "load_from"];
 /// The options that describe the files.
-const FILE_OPTIONS: [&str; 5] = ["format", "header", "delimiter", "quote", "escape"];
+const FILE_OPTIONS: [&str; 7] = ["format", "header", "delimiter", "quote", "escape", "null", "encoding"];
 
 /// # Safety
 /// The plan's statement is a PlannedStmt with a utility statement.
@@ -68,14 +68,14 @@ unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
         let path = catalog::text(pg_sys::defGetString(source));
         let (mut options, _) = Options::new(Some(path.clone()), true, given.clone())?;
         options.require_privilege()?;
-        if let Format::Csv(dialect) = &mut options.format
-            && !given.iter().any(|it| is_one_of(*it, &["header"]))
-        {
-            dialect.has_header = true;
-            given.push(option("header", "true"));
+        if let Format::Csv(dialect) = &mut options.format {
+            dialect.has_header |= given.extract_if(.., |it| is_one_of(*it, &["header"])).count() == 0;
+            given.push(option("header", &dialect.has_header.to_string()));
         }
+        let null =
+            given.iter().find(|it| is_one_of(**it, &["null"])).map(|it| catalog::text(pg_sys::defGetString(*it)));
         let job = FileJob::for_bytes(Step::Open(options.place()?))?;
-        let description: Description = job.run(Step::Describe(options.format))?;
+        let description: Description = job.run(Step::Describe { format: options.format, null })?;
         job.run::<()>(Step::Close)?;
         let names = add_columns(create, description.columns)?;
 
@@ -84,7 +84,6 @@ unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
             columns = format!(" ({})", names.iter().map(|name| quote::ident(name)).collect::<Vec<_>>().join(", "));
             let found = description.delimiter.filter(|_| dialect.delimiter.is_none());
             given.extend(found.map(|byte| option("delimiter", &char::from(byte).to_string())));
-            given.push(option("encoding", "UTF8"));
         }
         let literal = |text| catalog::text(pg_sys::quote_literal_cstr(text));
         let value =

@@ -45,7 +45,7 @@ unsafe fn try_open(transfer: &mut Transfer, relation: pg_sys::Relation) -> Resul
     let (options, format) = (&transfer.options, transfer.options.format);
     let job = transfer.job.insert(FileJob::for_bytes(Step::Open(options.place()?))?);
     if options.path.is_none() {
-        client_copy::receive(format == Format::Parquet, |bytes| job.add_bytes(bytes))?;
+        client_copy::receive(options.is_binary(), |bytes| job.add_bytes(bytes))?;
         job.finish()?;
     }
     // SAFETY: the relation is open, and the statement is valid.

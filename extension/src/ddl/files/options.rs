@@ -125,6 +125,11 @@ impl Options {
         // SAFETY: the option is valid.
         let value = |wanted: &str| find(wanted).map(|found| found.map(|option| unsafe { text_of(option) }));
 
+        // SAFETY: the function reads a variable of this process.
+        if unsafe { pg_sys::GetDatabaseEncoding() } != pg_sys::pg_enc::PG_UTF8 as i32 {
+            let message = "coldfront: Parquet, JSON Lines and URLs require database encoding UTF8";
+            return Err(Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message));
+        }
         let path = path.map(|path| checked_path(path, is_from)).transpose()?;
         let file_name = path.as_deref().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
         let mut suffixes = file_name.split('.').skip(1).collect::<Vec<_>>();
@@ -167,6 +172,8 @@ impl Options {
                     || pg_sys::defGetBoolean(header)
             });
             others.push(option("format", "csv"));
+            // A shared file has nothing to do with the encoding of one client.
+            others.extend(find("encoding")?.is_none().then(|| option("encoding", "UTF8")));
         } else if let Some(other) =
             others.iter().map(name).find(|other| !is_from || !GENERAL_OPTIONS.contains(&other.as_str()))
         {
@@ -199,9 +206,24 @@ impl Options {
         })
     }
 
+    /// Whether the client must not treat the file as lines of text.
+    pub fn is_binary(&self) -> bool {
+        self.format == Format::Parquet || self.compression != Compression::None
+    }
+
     pub fn place(&self) -> Result<Place> {
         Ok(Place { path: self.path.clone(), lake: lake::for_files()?, may_read_tables: privilege::is_superuser() })
     }
+}
+
+/// Whether the part of a URL after its scheme has `user:password@`, or a last segment with `?name=value`.
+fn may_have_credentials(rest: &str) -> bool {
+    let has_password = rest.split_once(':').is_some_and(|(user, after)| !user.contains('/') && after.contains('@'));
+    let parameter = |after: &str| after.split('/').next().is_some_and(|segment| segment.contains('='));
+    has_password
+        || rest.split_once('?').is_some_and(|(before, after)| {
+            before.rsplit('/').next().is_some_and(|name| name.contains('.') || !after.contains('/')) && parameter(after)
+        })
 }
 
 /// Returns the URL of an object store or an absolute path.
@@ -212,6 +234,10 @@ fn checked_path(path: String, is_from: bool) -> Result<String> {
         .filter(|_| is_url(&path))
         .map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest))
     {
+        Some((scheme, rest)) if SCHEMES.contains(&scheme.as_str()) && may_have_credentials(rest) => {
+            let hint = "Leave them out, and set the credentials with coldfront.set_storage_secret().";
+            return Err(invalid("a URL cannot have a password or parameters".into(), hint));
+        }
         Some((scheme, rest)) if SCHEMES.contains(&scheme.as_str()) => format!("{scheme}://{rest}"),
         Some((scheme, rest)) if scheme == "file" && rest.starts_with('/') => rest.to_owned(),
         // The URL is not repeated, because it may have a password or a signature.
@@ -228,6 +254,7 @@ fn checked_path(path: String, is_from: bool) -> Result<String> {
         None if is_from => format!("{}/{path}", unsafe { catalog::text(pg_sys::DataDir) }),
         None => return Err(Error::value("42602", "relative path not allowed for COPY to file")),
     };
+    let path = if is_url(&path) { path } else { path.replace("/./", "/") };
     // The engine must not take a local path for a URL, which needs another privilege.
     let is_ambiguous = !is_url(&path) && path.contains("://");
     let is_bucket = is_url(&path) && path.matches('/').count() < 3;

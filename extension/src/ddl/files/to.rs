@@ -273,7 +273,7 @@ unsafe fn json_line(row: *mut pg_sys::TupleTableSlot, row_type: pg_sys::TupleDes
 unsafe extern "C-unwind" fn finish(transfer: *mut Transfer) {
     // SAFETY: the transfer lives as long as the statement.
     let transfer = unsafe { &mut *transfer };
-    let (is_for_client, is_binary) = (transfer.options.path.is_none(), transfer.options.format == Format::Parquet);
+    let (is_for_client, is_binary) = (transfer.options.path.is_none(), transfer.options.is_binary());
     let job = transfer.job();
     job.finish().or_raise();
     if is_for_client {

@@ -1,6 +1,7 @@
 //! Adds bulk writes to their Iceberg tables at COMMIT or in a drain, and materializes them if that is not possible.
 //!
-//! COMMIT polls for its locks and gives up after a while, so it cannot cause a deadlock.
+//! COMMIT polls for its locks and gives up after a while, so it cannot cause a deadlock. Only a write that cannot be
+//! materialized has to wait.
 
 use std::{
     collections::BTreeMap,
