@@ -124,6 +124,7 @@ pub struct Done {
 impl Done {
     fn outcome(&self) -> Outcome {
         let text = match self.commits {
+            0 if self.given_up > 0 => "postponed because the files kept changing while they were merged".to_owned(),
             0 => "nothing to do".to_owned(),
             _ => format!(
                 "{} files became {}, {} delete files removed, {} rows, {} bytes became {}, {} row groups copied, {} groups given up, {} commits",
