@@ -13,10 +13,11 @@ trap 'rm -rf "$clone" "$root/target"' EXIT
 git clone --quiet "$ROOT" "$clone"
 cd "$clone"
 commit=$(git rev-parse HEAD)
-# Cargo compares modification times, so it could take a later commit's build for that of a checkout that it has kept.
-for checkout in "${CARGO_HOME:-$HOME/.cargo}/git/checkouts/${clone##*/}"-*/*; do
-    [[ $commit == "${checkout##*/}"* ]] || rm -rf "$checkout"
-done
+# Cargo assumes that its checkouts never change, and would reuse the crates of another commit. It hashes the path of this
+# wrapper into them, which keeps the commits apart.
+export RUSTC_WORKSPACE_WRAPPER=$LOCAL/compile/env-$commit
+mkdir -p "$LOCAL/compile"
+ln -sfn "$(command -v env)" "$RUSTC_WORKSPACE_WRAPPER"
 
 # This shares compiled dependencies with `make build`, but does not replace the programs that it has built.
 export CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR CARGO_TARGET_DIR=$root/target CARGO_INCREMENTAL=0
