@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use coldfront_core::frame::Lake;
 use coldfront_lake::catalog::Catalog;
+use coldfront_lake::catalog::Loaded;
 use coldfront_lake::history;
 use coldfront_lake::read::Cache;
 use coldfront_program::embedded;
@@ -191,9 +192,16 @@ impl Session<'_> {
 }
 
 async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task, args: &PolicyArgs) -> Result<Outcome> {
-    let head = work.load().await?;
-    if !work.dry_run {
-        db::require_owner(connection, work.relation, head.metadata.properties().get("coldfront.owner")).await?;
+    let mut head = work.load().await?;
+    let token = |head: &Loaded| head.metadata.properties().get("coldfront.owner").cloned();
+    while !work.dry_run
+        && let Err(refusal) = db::require_owner(connection, work.relation, token(&head).as_ref()).await
+    {
+        // The database forgets a token when it writes the next one, which it may have done since the table was loaded.
+        let before = std::mem::replace(&mut head, work.load().await?);
+        if token(&before) == token(&head) {
+            return Err(refusal);
+        }
     }
     let policy = Policy::new(args, &work.relation.configured, &head.metadata)?;
     match task {
