@@ -44,6 +44,9 @@ UPDATE = RECORD.format("UPDATE t SET amount = amount + 1 WHERE id = %(id)s", "0,
 DELETE = RECORD.format("DELETE FROM t WHERE id = %(id)s", "-1, -id, -amount")
 IS_RIGHT = "SELECT (SELECT (count(*), sum(id), sum(amount))::text FROM t) = (SELECT (sum(rows), sum(ids), sum(amount))::text FROM ledger)"
 PROGRESS = "SELECT phase, percent_done, trouble FROM coldfront.tiering_progress"
+SLOW = """SELECT DISTINCT format('%s %s', a.wait_event, (SELECT left(query, 40) || ', ' || coalesce(wait_event, 'running') FROM pg_stat_activity
+    WHERE pid = (pg_blocking_pids(a.pid))[1])) FROM pg_stat_activity AS a WHERE state = 'active' AND query LIKE 'WITH done%'
+    AND query_start < now() - interval '0.7 s'"""
 # A kill causes these errors.
 EXPECTED = {None, "57P01", "57P02", "57P03", "58000"}
 
@@ -55,8 +58,16 @@ class Load:
         self.errors: list[psycopg.Error] = []
         self.seconds: list[float] = []
         self.threads = [threading.Thread(target=self.write, args=[random.Random(f"{seed}/{n}")], daemon=True) for n in range(WRITERS)]
+        self.threads.append(threading.Thread(target=self.explain_pauses, daemon=True))
         for thread in self.threads:
             thread.start()
+
+    def explain_pauses(self) -> None:
+        while not self.is_over.wait(0.2):
+            with suppress(psycopg.Error), self.bare.connect() as db:
+                while not self.is_over.wait(0.2):
+                    for (cause,) in db.execute(SLOW):
+                        print(f"a slow write waits for: {cause}", flush=True)
 
     def write(self, rng: random.Random) -> None:
         while not self.is_over.wait(0.2):
