@@ -36,6 +36,9 @@ demo: ## show USING iceberg and tiering on a temporary server with the embedded 
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
 test: deps ## run everything that CI runs
 	@ops/dev/test.sh
+.PHONY: test-long
+test-long: install ## run the integration tests that take too long for CI
+	@ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py -m long tests
 twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|heap CATALOG=rest|embedded
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import shutil
 import sys
 from dataclasses import dataclass
@@ -25,12 +26,19 @@ SCRATCH = LOCAL / "tests"
 # Tests count files, snapshots and requests, so nothing may compact their tables unless they ask for it.
 Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
 TESTS_TOGETHER = 25
+LONG = [line for line in Path(__file__).with_name("long_tests.txt").read_text().splitlines() if line and not line.startswith("#")]
 _numbers = itertools.count(1)
 
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "coldfront: needs the extension to be built and installed")
+    config.addinivalue_line("markers", "long: is listed in long_tests.txt")
     config.addinivalue_line("markers", "privileged: needs a privilege of the operating system, which cannot be installed; it may skip in CI")
+
+
+def pytest_itemcollected(item):
+    if any(re.match(pattern, f"{item.path.name}::{item.name}") for pattern in LONG):
+        item.add_marker(pytest.mark.long)
 
 
 def pytest_collection_modifyitems(config, items):

@@ -24,7 +24,7 @@ export CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
 build() { cargo build --locked --workspace --lib --bins --tests; }
 unit_tests() { LD_LIBRARY_PATH=$DUCKDB_LIB_DIR cargo test --locked --workspace; }
 flaky=$LOCAL/flaky
-integration_tests() { COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" tests/lib/run.py --flaky "$flaky" tests; }
+integration_tests() { COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" tests/lib/run.py --flaky "$flaky" -m "not long" tests; }
 
 # Each run has its own stack, and the tortures spend much of their time waiting, so all three run at the same time.
 random_tests() {
