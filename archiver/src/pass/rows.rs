@@ -33,6 +33,11 @@ struct Tier<'a, 'w> {
 
 pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     let began = Instant::now();
+    // Pages that VACUUM leaves in the kernel's cache would delay the syncs of a later batch, for which writers wait.
+    sqlx::raw_sql("SET backend_flush_after = '1MB'")
+        .execute(&mut work.connection)
+        .await
+        .during("preparing the pass")?;
     let tiers: Vec<(Oid, String)> = sqlx::query_as("SELECT * FROM coldfront._row_tiers($1, $2)")
         .bind(&lifecycle.schema)
         .bind(&lifecycle.table)
