@@ -47,7 +47,10 @@ fn fingerprint() -> u64 {
 
 /// Reads settings and secrets.
 pub fn current() -> Result<Lake> {
-    let stored = stored()?;
+    with_secrets(stored()?)
+}
+
+fn with_secrets(stored: Stored) -> Result<Lake> {
     if embedded::is_used() {
         crate::catalog::relocation::await_relocation();
         let lake = Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
@@ -75,8 +78,9 @@ pub fn current() -> Result<Lake> {
 
 /// Returns the warehouse and the storage credentials, even if the warehouse needs none.
 pub fn for_files() -> Result<Lake> {
-    let Stored { storage, properties, .. } = stored()?;
-    Ok(Lake { storage, properties, catalog_auth: CatalogAuth::None, ..current()? })
+    let stored = stored()?;
+    let (storage, properties) = (stored.storage.clone(), stored.properties.clone());
+    Ok(Lake { storage, properties, catalog_auth: CatalogAuth::None, ..with_secrets(stored)? })
 }
 
 fn stored() -> Result<Stored> {

@@ -52,6 +52,10 @@ fn registered(view: pg_sys::Oid) -> Option<registry::Entry> {
     registry::find(view).filter(|entry| entry.view() == view)
 }
 
+fn registered_view(relation: pg_sys::Oid) -> Option<registry::Entry> {
+    (catalog::relation_kind(relation) == b'v').then(|| registered(relation)).flatten()
+}
+
 /// Locks the relation of a COPY FROM, and returns the table that gets the rows.
 ///
 /// # Safety
@@ -60,7 +64,7 @@ pub unsafe fn target(copy: *mut pg_sys::CopyStmt) -> Target {
     // SAFETY: COPY FROM always has a relation.
     unsafe {
         let relation = lock((*copy).relation, pg_sys::RowExclusiveLock);
-        let Some(entry) = (catalog::relation_kind(relation) == b'v').then(|| registered(relation)).flatten() else {
+        let Some(entry) = registered_view(relation) else {
             return Target { statement: copy, view: None, table: relation };
         };
         require_insert(copy, relation, || default_columns(relation));
@@ -101,7 +105,7 @@ pub unsafe fn select_from_relation(copy: *mut pg_sys::CopyStmt) {
 /// Returns the columns of a COPY without a column list, which are all except generated columns.
 fn default_columns(named: pg_sys::Oid) -> Vec<String> {
     let shown = catalog::column_names(named);
-    let relation = match (catalog::relation_kind(named) == b'v').then(|| registered(named)).flatten() {
+    let relation = match registered_view(named) {
         Some(entry) => real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold()),
         None => named,
     };
