@@ -75,12 +75,12 @@ def test_killed(db, env, table, compactor, task, point):
     strictly_valid(env, "cc", table)
 
 
-def waiting(stack, db, compactor, table: str, change: str) -> str:
+def waiting(stack, db, compactor, table: str, change: str, *argv: str) -> str:
     """Compacts while a transaction is open that has made `change`, and lets that commit first; returns the log."""
     logs = []
     with stack.connect(autocommit=False) as writer:
         writer.execute(change)
-        worker = threading.Thread(target=lambda: logs.append(compactor.compact(f"cc.{table}").stderr))
+        worker = threading.Thread(target=lambda: logs.append(compactor.compact(f"cc.{table}", *argv).stderr))
         worker.start()
         compactor.waits_for_turn(db)
         writer.commit()
@@ -88,13 +88,37 @@ def waiting(stack, db, compactor, table: str, change: str) -> str:
     return logs[0]
 
 
-def test_a_delete_of_rows_being_rewritten_is_not_lost(stack, db, env, table, compactor):
+@pytest.mark.parametrize("argv", [(), ("--sort-by", "v")], ids=["in order", "sorted"])
+def test_changes_of_rows_being_rewritten_are_carried_over(stack, db, env, table, compactor, argv):
+    """The inputs have earlier deletes, a row group that is copied, and a file that loses all its rows."""
+    db.execute(f"INSERT INTO cc.{table} SELECT g, 'v' || g FROM generate_series(1000, 20000) g")
+    db.execute(f"INSERT INTO cc.{table} VALUES (30001, 'a'), (30002, 'b')")
+    expected = [(id, "new" if id % 7 == 1 else v) for id, v in rows(db, table) if not (id // 10 == 3 or id % 9 == 5)]
+    change = f"DELETE FROM cc.{table} WHERE id / 10 = 3 OR id % 9 = 5; UPDATE cc.{table} SET v = 'new' WHERE id % 7 = 1"
+    log = waiting(stack, db, compactor, table, change, *argv)
+    assert "became 1" in log and f"{int(not argv)} row groups copied, 0 groups given up, 1 commits" in log, log
+    assert rows(db, table) == expected
+    shape = Shape(env, "cc", table)
+    assert (shape.data_files, shape.delete_files, shape.rows()) == (2, 1, sorted(expected, key=repr))
+    strictly_valid(env, "cc", table)
+    assert garbage(env, table) == set()
+
+
+def test_files_are_planned_again_if_most_of_their_rows_are_gone(stack, db, env, table, compactor):
     before = rows(db, table)
-    log = waiting(stack, db, compactor, table, f"DELETE FROM cc.{table} WHERE id = 15")
+    log = waiting(stack, db, compactor, table, f"DELETE FROM cc.{table} WHERE id % 10 > 2")
     assert "1 groups given up" in log and "became 1" in log, log
-    assert rows(db, table) == [row for row in before if row[0] != 15]
+    assert rows(db, table) == [row for row in before if row[0] % 10 <= 2]
     assert Shape(env, "cc", table).delete_files == 0
     assert garbage(env, table) == set()
+
+
+def test_files_are_planned_again_if_a_rollback_restores_rows(stack, db, env, table, compactor):
+    before, snapshot = rows(db, table), lake.catalog(env).load_table(("cc", table)).current_snapshot().snapshot_id
+    db.execute(f"DELETE FROM cc.{table} WHERE id = 15")
+    log = waiting(stack, db, compactor, table, f"SELECT coldfront.rollback_table('cc.{table}', {snapshot})")
+    assert "1 groups given up" in log and "became 1" in log, log
+    assert rows(db, table) == before
 
 
 def test_an_insert_meanwhile_costs_no_second_rewrite(stack, db, env, table, compactor):

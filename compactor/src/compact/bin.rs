@@ -11,7 +11,7 @@ use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
 use coldfront_lake::read::Reader;
 use coldfront_lake::{
-    InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode, write,
+    InArrow, InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode, write,
 };
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
@@ -20,8 +20,9 @@ use parquet::basic::{Compression, ConvertedType, LogicalType, Type as Physical};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
+use super::origins::{Origins, origin, with_origins};
 use super::plan::{Bin, Input};
-use super::rows;
+use super::rows::{self, Kept};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::policy::Policy;
@@ -39,7 +40,7 @@ const OVERSHOOT: u64 = 2;
 /// The result of rewriting a bin.
 pub struct Rewritten {
     pub files: Vec<DataFile>,
-    pub rows: u64,
+    pub origins: Origins,
     pub copied_row_groups: u64,
 }
 
@@ -88,7 +89,8 @@ impl Rewriter<'_> {
     }
 
     async fn attempt(&self, bin: &Bin, deletes: &Deletes, current: Option<SchemaRef>) -> Result<Rewritten, Failure> {
-        let mut sink = Sink { rewriter: self, bin, output: None, done: Vec::new(), copied: 0 };
+        let mut sink =
+            Sink { rewriter: self, bin, output: None, done: Vec::new(), origins: Origins::default(), copied: 0 };
         match self.feed(bin, deletes, current, &mut sink).await {
             Ok(()) => Ok(sink.finish().await?),
             Err(failure) => {
@@ -134,20 +136,25 @@ impl Rewriter<'_> {
             failpoint::reach(failpoint::REWRITING).await;
             let copies = current.is_none() && input.deletes.is_empty() && !self.policy.sorts();
             if copies {
-                sink.copy_or_merge(format, &opened, deletes, input).await?;
+                sink.copy_or_merge(format, &opened, deletes, at).await?;
                 continue;
             }
             let what = opened.url.clone();
             let positions = deletes.positions.get(&input.file.path).cloned().unwrap_or_default();
             let mut batches = rows::stream(opened, None, positions, deletes.equality_for(input), input.file.sequence)?;
-            while let Some(batch) = batches.try_next().await? {
+            while let Some(Kept { batch, runs }) = batches.try_next().await? {
+                let runs = runs.into_iter().map(|run| origin(at, run.start)..origin(at, run.end));
                 let batch = match &current {
                     Some(schema) => adapt::batch(&batch, schema, &what)?,
                     None => batch,
                 };
                 match self.policy.sorts() {
-                    false => sink.write(format, &batch).await?,
+                    false => {
+                        runs.for_each(|run| sink.origins.push(run));
+                        sink.write(format, &batch).await?;
+                    }
                     true => {
+                        let batch = with_origins(&batch, runs).in_arrow(&what)?;
                         to_sort_bytes += batch.get_array_memory_size();
                         to_sort.push(batch);
                         // Input that exceeds the memory limit becomes several sorted runs.
@@ -270,26 +277,14 @@ struct Deletes {
 
 impl Deletes {
     async fn read(reader: &Reader, metadata: &TableMetadata, bin: &Bin) -> Result<Self> {
-        let (mut positions, mut equality, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
-        for input in &bin.inputs {
-            positions.extend(input.deletes.positions.iter().filter(|f| seen.insert(f.path.as_str())).cloned());
-            equality.extend(input.deletes.equality.iter().filter(|f| seen.insert(f.path.as_str())).cloned());
-        }
-        let wanted: HashSet<&str> = bin
-            .inputs
-            .iter()
-            .filter(|input| !input.deletes.positions.is_empty())
-            .map(|input| input.file.path.as_str())
-            .collect();
-        let paths: Vec<String> = positions.iter().map(|file| file.path.clone()).collect();
-        let reads =
-            futures::stream::iter(paths).map(|path| async move { positions::read_parquet(reader, &path).await });
-        let (mut reads, mut positions) = (reads.buffer_unordered(OPENED_AHEAD), Positions::new());
-        while let Some(deleted) = reads.try_next().await? {
-            for (path, rows) in deleted.into_iter().filter(|(path, _)| wanted.contains(path.as_str())) {
-                *positions.entry(path).or_default() |= rows;
-            }
-        }
+        let mut seen = HashSet::new();
+        let equality = bin.inputs.iter().flat_map(|input| &input.deletes.equality);
+        let equality: Vec<_> = equality.filter(|file| seen.insert(file.path.as_str())).cloned().collect();
+        let with_positions = || bin.inputs.iter().filter(|input| !input.deletes.positions.is_empty());
+        let urls = with_positions().flat_map(|input| &input.deletes.positions).map(|file| file.path.as_str());
+        let mut positions = positions::read_all(reader, urls.collect()).await?;
+        let wanted: HashSet<&str> = with_positions().map(|input| input.file.path.as_str()).collect();
+        positions.retain(|path, _| wanted.contains(path.as_str()));
         Ok(Self {
             positions,
             equality: Arc::new(Equality::read(reader, metadata, &equality).await?),
@@ -308,6 +303,7 @@ struct Sink<'a> {
     bin: &'a Bin,
     output: Option<FileWriter>,
     done: Vec<Written>,
+    origins: Origins,
     copied: u64,
 }
 
@@ -328,32 +324,38 @@ impl Sink<'_> {
     }
 
     async fn write_sorted(&mut self, format: &Format, batches: Vec<RecordBatch>) -> Result<()> {
-        for batch in write::sort(batches, &self.rewriter.policy.sort_order(self.rewriter.metadata)?)?.batches {
+        for mut batch in write::sort(batches, &self.rewriter.policy.sort_order(self.rewriter.metadata)?)?.batches {
+            self.origins.take_from(&mut batch);
             self.write(format, &batch).await?;
         }
         Ok(())
     }
 
     /// Copies the large row groups and merges the small ones.
-    async fn copy_or_merge(&mut self, format: &Format, from: &Source, deletes: &Deletes, input: &Input) -> Result<()> {
-        let mut small = Vec::new();
+    async fn copy_or_merge(&mut self, format: &Format, from: &Source, deletes: &Deletes, input: usize) -> Result<()> {
+        let (mut small, mut small_runs, mut next) = (Vec::new(), Vec::new(), origin(input, 0));
         for (at, group) in from.metadata().row_groups().iter().enumerate() {
+            let run = next..next + group.num_rows().unsigned_abs();
+            next = run.end;
             if group.num_rows() < COPY_MIN_ROWS && group.compressed_size() < COPY_MIN_BYTES {
                 small.push(at);
+                small_runs.push(run);
                 continue;
             }
             let (chunks, blooms) = from.row_group(at).await?;
             self.output(format)?.copy(group, &Arc::new(chunks), blooms).await?;
+            self.origins.push(run);
             self.copied += 1;
             self.roll().await?;
         }
         if small.is_empty() {
             return Ok(());
         }
-        let none = Arc::clone(&deletes.none);
-        let mut batches = rows::stream(from.clone(), Some(small), Default::default(), none, input.file.sequence)?;
-        while let Some(batch) = batches.try_next().await? {
-            self.write(format, &batch).await?;
+        small_runs.into_iter().for_each(|run| self.origins.push(run));
+        let (none, sequence) = (Arc::clone(&deletes.none), self.bin.inputs[input].file.sequence);
+        let mut batches = rows::stream(from.clone(), Some(small), Default::default(), none, sequence)?;
+        while let Some(kept) = batches.try_next().await? {
+            self.write(format, &kept.batch).await?;
         }
         Ok(())
     }
@@ -386,8 +388,9 @@ impl Sink<'_> {
         let metadata = self.rewriter.metadata;
         let files = self.done.iter().map(|written| data_file::describe(written, &self.bin.partition, metadata));
         let files = files.collect::<Result<Vec<_>, _>>()?;
-        let rows = files.iter().map(DataFile::record_count).sum();
-        Ok(Rewritten { files, rows, copied_row_groups: self.copied })
+        // A wrong origin would delete the wrong row.
+        assert_eq!(self.origins.rows(), files.iter().map(DataFile::record_count).sum::<u64>());
+        Ok(Rewritten { files, origins: self.origins, copied_row_groups: self.copied })
     }
 
     async fn abort(self) {

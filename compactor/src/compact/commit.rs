@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change, NewFile};
 use coldfront_lake::view::File;
+use coldfront_lake::write;
 use iceberg::spec::Operation;
 
 use super::{Done, Ready, State};
@@ -15,6 +16,14 @@ use crate::work::Work;
 
 /// Commits the rewrites in `ready` that are still valid, and discards the rest. Also removes dangling delete files.
 pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>, done: &mut Done) -> Result<()> {
+    // The deletes of a long rewrite are read before writers have to wait.
+    let mut is_fresh = work.is_fresh(&state.head);
+    if !is_fresh {
+        let planned = state.head.metadata.current_snapshot_id();
+        state.follow(work, work.load().await?).await?;
+        ready = catch_up(work, state, ready, done).await?;
+        is_fresh = state.head.metadata.current_snapshot_id() == planned;
+    }
     let mut connection = work.claims().await?;
     let mut claim = match work.claim(&mut connection).await {
         Ok(claim) => claim,
@@ -26,30 +35,27 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     failpoint::reach(failpoint::CLAIMED).await;
     let (catalog, reader) = (Arc::clone(&work.catalog), Arc::clone(&work.reader));
     let mut commits = Commits::new(&catalog, &work.relation.id, &reader);
-    let mut is_first = true;
     loop {
         // Try a recently loaded head without reloading it. The catalog rejects the commit if it is outdated.
-        if !std::mem::take(&mut is_first) || !work.is_fresh(&state.head) {
-            let head = work.load().await?;
-            state.follow(work, head).await?;
+        if !std::mem::take(&mut is_fresh) || !work.is_fresh(&state.head) {
+            state.follow(work, work.load().await?).await?;
         }
         // Always validate, because both our own and other commits may have happened since planning.
-        let (valid, invalid) = split(state, ready);
-        ready = valid;
-        discard(work, invalid, done).await;
-        let gone: HashSet<&str> =
-            ready.iter().flat_map(|r| &r.bin.inputs).map(|input| input.file.path.as_str()).collect();
+        ready = catch_up(work, state, ready, done).await?;
+        let gone: HashSet<&str> = ready.iter().flat_map(Ready::replaces).collect();
         let added: Vec<_> = ready.iter().map(|r| (Arc::clone(&r.bin.partition), r.sequence)).collect();
         let dangling = state.deletes.dangling(&state.view, &gone, &added);
         if gone.is_empty() && dangling.is_empty() {
             return Ok(claim.release().await?);
         }
         let removed: HashSet<String> = gone.iter().map(|p| (*p).to_owned()).chain(dangling.iter().cloned()).collect();
-        let prepared =
-            commit::build(&work.reader, &work.relation.id, &state.head, change(state, &ready, removed)).await?;
+        let deleted = ready.iter().flat_map(Ready::deleted_rows).collect();
+        let deletes = write::position_deletes(reader.io(), &state.head.metadata, deleted).await?;
+        let change = change(state, &ready, &deletes, removed);
+        let prepared = commit::build(&work.reader, &work.relation.id, &state.head, change).await?;
         failpoint::reach(failpoint::PREPARED).await;
         match commits.send(prepared, claim.is_held()).await {
-            Ok(None) => {}
+            Ok(None) => write::discard(reader.io(), &deletes).await,
             Ok(Some(head)) => {
                 failpoint::reach(failpoint::COMMITTED).await;
                 claim.release().await?;
@@ -60,6 +66,7 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
             Err(error) => {
                 // Unless the catalog rejected the commit, the files may be part of the table.
                 if !matches!(&error, Error::Lake(answer) if !answer.is_refusal()) {
+                    write::discard(reader.io(), &deletes).await;
                     discard(work, ready, done).await;
                 }
                 return Err(error);
@@ -68,23 +75,18 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     }
 }
 
-/// Splits rewrites into valid and invalid ones. A rewrite is valid if all its input files are live, the deletes that it
-/// applied still exist (a rollback removes them), and no position deletes have been added. Later equality deletes have
-/// a higher sequence number than the new file, so they still apply to it.
-fn split(state: &State, ready: Vec<Ready>) -> (Vec<Ready>, Vec<Ready>) {
+/// Returns the rewrites that can be applied to `state`, and discards the others.
+async fn catch_up(work: &Work<'_>, state: &State, ready: Vec<Ready>, done: &mut Done) -> Result<Vec<Ready>> {
     let live: HashSet<&str> = state.view.data.iter().map(|file| file.path.as_str()).collect();
-    ready.into_iter().partition(|ready| {
-        ready.bin.inputs.iter().all(|input| {
-            let (then, now) = (&input.deletes, state.deletes.applied_to(&input.file));
-            live.contains(input.file.path.as_str())
-                && paths(&then.positions) == paths(&now.positions)
-                && paths(&then.equality).is_subset(&paths(&now.equality))
-        })
-    })
-}
-
-fn paths(files: &[Arc<File>]) -> HashSet<&str> {
-    files.iter().map(|file| file.path.as_str()).collect()
+    let (mut valid, mut invalid) = (Vec::new(), Vec::new());
+    for mut ready in ready {
+        match ready.catch_up(&work.reader, state, &live).await? {
+            true => valid.push(ready),
+            false => invalid.push(ready),
+        }
+    }
+    discard(work, invalid, done).await;
+    Ok(valid)
 }
 
 /// Manifests that hold removed files.
@@ -93,7 +95,7 @@ fn touched(state: &State, removed: &HashSet<String>) -> HashSet<String> {
     state.view.by_manifest.iter().filter(|(_, files)| holds(files)).map(|(path, _)| path.clone()).collect()
 }
 
-fn change(state: &State, ready: &[Ready], removed: HashSet<String>) -> Change {
+fn change(state: &State, ready: &[Ready], deletes: &[NewFile], removed: HashSet<String>) -> Change {
     let added = ready.iter().flat_map(|ready| {
         let spec_id = ready.bin.partition.spec_id;
         ready.files.iter().map(move |file| NewFile { file: file.clone(), spec_id })
@@ -103,7 +105,7 @@ fn change(state: &State, ready: &[Ready], removed: HashSet<String>) -> Change {
         restored: Vec::new(),
         truncate: false,
         rewritten: touched(state, &removed),
-        added: added.collect(),
+        added: added.chain(deletes.iter().cloned()).collect(),
         sequence: ready.iter().map(|ready| ready.sequence).min(),
         removed,
         totals: Some(state.view.totals),
@@ -124,7 +126,7 @@ fn count(ready: &[Ready], dangling: usize, done: &mut Done) {
     done.commits += 1;
     done.deletes_removed += dangling as u64;
     for ready in ready {
-        done.files_before += ready.bin.inputs.len() as u64;
+        done.files_before += ready.replaces().count() as u64;
         done.bytes_before += ready.bin.bytes();
         done.files_after += ready.files.len() as u64;
         done.bytes_after += ready.files.iter().map(|file| file.file_size_in_bytes()).sum::<u64>();

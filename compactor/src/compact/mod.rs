@@ -1,11 +1,13 @@
 //! The task `compact` merges small files and applies deletes. It does not block writers while it rewrites rows.
 //!
-//! Files are selected and rewritten from one snapshot. The result is then validated against the current snapshot and
-//! committed under the table's write lock. Groups of files that changed concurrently are discarded and planned again.
+//! Files are selected and rewritten from one snapshot. The result is then brought up to date with the current snapshot
+//! and committed under the table's write lock. Groups of files for which that is not possible are planned again.
 
 mod bin;
 mod commit;
+mod origins;
 pub mod plan;
+mod ready;
 mod rows;
 
 use coldfront_program::progress::Progress;
@@ -16,7 +18,6 @@ use coldfront_lake::commit::writable;
 use coldfront_lake::deletes::Deletes;
 use coldfront_lake::view::{View, Viewer};
 use futures::StreamExt;
-use iceberg::spec::DataFile;
 
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -24,11 +25,14 @@ use crate::policy::Policy;
 use crate::work::{Outcome, Work};
 use bin::Rewriter;
 use plan::Bin;
+use ready::Ready;
 
 /// The maximum number of plans in a run. Each further plan retries the groups that conflicted.
 const PLANS_MAX: usize = 5;
 /// The number of bins in one commit, per concurrent job.
 const BINS_PER_COMMIT: usize = 8;
+/// A commit takes no further bins once they may need this many runs of origins, at 16 bytes each.
+const RUNS_PER_COMMIT: u64 = 8 << 20;
 
 /// A snapshot with the file and delete information that planning needs.
 pub struct State {
@@ -58,14 +62,6 @@ impl State {
         self.head = head;
         Ok(())
     }
-}
-
-/// Rewritten files that are not part of the table yet.
-pub struct Ready {
-    bin: Bin,
-    files: Vec<DataFile>,
-    /// Sequence number of the snapshot that was planned from.
-    sequence: i64,
 }
 
 pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<Outcome> {
@@ -179,7 +175,13 @@ async fn rewrite_all(
     let (metadata, sequence) = (Arc::clone(&state.head.metadata), state.view.sequence);
     let (mut bins, mut failure) = (bins.into_iter().peekable(), None);
     while bins.peek().is_some() {
-        let chunk: Vec<Bin> = bins.by_ref().take(work.jobs * BINS_PER_COMMIT).collect();
+        let (mut chunk, mut runs) = (Vec::new(), 0);
+        while chunk.len() < work.jobs * if runs < RUNS_PER_COMMIT { BINS_PER_COMMIT } else { 1 }
+            && let Some(bin) = bins.next()
+        {
+            runs += bin.runs_max(policy);
+            chunk.push(bin);
+        }
         let mut rewrites = futures::stream::iter(chunk)
             .map(|bin| {
                 let (reader, metadata, policy) = (Arc::clone(&work.reader), Arc::clone(&metadata), policy.clone());
@@ -194,9 +196,9 @@ async fn rewrite_all(
         while let Some(ended) = rewrites.next().await {
             match ended {
                 Ok((Ok(rewritten), bin)) => {
-                    done.rows += rewritten.rows;
+                    done.rows += rewritten.origins.rows();
                     done.copied_row_groups += rewritten.copied_row_groups;
-                    ready.push(Ready { bin, files: rewritten.files, sequence });
+                    ready.push(Ready::new(bin, rewritten.files, rewritten.origins, sequence));
                     progress.advance(1);
                 }
                 Ok((Err(error), _)) => failure = failure.or(Some(error)),

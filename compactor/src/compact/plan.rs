@@ -42,6 +42,15 @@ impl Bin {
     pub fn records(&self) -> u64 {
         self.inputs.iter().map(|input| input.file.records).sum()
     }
+
+    /// Returns the number of runs of consecutive rows that a rewrite can produce. Each is remembered until the commit.
+    pub fn runs_max(&self, policy: &Policy) -> u64 {
+        let runs = |input: &Input| match policy.sorts() || !input.deletes.equality.is_empty() {
+            true => input.file.records,
+            false => input.deletes.rows + 1,
+        };
+        self.inputs.iter().map(runs).sum()
+    }
 }
 
 /// Bins, in no particular order.

@@ -1,9 +1,10 @@
 //! Streams the rows of a data file that are not deleted.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::{BooleanArray, RecordBatch};
-use arrow_select::filter::filter_record_batch;
+use arrow_select::filter::{SlicesIterator, filter_record_batch};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::{InArrow, InParquet};
@@ -16,6 +17,12 @@ use crate::error::Result;
 /// Rows decoded at a time.
 const BATCH_ROWS: usize = 8192;
 
+/// The rows of a batch that are not deleted, with their positions among all rows of the stream.
+pub struct Kept {
+    pub batch: RecordBatch,
+    pub runs: Vec<Range<u64>>,
+}
+
 /// `positions` count from the start of the file, so `row_groups` may select a part of it only if there are none.
 pub fn stream(
     source: Source,
@@ -23,7 +30,7 @@ pub fn stream(
     positions: RoaringTreemap,
     equality: Arc<Equality>,
     sequence: i64,
-) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+) -> Result<BoxStream<'static, Result<Kept>>> {
     let what = format!("could not read {}", source.url);
     let mut builder = source.into_batches().with_batch_size(BATCH_ROWS);
     if let Some(row_groups) = row_groups {
@@ -45,13 +52,14 @@ pub fn stream(
             }
             mask = Some(BooleanArray::from(keep));
         }
-        first_row = end;
+        let start = std::mem::replace(&mut first_row, end);
         match mask {
             Some(mask) if mask.true_count() < batch.num_rows() => {
-                Ok(filter_record_batch(&batch, &mask).in_arrow(&what)?)
+                let runs = SlicesIterator::new(&mask).map(|(from, to)| start + from as u64..start + to as u64);
+                Ok(Kept { batch: filter_record_batch(&batch, &mask).in_arrow(&what)?, runs: runs.collect() })
             }
-            _ => Ok(batch),
+            _ => Ok(Kept { batch, runs: std::iter::once(start..end).collect() }),
         }
     });
-    Ok(kept.try_filter(|batch| futures::future::ready(batch.num_rows() > 0)).boxed())
+    Ok(kept.try_filter(|kept| futures::future::ready(kept.batch.num_rows() > 0)).boxed())
 }

@@ -1,6 +1,6 @@
 //! Reads and encodes position deletes. Spec, "Position Delete Files" and "Deletion Vectors".
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -8,6 +8,7 @@ use arrow_array::types::Int64Type;
 use arrow_array::{Array, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{DataType, Field, Schema};
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, DataFile, DataFileFormat, PrimitiveLiteral};
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
@@ -66,6 +67,17 @@ pub async fn read_parquet(reader: &Reader, url: &str) -> Result<Positions> {
         reader.cache(url, &bytes);
     }
     Ok(positions)
+}
+
+/// Reads several Parquet delete files at a time, and returns the union of their positions.
+pub async fn read_all(reader: &Reader, urls: HashSet<&str>) -> Result<Positions> {
+    let urls: Vec<String> = urls.into_iter().map(str::to_owned).collect();
+    let reads = futures::stream::iter(urls).map(|url| async move { read_parquet(reader, &url).await });
+    let (mut reads, mut all) = (reads.buffer_unordered(super::CONCURRENT_READS), Positions::new());
+    while let Some(deleted) = reads.try_next().await? {
+        deleted.into_iter().for_each(|(path, rows)| *all.entry(path).or_default() |= rows);
+    }
+    Ok(all)
 }
 
 pub(crate) fn decode(url: &str, file: Bytes) -> Result<Positions> {
