@@ -64,3 +64,7 @@ configs:
       connection-user=$${ENV:POSTGRES_USER}
       connection-password=$${ENV:POSTGRES_PASSWORD}
       postgresql.array-mapping=AS_ARRAY
+      decimal-mapping=ALLOW_OVERFLOW
+      decimal-default-scale=18
+      decimal-rounding-mode=HALF_UP
+      unsupported-type-handling=CONVERT_TO_VARCHAR

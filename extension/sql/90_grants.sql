@@ -10,7 +10,7 @@ GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
 GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(), coldfront._pushdown_statistics() TO pg_monitor;
 GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;
-GRANT EXECUTE ON FUNCTION coldfront.table_size, coldfront.cold_snapshot TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront.table_size, coldfront.cold_snapshot, coldfront.stored_text TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text), coldfront.at_least(text), coldfront._reach_watermark(),
     coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
 -- These check the caller's privileges on the table.
