@@ -151,12 +151,11 @@ def test_the_wait_for_the_lake_can_be_given_up(own_stack, db, t):
 @pytest.fixture
 def drains_fail(own_stack, db):
     """Makes all drains fail until it is called again. Sessions that are open stay as they are."""
-    database, commands = own_stack.pg.dbname, itertools.cycle(("SET default_transaction_read_only = on", "RESET default_transaction_read_only"))
+    database, commands = own_stack.pg.dbname, itertools.cycle(("SET coldfront.warehouse = 'absent'", "RESET coldfront.warehouse"))
     failing = []
 
     def switch() -> None:
         command = next(commands)
-        db.execute("SET default_transaction_read_only = off")
         db.execute(f"ALTER DATABASE {database} {command}")
         failing[:] = [True] if command.startswith("SET") else []
 
@@ -186,8 +185,8 @@ def test_drains_that_fail(own_stack, db, t, setting, drains_fail):
     assert failures(db, t) <= (time.monotonic() - began) / every + 3
     told = own_stack.pg.log.read_text(errors="replace").count(f"{t} could not be drained")
     assert 1 <= told <= 8
-    assert re.search("read-only", db.execute(trouble, [t]).fetchone()[0])
-    assert db.execute(found, [f"%{t}%read-only%"]).fetchall() == [("error", f"SELECT coldfront.drain('{t}');")]
+    assert re.search("Check coldfront.warehouse", db.execute(trouble, [t]).fetchone()[0])
+    assert db.execute(found, [f"%{t}%Check coldfront.warehouse%"]).fetchall() == [("error", f"SELECT coldfront.drain('{t}');")]
     drains_fail()
     wait_until("a drain that works", lambda: status(db, t)[0] == 0)
     assert db.execute(trouble, [t]).fetchone() == (None,)
@@ -204,7 +203,7 @@ def test_a_commit_whose_drain_fails(own_stack, db, t, drains_fail):
         for row in (1, 2):
             assert Running(writer, f"INSERT INTO {t} VALUES ({row}, 'a')").works().rowcount == 1
             message, detail = notices.pop()
-            assert f"{t} could not be drained" in message and "read-only" in message
+            assert f"{t} could not be drained" in message and "Check coldfront.warehouse" in message
             assert "has committed" in detail and notices == []
         assert not writer.execute("SELECT coldfront.last_watermark()").fetchone()[0].endswith("-lake")
         assert db.execute(f"SELECT count(*) FROM {t}").fetchone() == (2,)

@@ -103,9 +103,10 @@ BEGIN
                   WHERE c.oid <> v_root AND (c.oid IN (SELECT pg_partition_ancestors(v_root)) OR v_root IN (SELECT pg_partition_ancestors(c.oid)));
     RETURN QUERY SELECT o.state, format('%s (index %s)', o.problem, indexrelid::regclass), o.hint
                    FROM pg_index, coldfront._obstacle_of(format('SELECT coldfront._check_index(%L)', indexrelid)) AS o WHERE indrelid = ANY (v_tables);
-    RETURN QUERY SELECT '0A000', format('subscription %I writes to %s, which has no primary key', s.subname, v_root), 'Add a primary key.'
+    RETURN QUERY SELECT '0A000', format('subscription %I writes to %s, which has an exclusion constraint and no primary key', s.subname, v_root), 'Add a primary key.'
                    FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid
-                  WHERE (r.srrelid = v_root OR r.srrelid = ANY (v_tables)) AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = r.srrelid AND indisprimary);
+                  WHERE (r.srrelid = v_root OR r.srrelid = ANY (v_tables))
+                    AND (SELECT bool_or(indisexclusion) AND NOT bool_or(indisprimary) FROM pg_index WHERE indrelid = r.srrelid);
 END
 $$;
 

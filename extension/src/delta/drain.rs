@@ -91,12 +91,16 @@ pub fn run(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
 
 /// Like [`run`], and also moves rows of a table that is tiered by rows.
 pub fn run_with_batch(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch) -> Result<u64> {
+    drain(foreign_table, delta, batch, false)
+}
+
+fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_commit: bool) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     // SAFETY: `delta` belongs to the foreign table.
     let Sent { moved, replaced, mut actions, running } =
-        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table), batch) }?;
+        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table), batch, is_commit) }?;
     base_snapshots::clear(&cold.table);
     let has_rows = moved + replaced > 0;
     begun.has_moved = has_rows || shmem::owes_mark(delta);
@@ -137,7 +141,7 @@ pub fn drain_shared() -> Result<()> {
             let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
             let table = catalog::cold_table(foreign_table).table;
             if session::with(|s| s.txn.shared_tables().contains(&table)) {
-                run(foreign_table, delta)?;
+                drain(foreign_table, delta, &mut Batch::default(), true)?;
             }
         }
         Ok(())
@@ -150,6 +154,7 @@ unsafe fn move_rows(
     delta: pg_sys::Oid,
     table: Option<pg_sys::Oid>,
     batch: &mut Batch,
+    is_commit: bool,
 ) -> Result<Sent> {
     // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
     unsafe {
@@ -162,7 +167,7 @@ unsafe fn move_rows(
         let running = xact::running(snapshot);
         let (mut moved, mut sender) = match (table, hot_tier) {
             (_, Some(table)) => (0, RowSender::of_table(cold, table, 0)?),
-            (Some(table), None) => heap_part::drain(table, cold, snapshot)?,
+            (Some(table), None) => heap_part::drain(table, cold, snapshot, is_commit)?,
             (None, None) => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
         };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());

@@ -105,12 +105,16 @@ pub(super) unsafe fn drain(
     table: pg_sys::Oid,
     cold: catalog::ColdTable,
     snapshot: pg_sys::Snapshot,
+    is_commit: bool,
 ) -> Result<(u64, RowSender)> {
     // SAFETY: the table is open while its rows are read and deleted.
     unsafe {
         let table = pg_sys::table_open(table, pg_sys::RowExclusiveLock as i32);
         // A deferred check skips a row that is deleted by then, and a running statement would skip it too.
-        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        // Nothing runs at COMMIT, but a subscription leaks its references to partitions that have AFTER triggers.
+        if !is_commit {
+            pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        }
         let (mut sender, mut moved) = (RowSender::of_table(cold, table, 0)?, 0);
         for_each(table, snapshot, |row| {
             sender.add(row)?;

@@ -14,6 +14,7 @@ mod object_access;
 mod parse_analysis;
 mod permissions;
 mod planner;
+mod subscriber;
 mod transaction;
 mod utility;
 

@@ -20,6 +20,7 @@ use crate::{
 unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: *mut std::ffi::c_void) {
     match event {
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
+            super::subscriber::prepare_worker();
             settle_real_tables();
             drops::prepare_with(pre_commit).or_raise()
         }

@@ -53,6 +53,13 @@ pub fn with_setting<T>(name: &CStr, value: &CStr, f: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Sets a value for the rest of the process, which neither the database's defaults nor a reload change.
+pub fn override_setting(name: &CStr, value: &CStr) {
+    let (context, source) = (pg_sys::GucContext::PGC_SIGHUP, pg_sys::GucSource::PGC_S_OVERRIDE);
+    // SAFETY: the server copies both C strings.
+    unsafe { pg_sys::SetConfigOption(name.as_ptr(), value.as_ptr(), context, source) };
+}
+
 /// Returns `lock_timeout`, or `None` if it is disabled.
 pub fn lock_timeout() -> Option<Duration> {
     // SAFETY: only the backend's single thread accesses this variable.

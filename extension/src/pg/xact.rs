@@ -228,3 +228,19 @@ pub fn latest_value(query: &str) -> Option<String> {
         (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
     })
 }
+
+/// Whether this process applies the changes of a subscription, or copies one of its tables.
+pub fn is_subscription_worker() -> bool {
+    unsafe extern "C-unwind" {
+        /// `replication/logicalworker.h`; not part of the generated bindings.
+        fn IsLogicalWorker() -> bool;
+    }
+    // SAFETY: the function only reads a variable of this process.
+    unsafe { IsLogicalWorker() }
+}
+
+/// Whether this process has finished connecting to its database.
+pub fn has_started_up() -> bool {
+    // SAFETY: the mode is a plain variable of this process.
+    unsafe { pg_sys::Mode == pg_sys::ProcessingMode::NormalProcessing }
+}

@@ -1,23 +1,19 @@
-//! Makes a unique index, which covers the heap part only, answer for cold rows too.
-//!
-//! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of the B-tree routine whose
-//! insertion also probes the lake, and whose searches for conflicts end with the matching cold row.
+//! Enforces a unique index, which covers the heap part only, for cold rows too, by probing the lake for each new key.
 
 use std::{cell::Cell, ffi::c_char, ptr::null_mut};
 
-use coldfront_core::sqlstate;
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Datum, IndexScanDesc, IndexUniqueCheck, ItemPointer, ItemPointerData, Relation, TupleTableSlot},
+    pg_sys::{self, Datum, IndexUniqueCheck, ItemPointer, ItemPointerData, Relation},
 };
 
 use super::{
     cold_row::{in_temporary_context, is_visible},
     cold_scan::{ColdScan, Request},
+    index_routine::original,
     key_summary::{self, LakeState},
     lake::Lake,
-    method::heap,
-    old_rows, tid, writes,
+    old_rows,
 };
 use crate::{
     catalog::{
@@ -25,37 +21,16 @@ use crate::{
         table_changes::{self, Change},
     },
     engine::rowid,
-    error::{Error, OrRaise, Result},
+    error::{OrRaise, Result},
     fdw::Nested,
-    pg::{compat, internals, io, locks, node, xact},
+    pg::{compat, io, node, xact},
 };
 
-/// The B-tree routine, and the copy that replaces it.
-struct Routines {
-    btree: pg_sys::IndexAmRoutine,
-    with_lake: pg_sys::IndexAmRoutine,
-}
-
 thread_local! {
-    static ROUTINES: Cell<*mut Routines> = const { Cell::new(null_mut()) };
     /// The row that the last write created, if it was an UPDATE that kept all keys.
     static UNCHANGED: Cell<Option<(pg_sys::Oid, u64)>> = const { Cell::new(None) };
     /// The state of the lake in which the last check for a duplicate began.
     static CHECKED: Cell<LakeState> = const { Cell::new(LakeState::UNKNOWN) };
-}
-
-/// Heap's state of an index scan, and ours.
-#[repr(C)]
-struct Fetch {
-    heap: pg_sys::IndexFetchHeapData,
-    has_probed: bool,
-}
-
-/// Calls the B-tree, like [`heap`].
-macro_rules! btree {
-    ($callback:ident($($argument:expr),*)) => {
-        (*ROUTINES.get()).btree.$callback.expect("the B-tree has this callback")($($argument),*)
-    };
 }
 
 /// # Safety
@@ -70,43 +45,12 @@ pub fn note_unchanged(table: pg_sys::Oid, at: ItemPointerData) {
     UNCHANGED.set(Some((table, rowid::of_delta(at))));
 }
 
-/// Gives the unique indexes of a table the routine that probes the lake.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn prepare_indexes(table: Relation) {
+/// Forgets the last write, before the next one.
+pub fn forget_unchanged() {
     UNCHANGED.set(None);
-    // SAFETY: each index is referenced while it is changed. Only B-trees are accepted as unique indexes.
-    unsafe {
-        let list = pg_sys::RelationGetIndexList(table);
-        for id in node::oids(list) {
-            let Some(index) = pg_sys::RelationIdGetRelation(id).as_mut() else { continue };
-            if (*index.rd_index).indisunique && (*index.rd_rel).relam == pg_sys::BTREE_AM_OID {
-                // A deferred check locks its index only after this call, and could thereby discard the cache entry.
-                if !(*index.rd_index).indimmediate
-                    && pg_sys::CheckRelationLockedByMe(table, pg_sys::RowExclusiveLock as i32, true)
-                {
-                    locks::relation_to_write(id);
-                }
-                if ROUTINES.get().is_null() {
-                    let btree = *index.rd_indam;
-                    let with_lake = pg_sys::IndexAmRoutine {
-                        aminsert: Some(insert),
-                        amrescan: Some(rescan),
-                        amgettuple: Some(next),
-                        ..btree
-                    };
-                    ROUTINES.set(Box::leak(Box::new(Routines { btree, with_lake })));
-                }
-                internals::set_index_routine(index, &raw mut (*ROUTINES.get()).with_lake);
-            }
-            pg_sys::RelationClose(index);
-        }
-        pg_sys::list_free(list);
-    }
 }
 
-/// The values of an index's key columns.
+/// The values of an index's key columns, or of the first few.
 pub struct Key {
     pub table: Relation,
     pub index: Relation,
@@ -144,7 +88,7 @@ impl Key {
     }
 
     /// Returns the cold rows of the newest state that have this key, including those with tombstones.
-    unsafe fn probe(&self, lake: &Lake, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
+    pub unsafe fn probe(&self, lake: &Lake, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
         // SAFETY: both relations are open, and the values have the types of the key columns.
         unsafe {
             // A condition that the scan ignored would turn every row into a duplicate.
@@ -190,7 +134,7 @@ impl Key {
         }
     }
 
-    unsafe fn conditions(&self) -> Vec<*mut pg_sys::Node> {
+    pub unsafe fn conditions(&self) -> Vec<*mut pg_sys::Node> {
         // SAFETY: the index has an operator family, an input type and a collation for each key column.
         unsafe {
             let condition = |(at, (var, value)): (usize, (*mut pg_sys::Node, &Option<Datum>))| -> *mut pg_sys::Node {
@@ -271,7 +215,7 @@ unsafe extern "C-unwind" fn is_free(
 /// Inserts into a unique index. A drain can move a duplicate between the first probe and the insertion, so the probe is
 /// repeated. The first one makes the statement wait before it has an entry for which others would wait.
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
-unsafe extern "C-unwind" fn insert(
+pub unsafe extern "C-unwind" fn insert(
     index: Relation,
     values: *mut Datum,
     nulls: *mut bool,
@@ -298,7 +242,9 @@ unsafe extern "C-unwind" fn insert(
             is_unique
         };
         let was_unique = probe(false);
-        btree!(aminsert(index, values, nulls, at, table, check, is_unchanged, info)) & was_unique & probe(true)
+        original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info))
+            & was_unique
+            & probe(true)
     }
 }
 
@@ -325,123 +271,4 @@ unsafe fn report_duplicate(table: Relation, index: Relation, values: *mut Datum,
         errtableconstraint(table, name);
         errfinish(c"keys.rs".as_ptr(), line!() as i32, c"report_duplicate".as_ptr());
     }
-}
-
-#[pg_guard]
-pub unsafe extern "C-unwind" fn begin_fetch(table: Relation) -> *mut pg_sys::IndexFetchTableData {
-    // SAFETY: zeroes are the initial state of heap's part, which heap's callbacks later reset and free.
-    unsafe {
-        // The B-tree calls this too, between an UPDATE and the check of its next index.
-        let unchanged = UNCHANGED.get();
-        prepare_indexes(table);
-        UNCHANGED.set(unchanged);
-        refuse_subscription_without_key(table);
-        let fetch: *mut Fetch = pg_sys::palloc0(size_of::<Fetch>()).cast();
-        (*fetch).heap.xs_base.rel = table;
-        fetch.cast()
-    }
-}
-
-/// With REPLICA IDENTITY FULL, a subscription may search an index that is not unique, and would miss cold rows.
-unsafe fn refuse_subscription_without_key(table: Relation) {
-    unsafe extern "C-unwind" {
-        fn IsLogicalWorker() -> bool;
-        fn GetRelationIdentityOrPK(table: Relation) -> pg_sys::Oid;
-    }
-    // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
-    unsafe {
-        if IsLogicalWorker()
-            && pg_sys::ffi::pg_guard_ffi_boundary(|| GetRelationIdentityOrPK(table)) == pg_sys::InvalidOid
-        {
-            let name = crate::pg::catalog::qualified_name((*table).rd_id);
-            let message = format!("coldfront: a subscription cannot find rows of {name}, because it has no key");
-            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Give the table a primary key.").raise();
-        }
-    }
-}
-
-pub unsafe extern "C-unwind" fn fetch(
-    scan: *mut pg_sys::IndexFetchTableData,
-    at: ItemPointer,
-    snapshot: pg_sys::Snapshot,
-    slot: *mut TupleTableSlot,
-    has_more: *mut bool,
-    is_dead: *mut bool,
-) -> bool {
-    // SAFETY: the arguments are those of the callback, in which `is_dead` may be null.
-    unsafe {
-        if !tid::is_cold(*at) {
-            return heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
-        }
-        *has_more = false;
-        is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
-        writes::fetch_cold((*scan).rel, at, snapshot, slot)
-    }
-}
-
-/// Whether a scan looks for a conflicting row, as ON CONFLICT and subscriptions do. Only they use a dirty snapshot.
-unsafe fn looks_for_conflict(scan: IndexScanDesc) -> bool {
-    // SAFETY: a scan with a fetch state has a table and a snapshot.
-    unsafe {
-        !(*scan).xs_heapfetch.is_null()
-            && real_tables::is_real((*scan).heapRelation)
-            && (*(*scan).xs_snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY
-    }
-}
-
-unsafe extern "C-unwind" fn rescan(
-    scan: IndexScanDesc,
-    keys: pg_sys::ScanKey,
-    count: i32,
-    order: pg_sys::ScanKey,
-    order_count: i32,
-) {
-    // SAFETY: the arguments are passed on unchanged, and `begin_fetch` has created the fetch state of a real table.
-    unsafe {
-        if looks_for_conflict(scan) {
-            (*(*scan).xs_heapfetch.cast::<Fetch>()).has_probed = false;
-            lock_rows((*scan).heapRelation);
-        }
-        btree!(amrescan(scan, keys, count, order, order_count));
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn lock_rows(table: Relation) {
-    // SAFETY: the table is open.
-    unsafe { Lake::of(table) }.and_then(|lake| lake.map_or(Ok(()), |lake| lake.lock_rows())).or_raise();
-}
-
-unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDirection::Type) -> bool {
-    // SAFETY: the scan has begun, and `begin_fetch` has created the fetch state of a real table.
-    unsafe {
-        if !looks_for_conflict(scan) {
-            return btree!(amgettuple(scan, direction));
-        }
-        let has_probed = &raw mut (*(*scan).xs_heapfetch.cast::<Fetch>()).has_probed;
-        if *has_probed {
-            return false;
-        }
-        btree!(amgettuple(scan, direction)) || {
-            *has_probed = true;
-            find_conflict(scan)
-        }
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn find_conflict(scan: IndexScanDesc) -> bool {
-    // SAFETY: a search for a conflict has one equality key for each key column, in order.
-    in_temporary_context(|| unsafe {
-        let (table, index) = ((*scan).heapRelation, (*scan).indexRelation);
-        let Some(lake) = Lake::of(table).or_raise() else { return false };
-        let keys = std::slice::from_raw_parts((*scan).keyData, (*scan).numberOfKeys as usize);
-        assert_eq!(keys.len(), (*(*index).rd_index).indnkeyatts as usize, "a conflict is found by the whole key");
-        let values =
-            keys.iter().map(|key| (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument)).collect();
-        let rows =
-            LakeState::of(&lake).and_then(|state| Key { table, index, values }.probe(&lake, state, true)).or_raise();
-        let found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
-        found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id).or_raise(), false)).is_some()
-    })
 }

@@ -4,7 +4,7 @@ use std::ffi::c_void;
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{keys, sequential, writes};
+use super::{index_routine, sequential, writes};
 use crate::{
     catalog::{
         real_tables,
@@ -30,8 +30,9 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
         scan_end: Some(sequential::end),
         scan_set_tidrange: None,
         scan_getnextslot_tidrange: None,
-        index_fetch_begin: Some(keys::begin_fetch),
-        index_fetch_tuple: Some(keys::fetch),
+        index_fetch_begin: Some(index_routine::begin_fetch),
+        index_fetch_end: Some(index_routine::end_fetch),
+        index_fetch_tuple: Some(index_routine::fetch),
         tuple_fetch_row_version: Some(writes::fetch),
         tuple_tid_valid: Some(writes::is_valid),
         tuple_get_latest_tid: Some(writes::latest),

@@ -9,6 +9,7 @@ use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 use super::{
     cold_scan::{ColdScan, Request},
     lake::Lake,
+    row_search::RowSearch,
 };
 use crate::{
     catalog::table_changes::{self, Change},
@@ -20,6 +21,7 @@ use crate::{
 enum Phase {
     HeapPart,
     Cold(ColdScan),
+    Search(RowSearch),
     Done,
 }
 
@@ -52,10 +54,18 @@ impl State {
     }
 
     fn switch_to(&mut self, phase: Phase) {
-        if let Phase::Cold(cold) = std::mem::replace(&mut self.phase, phase) {
-            cold.close();
+        match std::mem::replace(&mut self.phase, phase) {
+            Phase::Cold(cold) => cold.close(),
+            Phase::Search(search) => search.close().or_raise(),
+            Phase::HeapPart | Phase::Done => {}
         }
     }
+}
+
+/// Only a subscription scans with a dirty snapshot, when it looks for the row to change.
+unsafe fn is_search(snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the snapshot is valid.
+    unsafe { (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY }
 }
 
 #[pg_guard]
@@ -79,12 +89,16 @@ pub unsafe extern "C-unwind" fn begin(
             return begin();
         }
         let Some(lake) = Lake::of(table).or_raise() else { return begin() };
-        if key_count > 0 || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC {
+        if key_count > 0 || !(is_search(snapshot) || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC) {
             let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
-            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "A subscribed table needs a primary key.").raise();
+            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
         }
+        let view = match is_search(snapshot) {
+            true => lake.lock_rows().map(|()| View::default()),
+            false => View::new(Some(lake.delta), (*snapshot).curcid, false),
+        };
         // Choosing the view can add rows to the heap part.
-        let (view, scan) = (View::new(Some(lake.delta), (*snapshot).curcid, false).or_raise(), begin());
+        let (view, scan) = (view.or_raise(), begin());
         let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(State {
             scan,
             phase: Phase::HeapPart,
@@ -122,10 +136,20 @@ pub unsafe extern "C-unwind" fn next(
             };
             let context = pg_sys::GetMemoryChunkContext(scan.cast());
             let lake = Lake::of((*scan).rs_rd).or_raise();
-            state.phase = lake.map_or(Phase::Done, |lake| Phase::Cold(ColdScan::open(&lake, &request, context)));
+            state.phase = match lake {
+                Some(lake) if is_search(request.snapshot) => {
+                    // The last row of the heap part may have left a writer to wait for.
+                    let dirty = &mut *request.snapshot;
+                    (dirty.xmin, dirty.xmax) = (pg_sys::InvalidTransactionId, pg_sys::InvalidTransactionId);
+                    Phase::Search(RowSearch::open(((*scan).rs_rd, &lake), &[], context))
+                }
+                Some(lake) => Phase::Cold(ColdScan::open(&lake, &request, context)),
+                None => Phase::Done,
+            };
         }
         let found = match &mut state.phase {
             Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
+            Phase::Search(search) => search.next_into(slot).or_raise(),
             _ => false,
         };
         if !found {

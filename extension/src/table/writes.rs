@@ -16,7 +16,7 @@ use pgrx::{
 
 use super::{
     cold_row::{ColdRow, in_temporary_context, is_visible},
-    keys,
+    index_routine, keys,
     lake::Lake,
     method::heap,
     old_rows, statement, tid,
@@ -201,7 +201,8 @@ unsafe extern "C-unwind" fn before_write(
             lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);
         }
-        keys::prepare_indexes(table);
+        keys::forget_unchanged();
+        index_routine::prepare(table);
     }
 }
 
@@ -499,6 +500,10 @@ pub unsafe extern "C-unwind" fn lock(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback. The statement's snapshot keeps a successor from being removed.
     unsafe {
+        // A subscription that has scanned for a row locks a copy of the slot, which has lost the TID but not the tuple.
+        if (*at).ip_posid == pg_sys::InvalidOffsetNumber {
+            *at = stored_tid(slot);
+        }
         let is_cold = tid::is_cold(*at);
         if is_cold {
             let follows = u32::from(flags) & pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION != 0;
@@ -515,6 +520,12 @@ pub unsafe extern "C-unwind" fn lock(
         (*failure).traversed |= is_cold;
         result
     }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn stored_tid(slot: *mut TupleTableSlot) -> ItemPointerData {
+    // SAFETY: the slot holds a heap tuple.
+    unsafe { (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_self }
 }
 
 #[pg_guard]

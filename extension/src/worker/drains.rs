@@ -163,7 +163,7 @@ enum Outcome {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
+    super::connect(database);
     super::recovery::run(false);
     crate::worker::upkeep::run(false);
     loop {

@@ -61,25 +61,11 @@ pub extern "C-unwind" fn coldfront_maintenance_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );
-    BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
-    override_settings();
+    super::connect(database);
+    crate::pg::config::override_setting(c"synchronous_commit", c"local");
+    crate::pg::config::override_setting(c"lock_timeout", c"2s");
     if let Err(cause) = maintain() {
         pgrx::warning!("coldfront: automatic maintenance failed: {cause}");
-    }
-}
-
-/// The owner of a database chooses its default settings, which must not steer a superuser's session.
-fn override_settings() {
-    for (name, value) in [
-        (c"search_path", c"pg_catalog, pg_temp"),
-        (c"default_transaction_isolation", c"read committed"),
-        (c"default_transaction_read_only", c"off"),
-        (c"synchronous_commit", c"local"),
-        (c"lock_timeout", c"2s"),
-    ] {
-        let (context, source) = (pg_sys::GucContext::PGC_SUSET, pg_sys::GucSource::PGC_S_OVERRIDE);
-        // SAFETY: both strings are NUL-terminated, and these settings can be changed outside a transaction.
-        unsafe { pg_sys::SetConfigOption(name.as_ptr(), value.as_ptr(), context, source) };
     }
 }
 

@@ -28,9 +28,7 @@ pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
-    // The defaults of a restored server may be meant for people who inspect it.
-    attempt(|| Spi::run("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"));
+    super::connect(database);
     super::recovery::run(true);
     run(true);
 }

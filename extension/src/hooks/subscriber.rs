@@ -1,0 +1,44 @@
+//! Adapts the settings of a subscription's worker to real tables, before it applies its first change.
+
+use std::cell::Cell;
+
+use pgrx::{Spi, pg_sys};
+
+use crate::{
+    catalog::real_tables,
+    delta, mesh,
+    pg::{catalog, config, xact},
+};
+
+thread_local! {
+    static IS_PREPARED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs before each commit. A worker commits once while it connects, and again after it has read its subscription.
+pub fn prepare_worker() {
+    if !xact::is_subscription_worker() || !xact::has_started_up() || IS_PREPARED.replace(true) {
+        return;
+    }
+    if !catalog::has_schema("coldfront_cold") {
+        return;
+    }
+    // PostgreSQL applies changes to a database that is read-only by default, but the change of a cold row runs SQL.
+    config::override_setting(c"default_transaction_read_only", c"off");
+    // A parallel worker keeps its locks while it waits for the leader. The leader must therefore wait neither for a drain
+    // nor for a table's write lock.
+    config::override_setting(c"coldfront.commit_wait", c"local");
+    if xact::with_snapshot(needs_write_lock) {
+        config::override_setting(c"max_parallel_apply_workers_per_subscription", c"0");
+    }
+}
+
+/// Whether a subscription of this database writes to a table whose writers take turns.
+fn needs_write_lock() -> bool {
+    let query = "SELECT pg_catalog.array_agg(DISTINCT srrelid) FROM pg_catalog.pg_subscription_rel";
+    let subscribed = Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<Vec<pg_sys::Oid>>());
+    let tables = subscribed.ok().flatten().into_iter().flatten();
+    let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
+    let mut foreign_tables =
+        tables.filter(|table| real_tables::is_real_table(*table)).filter_map(real_tables::foreign_table);
+    foreign_tables.any(|table| mesh::is_member() || !delta::is_on_path_wal(table))
+}

@@ -1,0 +1,268 @@
+//! Makes the indexes of a real table, which cover its heap part only, answer for cold rows too.
+//!
+//! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of its routine whose
+//! insertion also [probes the lake](keys), and whose searches with a dirty snapshot end with the matching cold rows.
+
+use std::{cell::RefCell, collections::HashMap};
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    PgMemoryContexts, pg_guard,
+    pg_sys::{self, IndexScanDesc, ItemPointer, Relation, TupleTableSlot},
+};
+
+use super::{
+    cold_row::{in_temporary_context, is_visible},
+    key_summary::LakeState,
+    keys::{self, Key},
+    lake::Lake,
+    method::heap,
+    row_search::RowSearch,
+    tid, writes,
+};
+use crate::{
+    catalog::real_tables,
+    error::{Error, OrRaise},
+    pg::{catalog, internals, locks, node, xact},
+};
+
+unsafe extern "C-unwind" {
+    /// `replication/logicalrelation.h`; not part of the generated bindings.
+    fn GetRelationIdentityOrPK(table: Relation) -> pg_sys::Oid;
+}
+
+/// The routine of an index access method, and the copy that replaces it.
+struct Routines {
+    original: pg_sys::IndexAmRoutine,
+    with_lake: pg_sys::IndexAmRoutine,
+}
+
+thread_local! {
+    /// The routines by index access method. They are never freed.
+    static ROUTINES: RefCell<HashMap<pg_sys::Oid, *mut Routines>> = RefCell::default();
+}
+
+/// Heap's state of an index scan, and ours. All zeroes are a valid value.
+#[repr(C)]
+struct Fetch {
+    heap: pg_sys::IndexFetchHeapData,
+    has_left_index: bool,
+    /// Null, or a value that the memory context of this state owns.
+    search: *mut Option<RowSearch>,
+}
+
+/// Calls the original routine of an index that has the copy, like [`heap`].
+macro_rules! original {
+    ($index:expr, $callback:ident($($argument:expr),*)) => {
+        $crate::table::index_routine::original_of($index).$callback.expect("the index has this callback")($($argument),*)
+    };
+}
+pub(super) use original;
+
+/// # Safety
+/// The index is open, and has the copy of its routine.
+pub unsafe fn original_of(index: Relation) -> &'static pg_sys::IndexAmRoutine {
+    // SAFETY: the routines were registered when the index got its copy.
+    unsafe { &(*ROUTINES.with_borrow(|all| all[&(*(*index).rd_rel).relam])).original }
+}
+
+/// Replaces the routine of the unique indexes of a table, and of any other that a subscription may search.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn prepare(table: Relation) {
+    // SAFETY: each index is referenced while it is changed. The boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        let is_keyless_subscriber = xact::is_subscription_worker()
+            && pg_sys::ffi::pg_guard_ffi_boundary(|| GetRelationIdentityOrPK(table)) == pg_sys::InvalidOid;
+        let list = pg_sys::RelationGetIndexList(table);
+        for id in node::oids(list) {
+            let Some(index) = pg_sys::RelationIdGetRelation(id).as_mut() else { continue };
+            let form = &*index.rd_index;
+            if form.indisexclusion && is_keyless_subscriber {
+                refuse_exclusion(table);
+            }
+            let is_key = form.indisunique && (*index.rd_rel).relam == pg_sys::BTREE_AM_OID;
+            // A deferred check locks its index only after this call, and could thereby discard the cache entry.
+            if is_key
+                && !form.indimmediate
+                && pg_sys::CheckRelationLockedByMe(table, pg_sys::RowExclusiveLock as i32, true)
+            {
+                locks::relation_to_write(id);
+            }
+            if is_key || (is_keyless_subscriber && (*index.rd_indam).amgettuple.is_some()) {
+                replace_routine(index);
+            }
+            pg_sys::RelationClose(index);
+        }
+        pg_sys::list_free(list);
+    }
+}
+
+unsafe fn replace_routine(index: Relation) {
+    // SAFETY: the index is referenced. Before the first replacement for an access method, all its indexes have the original.
+    unsafe {
+        let copy = || {
+            let original = *(*index).rd_indam;
+            let with_lake = pg_sys::IndexAmRoutine {
+                aminsert: Some(keys::insert),
+                amrescan: Some(rescan),
+                amgettuple: Some(next),
+                ..original
+            };
+            Box::into_raw(Box::new(Routines { with_lake, original }))
+        };
+        let routines = ROUTINES.with_borrow_mut(|all| *all.entry((*(*index).rd_rel).relam).or_insert_with(copy));
+        internals::set_index_routine(index, &raw mut (*routines).with_lake);
+    }
+}
+
+/// The check of an exclusion constraint covers only hot rows, and cannot be told from a subscription's search of its index.
+unsafe fn refuse_exclusion(table: Relation) -> ! {
+    // SAFETY: the table is open.
+    let name = catalog::qualified_name(unsafe { (*table).rd_id });
+    let message =
+        format!("coldfront: a subscription cannot write to {name}, which has an exclusion constraint and no key");
+    Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Add a primary key, or drop the constraint.").raise()
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn begin_fetch(table: Relation) -> *mut pg_sys::IndexFetchTableData {
+    // SAFETY: zeroes are the initial state of heap's part, which heap's callbacks later reset and free.
+    unsafe {
+        prepare(table);
+        let fetch: *mut Fetch = pg_sys::palloc0(size_of::<Fetch>()).cast();
+        (*fetch).heap.xs_base.rel = table;
+        fetch.cast()
+    }
+}
+
+pub unsafe extern "C-unwind" fn end_fetch(scan: *mut pg_sys::IndexFetchTableData) {
+    // SAFETY: `begin_fetch` has created the state.
+    unsafe {
+        if !(*scan.cast::<Fetch>()).search.is_null() {
+            end_search(scan.cast());
+        }
+        heap!(index_fetch_end(scan));
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn end_search(fetch: *mut Fetch) {
+    // SAFETY: the search lives as long as the state.
+    unsafe { (*fetch).search.as_mut() }.and_then(Option::take).map_or(Ok(()), RowSearch::close).or_raise();
+}
+
+pub unsafe extern "C-unwind" fn fetch(
+    scan: *mut pg_sys::IndexFetchTableData,
+    at: ItemPointer,
+    snapshot: pg_sys::Snapshot,
+    slot: *mut TupleTableSlot,
+    has_more: *mut bool,
+    is_dead: *mut bool,
+) -> bool {
+    // SAFETY: the arguments are those of the callback, in which `is_dead` may be null.
+    unsafe {
+        if !tid::is_cold(*at) {
+            return heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+        }
+        *has_more = false;
+        is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
+        writes::fetch_cold((*scan).rel, at, snapshot, slot)
+    }
+}
+
+/// Whether a scan looks for a row to change, as ON CONFLICT and subscriptions do. Only they use a dirty snapshot.
+unsafe fn looks_for_row(scan: IndexScanDesc) -> bool {
+    // SAFETY: a scan with a fetch state has a table and a snapshot.
+    unsafe {
+        !(*scan).xs_heapfetch.is_null()
+            && real_tables::is_real((*scan).heapRelation)
+            && (*(*scan).xs_snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY
+    }
+}
+
+unsafe extern "C-unwind" fn rescan(
+    scan: IndexScanDesc,
+    keys: pg_sys::ScanKey,
+    count: i32,
+    order: pg_sys::ScanKey,
+    order_count: i32,
+) {
+    // SAFETY: the arguments are passed on unchanged, and `begin_fetch` has created the fetch state of a real table.
+    unsafe {
+        if looks_for_row(scan) {
+            let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
+            (*fetch).has_left_index = false;
+            end_search(fetch);
+            lock_rows((*scan).heapRelation);
+        }
+        original!((*scan).indexRelation, amrescan(scan, keys, count, order, order_count));
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn lock_rows(table: Relation) {
+    // SAFETY: the table is open.
+    unsafe { Lake::of(table) }.and_then(|lake| lake.map_or(Ok(()), |lake| lake.lock_rows())).or_raise();
+}
+
+unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDirection::Type) -> bool {
+    // SAFETY: the scan has begun, and `begin_fetch` has created the fetch state of a real table.
+    unsafe {
+        let next_in_index = || original!((*scan).indexRelation, amgettuple(scan, direction));
+        if !looks_for_row(scan) {
+            return next_in_index();
+        }
+        (!(*(*scan).xs_heapfetch.cast::<Fetch>()).has_left_index && next_in_index()) || next_cold(scan)
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
+    // SAFETY: the scan has the fetch state of a real table.
+    in_temporary_context(|| unsafe {
+        let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
+        let mut found = None;
+        if !std::mem::replace(&mut (*fetch).has_left_index, true)
+            && let Some(lake) = Lake::of((*scan).heapRelation).or_raise()
+        {
+            let key = searched_key(scan);
+            if is_unique(&key) {
+                let rows = LakeState::of(&lake).and_then(|state| key.probe(&lake, state, true)).or_raise();
+                found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
+            } else {
+                let context = pg_sys::GetMemoryChunkContext(fetch.cast());
+                let search = RowSearch::open((key.table, &lake), &key.conditions(), context);
+                (*fetch).search = PgMemoryContexts::For(context).leak_and_drop_on_delete(Some(search));
+            }
+        }
+        if let Some(Some(search)) = (*fetch).search.as_mut() {
+            found = search.next().or_raise();
+        }
+        found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id).or_raise(), false)).is_some()
+    })
+}
+
+/// Returns the leading key columns that a search fixes. A subscription has no value for an expression, and compares the
+/// rows that it gets with all its values.
+unsafe fn searched_key(scan: IndexScanDesc) -> Key {
+    // SAFETY: such a search has equality keys in the order of the index's columns.
+    unsafe {
+        let (table, index) = ((*scan).heapRelation, (*scan).indexRelation);
+        let is_btree = (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID;
+        let keys = std::slice::from_raw_parts((*scan).keyData, (*scan).numberOfKeys as usize);
+        let leading = keys.iter().zip(1..).take_while(|(key, column)| is_btree && key.sk_attno == *column);
+        let values = leading.map(|(key, _)| (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument));
+        Key { table, index, values: values.collect() }
+    }
+}
+
+/// Whether at most one row can have a key.
+unsafe fn is_unique(key: &Key) -> bool {
+    // SAFETY: the index is open.
+    let form = unsafe { &*(*key.index).rd_index };
+    form.indisunique
+        && key.values.len() == form.indnkeyatts as usize
+        && (form.indnullsnotdistinct || !key.values.contains(&None))
+}
