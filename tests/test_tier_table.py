@@ -335,8 +335,9 @@ def test_a_backup_takes_over_after_rows_have_moved(private_stack, tmp_path, keep
         Archiver(private_stack, tmp_path).run("public.t")
         backup = recovery.base_backup(private_stack)
         rows = db.execute(ROWS).fetchall()
-        db.execute("CALL coldfront.tier_table('t', hot_period => '10 days')")
+        db.execute("UPDATE t SET ts = '2020-01-01' WHERE id = 4999; CALL coldfront.tier_table('t', hot_period => '10 days')")
         Archiver(private_stack, tmp_path).run("public.t")
+        rows = db.execute(ROWS).fetchall() if keep == "lake" else rows
     private_stack.pg.stop()
     with started(backup) as db:
         db.execute("SELECT coldfront.take_over('public', 't', %s)", [keep])

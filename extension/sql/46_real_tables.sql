@@ -223,6 +223,20 @@ BEGIN
 END
 $$;
 
+-- Returns the query that names one duplicate key of a unique index or, with p_lists_rows, the TIDs of all rows with such a key.
+CREATE OR REPLACE FUNCTION coldfront._duplicates_query(p_index regclass, p_lists_rows boolean) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format(CASE WHEN p_lists_rows THEN 'SELECT unnest(array_agg(ctid)) FROM ONLY %3$s WHERE %4$s GROUP BY %2$s HAVING count(*) > 1'
+                       ELSE 'SELECT %L || ROW(%s)::text FROM ONLY %s WHERE %s GROUP BY %2$s HAVING count(*) > 1 LIMIT 1' END, names, items, indrelid::regclass, conditions)
+      FROM pg_index AS i, LATERAL (
+          SELECT format('(%s)=', string_agg(item, ', ' ORDER BY n)) AS names,
+                 string_agg(format('(%s)', item) || CASE WHEN collation_id <> 0 THEN ' COLLATE ' || collation_id::regcollation ELSE '' END, ', ' ORDER BY n) AS items,
+                 concat_ws(' AND ', 'true', pg_get_expr(i.indpred, i.indrelid),
+                           string_agg(format('num_nulls(%s) = 0', item), ' AND ') FILTER (WHERE NOT i.indnullsnotdistinct)) AS conditions
+            FROM unnest(i.indcollation::oid[]) WITH ORDINALITY AS k (collation_id, n), pg_get_indexdef(p_index, n::integer, false) AS item WHERE n <= i.indnkeyatts) AS parts
+     WHERE indexrelid = p_index AND indisunique AND indisready;
+$$;
+
 -- Rejects an index that cannot be enforced on cold rows. For a unique index, returns the query that finds a duplicate key.
 CREATE OR REPLACE FUNCTION coldfront._check_index(p_index regclass) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -246,14 +260,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg', v_index.indrelid::regclass, v_what
             USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
     END IF;
-    RETURN (SELECT format($q$SELECT %L || ROW(%s)::text FROM ONLY %s WHERE %s GROUP BY %2$s HAVING count(*) > 1 LIMIT 1$q$,
-                          format('(%s)=', string_agg(item, ', ' ORDER BY n)),
-                          string_agg(format('(%s)', item) || CASE WHEN collation_id <> 0 THEN ' COLLATE ' || collation_id::regcollation ELSE '' END, ', ' ORDER BY n),
-                          v_index.indrelid::regclass,
-                          concat_ws(' AND ', 'true', pg_get_expr(v_index.indpred, v_index.indrelid),
-                                    string_agg(format('num_nulls(%s) = 0', item), ' AND ') FILTER (WHERE NOT v_index.indnullsnotdistinct)))
-              FROM unnest(v_index.indcollation::oid[]) WITH ORDINALITY AS k (collation_id, n), pg_get_indexdef(p_index, n::integer, false) AS item
-             WHERE n <= v_index.indnkeyatts HAVING v_index.indisunique AND v_index.indisready);
+    RETURN coldfront._duplicates_query(p_index, false);
 END
 $$;
 

@@ -53,6 +53,34 @@ BEGIN
 END
 $$;
 
+-- Moves rows of the heap part to an ordinary table if the lake has their keys too. The original may have inserted such a key, or
+-- made a hot row old enough to be archived.
+CREATE OR REPLACE FUNCTION coldfront._set_duplicates_aside(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table regclass := coldfront._heap_part(p_entry.foreign_table);
+    v_aside text := format('%I.%I', p_entry.schema_name, left(p_entry.table_name, 36) || to_char(now(), '"_duplicates_"YYYYMMDDHH24MISS'));
+    v_index pg_index;
+    v_rows  tid[] := '{}';
+BEGIN
+    FOR v_index IN SELECT * FROM pg_index WHERE indrelid = v_table AND indisunique AND indisready AND EXISTS (SELECT FROM coldfront._heap_part_rows(v_table)) LOOP
+        -- The engine answers the first query, but the second reads every row in PostgreSQL.
+        CONTINUE WHEN coldfront._as_owner(v_table, coldfront._duplicates_query(v_index.indexrelid, false)) = 0;
+        -- The second runs with the caller's privileges, so it must not evaluate the owner's expressions.
+        IF v_index.indexprs IS NOT NULL OR v_index.indpred IS NOT NULL OR row_security_active(v_table) THEN
+            RAISE EXCEPTION 'coldfront: the rows of % and those of the lake together violate unique index %', v_table, v_index.indexrelid::regclass
+                USING ERRCODE = '23505', HINT = 'Keep the rows of the database instead, or drop the index first.';
+        END IF;
+        EXECUTE format('SELECT ARRAY((%s INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))', coldfront._duplicates_query(v_index.indexrelid, true))
+           INTO v_rows USING v_table, v_rows;
+    END LOOP;
+    IF v_rows <> '{}' THEN
+        EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s', v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
+        RAISE NOTICE 'coldfront: moved rows of % whose keys the lake also has to %', v_table, v_aside USING HINT = 'Compare them with the table, then drop them.';
+    END IF;
+END
+$$;
+
 -- The function runs as its owner to read the timeline history; it reveals nothing but the result.
 CREATE OR REPLACE FUNCTION coldfront._was_recovered_to_target() RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -97,6 +125,7 @@ BEGIN
         RAISE NOTICE 'coldfront: the catalog now has the cold rows of % that this database has', v_name;
     END IF;
     PERFORM coldfront._write_lake_table(v_ref, v_actions);
+    PERFORM coldfront._set_duplicates_aside(p_entry) WHERE p_keep = 'lake';
 END
 $$;
 
