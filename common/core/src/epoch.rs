@@ -1,9 +1,11 @@
 //! Converts dates and timestamps from the Unix epoch (used by the engine and Arrow) to PostgreSQL's.
 
+pub const DAY_MICROS: i64 = 86_400_000_000;
+
 /// Days from 1970-01-01 to 2000-01-01.
 pub const EPOCH_DAYS: i32 = 10_957;
 /// The same in microseconds.
-pub const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
+pub const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * DAY_MICROS;
 
 /// The last hour whose number fits the 32 bits of Iceberg's `hour` transform, in Unix microseconds (year 246953).
 pub const LAST_HOUR_MICROS: i64 = i32::MAX as i64 * 3_600_000_000;

@@ -8,6 +8,11 @@ use crate::frame::Lake;
 use crate::ident::TableRef;
 use crate::types::ColumnType;
 
+/// The URL schemes of object stores.
+pub const SCHEMES: &[&str] = &["s3", "s3a", "s3n", "gs", "gcs", "az", "azure", "abfs", "abfss", "wasb", "wasbs"];
+/// The characters that make a path a pattern.
+pub const WILDCARDS: [char; 3] = ['*', '?', '['];
+
 /// The payload of [`crate::frame::Kind::Files`].
 #[derive(Serialize, Deserialize)]
 pub struct Request {

@@ -9,7 +9,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, StringArray, types as t};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{DataType, TimeUnit};
-use coldfront_core::epoch::LAST_HOUR_MICROS;
+use coldfront_core::epoch::{DAY_MICROS, LAST_HOUR_MICROS};
 use coldfront_core::files::{Load, Rule};
 use coldfront_core::frame::{FRAME_MAX_BYTES, Failure};
 use coldfront_core::types::ColumnType;
@@ -20,7 +20,6 @@ use super::parquet::{self, Meaning, meaning};
 use super::store::{File, FileStore};
 use crate::txn::IsCanceled;
 
-const DAY_MICROS: i64 = 86_400_000_000;
 /// PostgreSQL's first and last date, in days since 1970.
 const DAYS: std::ops::RangeInclusive<i32> = -2_440_588..=2_145_042_905;
 

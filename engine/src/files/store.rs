@@ -6,7 +6,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use coldfront_core::files::Place;
+use coldfront_core::files::{Place, WILDCARDS};
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
 use coldfront_lake::store::{self, ErrorKind, ObjectUrl, Stores};
@@ -22,7 +22,6 @@ use crate::storage::Objects;
 use crate::txn::IsCanceled;
 
 const UNDEFINED_FILE: &str = "58P01";
-const WILDCARDS: [char; 3] = ['*', '?', '['];
 const MATCHING: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 /// No name can have the second character.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use coldfront_core::files::{SCHEMES, WILDCARDS};
 use coldfront_lake::LakeError;
 use coldfront_lake::io::{ObjectIo, Upload};
 use coldfront_lake::store::{self, ErrorKind};
@@ -15,8 +16,6 @@ use object_store::{GetOptions, ObjectMeta, ObjectStoreExt};
 use super::{Footer, Object, Objects, TableIo, local};
 use crate::duckdb::file_system::{Caller, FileReader, FileSystem, FileWriter, OpenOptions, Route};
 
-const SCHEMES: &[&str] = &["s3", "s3a", "s3n", "gs", "gcs", "az", "azure", "abfs", "abfss", "wasb", "wasbs"];
-const WILDCARDS: [char; 3] = ['*', '?', '['];
 /// A read of an uncached object fetches at least this much, because some of DuckDB's readers take a few bytes at a time.
 const BUFFER_BYTES: u64 = 256 << 10;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, builder as b};
 use coldfront_core::{
-    epoch::{EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
+    epoch::{DAY_MICROS, EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
     numeric, sqlstate,
     types::ColumnType,
 };
@@ -17,9 +17,6 @@ use crate::{
     error::{Error, Result},
     pg::io,
 };
-
-/// The number of microseconds in a day. An Iceberg time must be less than this.
-const DAY_MICROS: i64 = 86_400_000_000;
 
 /// Builds one column of a batch.
 pub struct Column {

@@ -1,5 +1,6 @@
 //! Deparses comparisons.
 
+use coldfront_core::epoch::DAY_MICROS;
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
@@ -12,8 +13,6 @@ use super::{
     template::{Piece, Template},
 };
 use crate::pg::{collation, io, node};
-
-const MICROS_PER_DAY: i64 = 86_400_000_000;
 
 /// Deparses `left operator right`. `function` implements the operator in PostgreSQL.
 pub fn comparison(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, right: Expr) -> Shippable<Expr> {
@@ -107,7 +106,7 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
     let (date, timestamp) = if is_date_first { (left, right) } else { (right, left) };
     if let Origin::Constant(_, value) = timestamp.origin {
         let micros = value.value() as i64;
-        let (days, rest) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
+        let (days, rest) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
         let symbol = match (symbol, rest) {
             (_, 0) => symbol,
             // The timestamp is after midnight, so its own date compares as less.

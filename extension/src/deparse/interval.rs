@@ -1,6 +1,7 @@
 //! Deparses intervals. The engine holds them as text, as the lake does. A computed interval also keeps its length in
 //! microseconds, so that the text is neither built nor parsed if only that is needed.
 
+use coldfront_core::epoch::DAY_MICROS;
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
@@ -13,16 +14,14 @@ use super::{
 };
 use crate::pg::io;
 
-const MICROS_PER_DAY: i64 = 86_400_000_000;
-
 /// Returns the `months`, `days` or `micros` field of an interval, or its length in microseconds. The length is the
 /// `span` by which intervals are compared, or the `epoch`.
 pub fn part(interval: &Expr, name: &str) -> Template {
     if let Origin::Micros { micros, has_days } = &interval.origin {
         return match (name, has_days) {
             ("months", _) | ("days", false) => Template::format("({} % 1)", &[micros]),
-            ("days", true) => Template::format(&format!("({{}} // {MICROS_PER_DAY})"), &[micros]),
-            ("micros", true) => Template::format(&format!("({{}} % {MICROS_PER_DAY})"), &[micros]),
+            ("days", true) => Template::format(&format!("({{}} // {DAY_MICROS})"), &[micros]),
+            ("micros", true) => Template::format(&format!("({{}} % {DAY_MICROS})"), &[micros]),
             _ => micros.clone(),
         };
     }
@@ -38,7 +37,7 @@ pub fn constant_micros(interval: &Expr, may_have_days: bool) -> Option<i64> {
     let Origin::Constant(_, value) = interval.origin else { return None };
     // SAFETY: the constant is an interval, and a constant origin is never NULL.
     let (months, days, micros) = (interval.ty == ColumnType::Interval).then(|| unsafe { io::interval_parts(value) })?;
-    let length = i64::from(days).checked_mul(MICROS_PER_DAY)?.checked_add(micros)?;
+    let length = i64::from(days).checked_mul(DAY_MICROS)?.checked_add(micros)?;
     (months == 0 && (may_have_days || days == 0) && length > 0).then_some(length)
 }
 

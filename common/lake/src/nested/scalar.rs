@@ -4,9 +4,8 @@
 use std::fmt::Write;
 
 use chrono::{Datelike, NaiveDate};
-use coldfront_core::epoch::LAST_HOUR_MICROS;
+use coldfront_core::epoch::{DAY_MICROS, LAST_HOUR_MICROS};
 
-const DAY_MICROS: i64 = 86_400_000_000;
 /// The calendar repeats after 400 years. PostgreSQL's dates exceed the range of `chrono`, which gets one cycle only.
 const CYCLE_YEARS: i64 = 400;
 const CYCLE_DAYS: i64 = 146_097;

@@ -10,11 +10,11 @@ use arrow_array::types::{Date32Type, Int32Type, Int64Type, TimestampMicrosecondT
 use arrow_array::{Array, ArrayRef, Int32Array, LargeBinaryArray, new_null_array};
 use arrow_schema::{ArrowError, DataType, TimeUnit};
 use chrono::{Datelike, NaiveDate};
+use coldfront_core::epoch::DAY_MICROS;
 use iceberg::spec::Transform;
 use iceberg::transform::create_transform_function;
 
 const HOUR_MICROS: i64 = 3_600_000_000;
-const DAY_MICROS: i64 = 24 * HOUR_MICROS;
 /// The Gregorian calendar repeats every 400 years.
 const CYCLE_DAYS: i32 = 146_097;
 const CYCLE_MONTHS: i32 = 400 * 12;

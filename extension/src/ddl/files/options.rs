@@ -1,7 +1,7 @@
 //! The location and the options of a COPY, and the privileges that they need.
 
 use coldfront_core::{
-    files::{Compression, Dialect, Format, Place},
+    files::{Compression, Dialect, Format, Place, SCHEMES},
     sqlstate,
 };
 use pgrx::pg_sys::{self, DefElem};
@@ -228,7 +228,6 @@ fn may_have_credentials(rest: &str) -> bool {
 
 /// Returns the URL of an object store or an absolute path.
 fn checked_path(path: String, is_from: bool) -> Result<String> {
-    const SCHEMES: [&str; 10] = ["s3", "s3a", "s3n", "gs", "gcs", "az", "azure", "abfs", "abfss", "wasbs"];
     let path = match path
         .split_once("://")
         .filter(|_| is_url(&path))
