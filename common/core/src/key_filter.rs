@@ -66,10 +66,10 @@ impl KeyFilter {
         Ok(Self { words: (0..length).map(|_| word()).collect::<io::Result<_>>()?, keys })
     }
 
-    /// Whether a new filter for the same keys would be more selective.
-    pub fn is_full(&self) -> bool {
+    /// Whether a new filter would be more selective than this one with `more` further keys.
+    pub fn is_full(&self, more: u64) -> bool {
         let words = self.words.len() as u64;
-        words < WORDS_MAX && self.keys * BITS_PER_KEY > words * 64
+        words < WORDS_MAX && (self.keys + more) * BITS_PER_KEY > words * 64
     }
 }
 
@@ -95,9 +95,9 @@ mod tests {
     fn only_new_keys_fill_it() {
         let mut filter = KeyFilter::for_keys(10_000).unwrap();
         (0..100_000).for_each(|key| filter.insert(hash(key % 10_000)));
-        assert!(!filter.is_full());
+        assert!(!filter.is_full(0));
         (0..30_000).for_each(|key| filter.insert(hash(key)));
-        assert!(filter.is_full());
+        assert!(filter.is_full(0));
     }
 
     #[test]

@@ -288,7 +288,8 @@ impl Summary {
                 Ok(())
             })?;
             self.files.retain(|known| files.contains_key(known));
-            if self.filter.as_ref().is_none_or(KeyFilter::is_full) {
+            let new_rows = files.iter().filter(|(name, _)| !self.files.contains(*name)).map(|(_, rows)| rows).sum();
+            if self.filter.as_ref().is_none_or(|filter| filter.is_full(new_rows)) {
                 (self.filter, self.files) = (KeyFilter::for_keys(files.values().sum()), HashSet::new());
             }
             files.retain(|name, _| !self.files.contains(name));
