@@ -84,9 +84,10 @@ def test_a_replica_with_settings_triggers_and_an_identity_of_its_own(bare, tmp_p
     with bare.connect() as replica:
         replica.execute("CREATE DATABASE other")
         with bare.connect(dbname="other") as source, bare.connect(dbname="other") as slow:
-            source.execute(f"CREATE TABLE t ({COLUMNS}); {identity}; INSERT INTO t VALUES (1, '2020-01-01'), (2, '2020-01-02')")
+            source.execute(f"CREATE TABLE t ({COLUMNS}); {identity}; INSERT INTO t VALUES (1, '2020-01-01'), (2, '2020-01-02'), (3, now())")
             source.execute("CREATE TABLE plain (id int PRIMARY KEY); INSERT INTO plain VALUES (1)")
-            replica.execute(STORAGES["by_partitions"].format("t", identity) + "; CREATE TABLE plain (id int PRIMARY KEY) USING iceberg")
+            replica.execute(STORAGES["by_partitions"].format("t", identity) + "; DROP TABLE t_later; CALL coldfront.tier_table('t', premake => 1)")
+            replica.execute("CREATE TABLE plain (id int PRIMARY KEY) USING iceberg")
             replica.execute("CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
             replica.execute("CREATE TRIGGER after AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION nothing(); ALTER TABLE t ENABLE REPLICA TRIGGER after")
             Archiver(bare, tmp_path).run("public.t")
@@ -97,7 +98,7 @@ def test_a_replica_with_settings_triggers_and_an_identity_of_its_own(bare, tmp_p
                 replica.execute("SET coldfront.commit_wait = lake; INSERT INTO plain VALUES (0); DELETE FROM plain WHERE id = 0")
                 assert replica.execute("SELECT lake_rows FROM coldfront.table_size('plain')").fetchone() == (1,)
                 slow.execute("BEGIN; UPDATE t SET v = 'slow' WHERE id = 1; UPDATE plain SET id = 3")
-                source.execute("UPDATE t SET v = 'quick' WHERE id = 2; INSERT INTO plain VALUES (2)")
+                source.execute("UPDATE t SET v = 'quick' WHERE id > 1; INSERT INTO plain VALUES (2)")
                 rows = "SELECT id, v FROM t UNION ALL SELECT id, 'plain' FROM plain ORDER BY 1, 2"
                 same(rows)
                 slow.execute("COMMIT")

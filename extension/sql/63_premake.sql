@@ -51,9 +51,20 @@ CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base te
       FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_parent;
 $$;
 
+-- Returns the replica identity that corresponds to that of a partition's root, unless that is the default. PostgreSQL does not pass
+-- it on, and would refuse UPDATE and DELETE on a published or subscribed partition that has none.
+CREATE OR REPLACE FUNCTION coldfront._inherited_identity(p_partition regclass) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE relreplident WHEN 'f' THEN 'FULL' WHEN 'i' THEN (
+               SELECT format('USING INDEX %I', c.relname) FROM pg_index AS own JOIN pg_class AS c ON c.oid = own.indexrelid
+                 JOIN pg_index AS root ON root.indexrelid = pg_partition_root(c.oid) WHERE own.indrelid = p_partition AND root.indisreplident) END
+      FROM pg_class WHERE oid = pg_partition_root(p_partition);
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new regclass, p_from text, p_to text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._alter_as_owner(p_parent, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)', p_parent, p_new, p_from, p_to));
+    SELECT coldfront._alter_as_owner(p_new, format('ALTER TABLE %s REPLICA IDENTITY %s', p_new, i)) FROM coldfront._inherited_identity(p_new) AS i WHERE i IS NOT NULL;
 $$;
 
 -- Creates partitions for the parts of [p_from, p_to) that p_parent does not cover yet, and returns their names.

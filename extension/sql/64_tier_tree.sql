@@ -65,16 +65,13 @@ CREATE OR REPLACE FUNCTION coldfront._add_cold_partition(p_table regclass, p_cut
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
     v_cold  regclass := coldfront._new_tier(p_table, coldfront._unused_name(v_entry.schema_name, coldfront._hot_name(v_entry.table_name || '_cold')), 'USING iceberg');
-    v_identity text;
 BEGIN
     UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = v_cold;
     PERFORM coldfront._on_heap_part(v_cold, format('SELECT coldfront._alter_as_owner(%L, %L)', p_table,
         format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)', p_table, v_cold, p_cutoff)), false);
     -- Without a replica identity, PostgreSQL would refuse UPDATE and DELETE if the table is published or subscribed.
-    SELECT format('USING INDEX %I', c.relname) INTO v_identity FROM pg_index AS own JOIN pg_class AS c ON c.oid = own.indexrelid JOIN pg_inherits ON inhrelid = c.oid
-      JOIN pg_index AS parent ON parent.indexrelid = inhparent WHERE own.indrelid = v_cold AND parent.indisreplident;
-    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(v_identity, 'FULL')), false)
-      WHERE v_identity IS NOT NULL OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = v_cold AND indisprimary AND indimmediate);
+    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(i, 'FULL')), false) FROM coldfront._inherited_identity(v_cold) AS i
+      WHERE i IS NOT NULL OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = v_cold AND indisprimary AND indimmediate);
     RETURN v_cold;
 END
 $$;
