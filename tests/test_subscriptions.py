@@ -80,7 +80,8 @@ def test_all_changes_reach_both_tiers(bare, tmp_path):
 
 
 def test_a_replica_with_settings_triggers_and_an_identity_of_its_own(bare, tmp_path):
-    identity = "ALTER TABLE t ALTER id SET NOT NULL, ALTER ts SET NOT NULL; CREATE UNIQUE INDEX own ON t (id, ts); ALTER TABLE t REPLICA IDENTITY USING INDEX own"
+    identity = "ALTER TABLE t ALTER id SET NOT NULL, ALTER ts SET NOT NULL; CREATE UNIQUE INDEX own ON t (id, ts);"
+    identity += "ALTER TABLE t REPLICA IDENTITY USING INDEX own"
     with bare.connect() as replica:
         replica.execute("CREATE DATABASE other")
         with bare.connect(dbname="other") as source, bare.connect(dbname="other") as slow:

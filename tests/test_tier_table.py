@@ -333,6 +333,7 @@ def test_a_backup_takes_over_after_rows_have_moved(private_stack, tmp_path, keep
         db.execute(EVENTS.replace("{now}", "now()"))
         db.execute(TIER)
         Archiver(private_stack, tmp_path).run("public.t")
+        db.execute("CREATE ROLE blind; ALTER TABLE t OWNER TO blind, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
         backup = recovery.base_backup(private_stack)
         rows = db.execute(ROWS).fetchall()
         db.execute("UPDATE t SET ts = '2020-01-01' WHERE id = 4999; CALL coldfront.tier_table('t', hot_period => '10 days')")

@@ -53,6 +53,9 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._has_duplicates(p_table oid, p_index oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_duplicates_wrapper';
+
 -- Moves rows of the heap part to an ordinary table if the lake has their keys too. The original may have inserted such a key, or
 -- made a hot row old enough to be archived.
 CREATE OR REPLACE FUNCTION coldfront._set_duplicates_aside(p_entry coldfront.tiered_views) RETURNS void
@@ -64,9 +67,8 @@ DECLARE
     v_rows  tid[] := '{}';
 BEGIN
     FOR v_index IN SELECT * FROM pg_index WHERE indrelid = v_table AND indisunique AND indisready AND EXISTS (SELECT FROM coldfront._heap_part_rows(v_table)) LOOP
-        -- The engine answers the first query, but the second reads every row in PostgreSQL.
-        CONTINUE WHEN coldfront._as_owner(v_table, coldfront._duplicates_query(v_index.indexrelid, false)) = 0;
-        -- The second runs with the caller's privileges, so it must not evaluate the owner's expressions.
+        CONTINUE WHEN NOT coldfront._has_duplicates(v_table, v_index.indexrelid);
+        -- The next query reads every row with the caller's privileges, so it must not evaluate the owner's expressions.
         IF v_index.indexprs IS NOT NULL OR v_index.indpred IS NOT NULL OR row_security_active(v_table) THEN
             RAISE EXCEPTION 'coldfront: the rows of % and those of the lake together violate unique index %', v_table, v_index.indexrelid::regclass
                 USING ERRCODE = '23505', HINT = 'Keep the rows of the database instead, or drop the index first.';

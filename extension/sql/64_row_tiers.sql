@@ -106,7 +106,7 @@ BEGIN
     RETURN QUERY SELECT '0A000', format('subscription %I writes to %s, which has an exclusion constraint and no primary key', s.subname, v_root), 'Add a primary key.'
                    FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid
                   WHERE (r.srrelid = v_root OR r.srrelid = ANY (v_tables))
-                    AND (SELECT bool_or(indisexclusion) AND NOT bool_or(indisprimary) FROM pg_index WHERE indrelid = r.srrelid);
+                    AND (SELECT bool_or(indisexclusion) AND NOT bool_or(indisreplident OR (indisprimary AND indimmediate)) FROM pg_index WHERE indrelid = r.srrelid);
 END
 $$;
 

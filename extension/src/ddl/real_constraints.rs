@@ -31,6 +31,12 @@ pub fn check_keys(table: pg_sys::Oid) {
     table::validation::check_foreign_keys(table).or_raise();
 }
 
+/// Whether two rows of a table have the same key in one of its indexes.
+pub fn has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
+    let query = indexes(table).contains(&index).then(|| call::<String>(index, CHECK_INDEX, &[])).flatten();
+    query.is_some_and(|query| find_violation(table, &query).is_some())
+}
+
 /// The build of an index has seen the heap part only.
 pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
     let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };

@@ -19,7 +19,7 @@ pub fn drain_after_ddl() -> Result<()> {
     let written = session::try_with(|s| (!s.txn.dirty().is_empty()).then(|| s.txn.delta_writes().to_vec()));
     for (delta, _) in written.flatten().unwrap_or_default() {
         xact::see_last_command();
-        xact::with_snapshot(|| changed_table(delta).map(|table| drain::run(table, delta)).transpose())?;
+        xact::with_snapshot(|| changed_table(delta).map(|table| drain::run_at_commit(table, delta)).transpose())?;
     }
     epochs::begin_epochs()
 }

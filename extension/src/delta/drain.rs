@@ -94,6 +94,11 @@ pub fn run_with_batch(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mu
     drain(foreign_table, delta, batch, false)
 }
 
+/// Like [`run`], when no statement can be using the table any more.
+pub fn run_at_commit(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
+    drain(foreign_table, delta, &mut Batch::default(), true)
+}
+
 fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_commit: bool) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
     prepare(&cold, foreign_table, delta)?;
@@ -141,7 +146,7 @@ pub fn drain_shared() -> Result<()> {
             let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
             let table = catalog::cold_table(foreign_table).table;
             if session::with(|s| s.txn.shared_tables().contains(&table)) {
-                drain(foreign_table, delta, &mut Batch::default(), true)?;
+                run_at_commit(foreign_table, delta)?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Adapts the settings of a subscription's worker to real tables, before it applies its first change.
+//! Adapts the settings of a subscription's worker to real tables.
 
 use std::cell::Cell;
 
@@ -7,19 +7,21 @@ use pgrx::{Spi, pg_sys};
 use crate::{
     catalog::real_tables,
     delta, mesh,
-    pg::{catalog, config, xact},
+    pg::{catalog, config, inval, xact},
 };
 
 thread_local! {
-    static IS_PREPARED: Cell<bool> = const { Cell::new(false) };
+    /// The value of [`inval::changes`] for which the settings were chosen.
+    static PREPARED_AT: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Runs before each commit. A worker commits once while it connects, and again after it has read its subscription.
+/// Runs before each commit. A worker commits after it has read its subscription, and so before it applies any change.
 pub fn prepare_worker() {
-    if !xact::is_subscription_worker() || !xact::has_started_up() || IS_PREPARED.replace(true) {
+    if !xact::is_subscription_worker() || !xact::has_started_up() {
         return;
     }
-    if !catalog::has_schema("coldfront_cold") {
+    let changes = Some(inval::changes());
+    if PREPARED_AT.replace(changes) == changes || !catalog::has_schema("coldfront_cold") {
         return;
     }
     // PostgreSQL applies changes to a database that is read-only by default, but the change of a cold row runs SQL.

@@ -80,7 +80,11 @@ pub extern "C-unwind" fn coldfront_mesh_repair_main(database: pg_sys::Datum) {
     if !BackgroundWorker::transaction(|| locks::try_session(lock_key())) {
         return;
     }
-    transaction(|| Spi::run("SET default_transaction_isolation = 'read committed'; SET lock_timeout = 0"));
+    transaction(|| {
+        Spi::run(
+            "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET lock_timeout = 0",
+        )
+    });
     for pass in 0..PASSES_MAX {
         let peers = "SELECT pg_catalog.array_agg(node::integer ORDER BY broken_since DESC) FROM coldfront.mesh_servers \
                      WHERE $1 OR broken_since IS NOT NULL";

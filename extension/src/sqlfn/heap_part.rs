@@ -7,7 +7,7 @@ use crate::{
         real_tables,
         table_changes::{self, Change},
     },
-    ddl::guard,
+    ddl::{guard, real_constraints},
     delta::{self, heap_part},
     error::{Error, OrRaise},
     pg::{catalog, locks, privilege},
@@ -47,6 +47,13 @@ fn _heap_part_rows(
 > {
     lock(table);
     TableIterator::new(heap_part::describe_rows(table).or_raise())
+}
+
+/// Checks a unique index against both parts of a table, whatever its policies hide.
+#[pg_extern]
+fn _has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
+    lock(table);
+    real_constraints::has_duplicates(table, index)
 }
 
 /// Removes rows from the heap part without firing triggers.
