@@ -161,7 +161,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     history = [
         "snapshots(regclass)", "as_of(anyelement,timestamp with time zone)", "at_snapshot(anyelement,bigint)", "_table_states(oid)",
         "rollback_table(regclass,bigint,timestamp with time zone,boolean)", "_rollback_table(oid,bigint,timestamp with time zone,boolean)",
-        "cold_snapshot(regclass,text)",
+        "cold_snapshot(regclass,text)", "stored_text(anyelement)",
         "table_size(regclass)", "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
