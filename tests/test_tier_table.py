@@ -291,6 +291,9 @@ def test_only_an_administrator_who_owns_the_table_may_tier_it(db, schema):
     db.execute(f"RESET ROLE; GRANT coldfront_admin TO {schema}; SET ROLE {schema}")
     fails(db, TIER.replace("'t'", "'u'"), "42501")
     db.execute(TIER)
+    db.execute(f"REVOKE SELECT ON t FROM {schema}")
+    assert "permission denied for table t" in str(fails(db, "TABLE t", "42501"))
+    db.execute(f"GRANT SELECT ON t TO {schema}")
     fails(db, "UPDATE coldfront.partition_config SET table_name = 'u' WHERE schema_name = current_schema", "42501")
     db.execute("CALL coldfront.untier_table('t')")
 

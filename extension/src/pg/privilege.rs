@@ -162,3 +162,21 @@ pub fn require(view: pg_sys::Oid, privilege: u32) {
         }
     }
 }
+
+/// Whether a query must fail because its user may read no column of a relation.
+///
+/// # Safety
+/// `entry` is a relation in the range table of `query`.
+pub unsafe fn lacks_select(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry) -> bool {
+    use pg_sys::{AclMaskHow::ACLMASK_ANY, AclResult::ACLCHECK_OK};
+    // SAFETY: an entry with such an index has a node in the list, and the lookups run inside a transaction.
+    entry.perminfoindex != 0
+        && unsafe {
+            let access = &*pg_sys::getRTEPermissionInfo((*query).rteperminfos, std::ptr::from_ref(entry).cast_mut());
+            let user = if access.checkAsUser == pg_sys::InvalidOid { current_user() } else { access.checkAsUser };
+            let select = pg_sys::AclMode::from(pg_sys::ACL_SELECT);
+            access.requiredPerms & select != 0
+                && pg_sys::pg_class_aclcheck(entry.relid, user, select) != ACLCHECK_OK
+                && pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ANY) != ACLCHECK_OK
+        }
+}

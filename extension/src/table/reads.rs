@@ -11,7 +11,10 @@ use crate::{
     catalog::{real_tables, table_changes},
     deparse::table_rows,
     error::OrRaise,
-    pg::node::{self, Step},
+    pg::{
+        node::{self, Step},
+        privilege,
+    },
     tier::{self, Tiered},
 };
 
@@ -124,6 +127,8 @@ unsafe fn is_plain_read(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry
             && entry.tablesample.is_null()
             && !table_changes::is_changing(entry.relid)
             && !uses_system_column()
+            // The planner would deny access to the subquery in a message that calls the table a view.
+            && !privilege::lacks_select(query, entry)
     }
 }
 
