@@ -12,7 +12,8 @@ CREATE OR REPLACE FUNCTION coldfront._lake_addresses(OUT warehouse text, OUT cat
            s.value ->> 'region', s.value ->> 'url_style',
            (SELECT string_agg(name, ', ' ORDER BY name)
               FROM coldfront.storage_secret, jsonb_each_text(coalesce(payload -> 'S3', payload -> 'OAuth2', payload)) AS e (name, value)
-             WHERE value IS NOT NULL AND (name IN ('session_token', 'token_url', 'scope') OR name ~ '^(header\.|s3\.sse\.|rest\.sig)'))
+             WHERE value <> rtrim(current_setting('coldfront.lakekeeper_endpoint'), '/') || '/v1/oauth/tokens'
+               AND (name IN ('session_token', 'token_url', 'scope') OR name ~ '^(header\.|s3\.sse\.|rest\.sig)'))
       FROM (SELECT) AS one LEFT JOIN (SELECT e.* FROM coldfront.storage_secret, jsonb_each(payload) AS e WHERE purpose = 'storage') AS s ON true;
 $$;
 
