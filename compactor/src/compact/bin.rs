@@ -282,9 +282,8 @@ impl Deletes {
         let equality: Vec<_> = equality.filter(|file| seen.insert(file.path.as_str())).cloned().collect();
         let with_positions = || bin.inputs.iter().filter(|input| !input.deletes.positions.is_empty());
         let urls = with_positions().flat_map(|input| &input.deletes.positions).map(|file| file.path.as_str());
-        let mut positions = positions::read_all(reader, urls.collect()).await?;
-        let wanted: HashSet<&str> = with_positions().map(|input| input.file.path.as_str()).collect();
-        positions.retain(|path, _| wanted.contains(path.as_str()));
+        let wanted = with_positions().map(|input| input.file.path.as_str());
+        let positions = positions::read_all(reader, urls.collect(), wanted.collect()).await?;
         Ok(Self {
             positions,
             equality: Arc::new(Equality::read(reader, metadata, &equality).await?),

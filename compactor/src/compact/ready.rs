@@ -45,7 +45,7 @@ impl Ready {
     /// Notes the deletes of a later state, whose data files are `live`. Returns false if the bin has to be planned again,
     /// because rows have come back, as after a rollback, or because most of them are gone.
     pub async fn catch_up(&mut self, reader: &Reader, state: &State, live: &HashSet<&str>) -> Result<bool> {
-        let mut unread = Vec::new();
+        let (mut unread, mut changed) = (Vec::new(), Vec::new());
         for (index, input) in self.bin.inputs.iter_mut().enumerate() {
             if !live.contains(input.file.path.as_str()) {
                 self.deleted.insert_range(origin(index, 0)..origin(index, input.file.records));
@@ -60,12 +60,17 @@ impl Ready {
             if !keeps_deletes || self.removed.contains(&index) {
                 return Ok(false);
             }
-            unread.extend(not_in(&now.positions, &input.deletes.positions).into_iter().map(|file| (index, file)));
+            let later = not_in(&now.positions, &input.deletes.positions);
+            if !later.is_empty() {
+                changed.push((index, Arc::clone(&input.file)));
+            }
+            unread.extend(later);
             input.deletes.positions = now.positions;
         }
-        let deleted = positions::read_all(reader, unread.iter().map(|(_, file)| file.path.as_str()).collect()).await?;
-        for index in unread.iter().map(|(index, _)| *index).collect::<HashSet<_>>() {
-            let file = &self.bin.inputs[index].file;
+        let urls = unread.iter().map(|file| file.path.as_str()).collect();
+        let deleted =
+            positions::read_all(reader, urls, changed.iter().map(|(_, file)| file.path.as_str()).collect()).await?;
+        for (index, file) in changed {
             let rows = deleted.get(&file.path).into_iter().flatten().take_while(|row| *row < file.records);
             self.deleted.extend(rows.map(|row| origin(index, row)));
         }

@@ -69,13 +69,16 @@ pub async fn read_parquet(reader: &Reader, url: &str) -> Result<Positions> {
     Ok(positions)
 }
 
-/// Reads several Parquet delete files at a time, and returns the union of their positions.
-pub async fn read_all(reader: &Reader, urls: HashSet<&str>) -> Result<Positions> {
+/// Returns the positions that Parquet delete files remove from the data files in `wanted`. A delete file may refer to many
+/// others, whose positions are not kept.
+pub async fn read_all(reader: &Reader, urls: HashSet<&str>, wanted: HashSet<&str>) -> Result<Positions> {
     let urls: Vec<String> = urls.into_iter().map(str::to_owned).collect();
     let reads = futures::stream::iter(urls).map(|url| async move { read_parquet(reader, &url).await });
     let (mut reads, mut all) = (reads.buffer_unordered(super::CONCURRENT_READS), Positions::new());
     while let Some(deleted) = reads.try_next().await? {
-        deleted.into_iter().for_each(|(path, rows)| *all.entry(path).or_default() |= rows);
+        for (path, rows) in deleted.into_iter().filter(|(path, _)| wanted.contains(path.as_str())) {
+            *all.entry(path).or_default() |= rows;
+        }
     }
     Ok(all)
 }
