@@ -57,7 +57,7 @@ unsafe fn column_numbers(set: *const pg_sys::Bitmapset) -> Vec<i16> {
 /// # Safety
 /// The column sets of `access` are null or valid.
 unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
-    let user = if access.checkAsUser == pg_sys::InvalidOid { privilege::current_user() } else { access.checkAsUser };
+    let user = privilege::checked_user(access);
     [
         (pg_sys::ACL_SELECT, pg_sys::ROLE_PG_READ_ALL_DATA, access.selectedCols),
         (pg_sys::ACL_INSERT, pg_sys::ROLE_PG_WRITE_ALL_DATA, access.insertedCols),

@@ -163,6 +163,11 @@ pub fn require(view: pg_sys::Oid, privilege: u32) {
     }
 }
 
+/// Returns the role whose privileges an access needs, which for a view's table is the view's owner.
+pub fn checked_user(access: &pg_sys::RTEPermissionInfo) -> pg_sys::Oid {
+    if access.checkAsUser == pg_sys::InvalidOid { current_user() } else { access.checkAsUser }
+}
+
 /// Whether a query must fail because its user may read no column of a relation.
 ///
 /// # Safety
@@ -173,7 +178,7 @@ pub unsafe fn lacks_select(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEn
     entry.perminfoindex != 0
         && unsafe {
             let access = &*pg_sys::getRTEPermissionInfo((*query).rteperminfos, std::ptr::from_ref(entry).cast_mut());
-            let user = if access.checkAsUser == pg_sys::InvalidOid { current_user() } else { access.checkAsUser };
+            let user = checked_user(access);
             let select = pg_sys::AclMode::from(pg_sys::ACL_SELECT);
             access.requiredPerms & select != 0
                 && pg_sys::pg_class_aclcheck(entry.relid, user, select) != ACLCHECK_OK
