@@ -3,7 +3,7 @@
 //! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of its routine whose
 //! insertion also [probes the lake](keys), and whose searches with a dirty snapshot end with the matching cold rows.
 
-use std::{cell::RefCell, collections::HashMap};
+use std::{cell::RefCell, collections::BTreeMap};
 
 use coldfront_core::sqlstate;
 use pgrx::{
@@ -38,8 +38,8 @@ struct Routines {
 }
 
 thread_local! {
-    /// The routines by index access method. They are never freed.
-    static ROUTINES: RefCell<HashMap<pg_sys::Oid, *mut Routines>> = RefCell::default();
+    /// The routines by index access method. They are never freed, and are looked up for every index tuple.
+    static ROUTINES: RefCell<BTreeMap<u32, *mut Routines>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Heap's state of an index scan, and ours. All zeroes are a valid value.
@@ -63,7 +63,7 @@ pub(super) use original;
 /// The index is open, and has the copy of its routine.
 pub unsafe fn original_of(index: Relation) -> &'static pg_sys::IndexAmRoutine {
     // SAFETY: the routines were registered when the index got its copy.
-    unsafe { &(*ROUTINES.with_borrow(|all| all[&(*(*index).rd_rel).relam])).original }
+    unsafe { &(*ROUTINES.with_borrow(|all| all[&(*(*index).rd_rel).relam.to_u32()])).original }
 }
 
 /// Replaces the routine of the unique indexes of a table, and of any other that a subscription may search.
@@ -112,7 +112,8 @@ unsafe fn replace_routine(index: Relation) {
             };
             Box::into_raw(Box::new(Routines { with_lake, original }))
         };
-        let routines = ROUTINES.with_borrow_mut(|all| *all.entry((*(*index).rd_rel).relam).or_insert_with(copy));
+        let routines =
+            ROUTINES.with_borrow_mut(|all| *all.entry((*(*index).rd_rel).relam.to_u32()).or_insert_with(copy));
         internals::set_index_routine(index, &raw mut (*routines).with_lake);
     }
 }
