@@ -78,7 +78,8 @@ BEGIN
     END LOOP;
     IF v_rows <> '{}' THEN
         EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s', v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
-        RAISE NOTICE 'coldfront: moved rows of % whose keys the lake also has to %', v_table, v_aside USING HINT = 'Compare them with the table, then drop them.';
+        RAISE NOTICE 'coldfront: moved rows of % to %, because the lake has rows with the same keys', v_table, v_aside
+            USING HINT = 'Compare the two tables, then drop the new one.';
     END IF;
 END
 $$;
