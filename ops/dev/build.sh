@@ -9,5 +9,5 @@ cd "$ROOT"
     case $PROFILE in debug) minutes=10 ;; *) minutes=35 ;; esac
     echo "build: the first build compiles over 400 crates and takes about $((minutes * 2 / $(nproc) + 1)) minutes on this machine; later builds take seconds"
 }
-compile_with env
+use_compiler_wrapper
 exec cargo build --locked --workspace "${CARGO_PROFILE[@]}"

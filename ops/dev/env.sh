@@ -24,11 +24,14 @@ export PGRX_PG_CONFIG_PATH=$CACHE/sdk/conda-postgresql-$PG_VERSION/bin/pg_config
 export DUCKDB_LIB_DIR=$CACHE/sdk/duckdb-$DUCKDB_VERSION
 
 # Clones share compiled dependencies. Cargo hashes the path of this wrapper into the workspace's own crates, which keeps
-# those separate for each clone. `env` runs the compiler unchanged, and `clippy-driver` adds lints.
-compile_with() {
+# those separate for each clone. Clippy compiles and lints in one pass, so builds, tests and lints share their results. Its
+# findings are only warnings here, because a newer Clippy must not fail a user's build; lint.sh rejects them.
+use_compiler_wrapper() {
+    local wrapper=clippy-driver
+    clippy-driver --version >/dev/null 2>&1 || wrapper=env
     mkdir -p "$LOCAL/compile"
-    ln -sfn "$(command -v "$1")" "$LOCAL/compile/$1"
-    export RUSTC_WORKSPACE_WRAPPER=$LOCAL/compile/$1
+    ln -sfn "$(command -v $wrapper)" "$LOCAL/compile/$wrapper"
+    export RUSTC_WORKSPACE_WRAPPER=$LOCAL/compile/$wrapper CLIPPY_ARGS=--cap-lints=warn__CLIPPY_HACKERY__
 }
 
 need_deps() {

@@ -23,7 +23,7 @@ bin=$("$PG_CONFIG" --bindir) library=$("$PG_CONFIG" --pkglibdir) share=$("$PG_CO
 source "$ROOT/ops/dev/try.sh"
 cd "$ROOT"
 export PGRX_PG_CONFIG_PATH=$PG_CONFIG CARGO_TARGET_DIR=$CARGO_TARGET_DIR/pg$version
-compile_with env
+use_compiler_wrapper
 cargo build --locked -p coldfront --lib --no-default-features --features "pg$version" "${CARGO_PROFILE[@]}"
 install -m 755 "$CARGO_TARGET_DIR/$PROFILE/libcoldfront.so" "$library/coldfront.so"
 install -m 644 "$PG_HOME"/share/extension/coldfront* "$share/extension/"

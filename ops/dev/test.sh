@@ -19,9 +19,7 @@ step() { # NAME COMMAND…
 }
 
 # Lints, unit tests and programs share one build.
-compile_with clippy-driver
-export CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
-build() { cargo build --locked --workspace --lib --bins --tests; }
+use_compiler_wrapper
 unit_tests() { LD_LIBRARY_PATH=$DUCKDB_LIB_DIR cargo test --locked --workspace; }
 flaky=$LOCAL/flaky
 integration_tests() { COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" tests/lib/run.py --flaky "$flaky" -m "not long" tests; }
@@ -50,8 +48,7 @@ twin() {
 }
 
 ops/dev/test-tools.sh
-step "lint" ops/dev/lint.sh --uncompiled
-step "build, with lints" build
+step "build and lint" ops/dev/lint.sh
 step "unit tests" unit_tests
 step "install" ops/dev/install.sh
 step "integration tests" integration_tests
