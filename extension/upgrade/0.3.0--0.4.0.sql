@@ -1,0 +1,1 @@
+-- These statements adapt the objects of 0.3.0. The installation script of 0.4.0 runs after them.
