@@ -8,7 +8,7 @@ use pgrx::{
     pg_sys::{self, DestReceiver, NodeTag as Tag},
 };
 
-use super::{statement, writes};
+use super::{inserts, statement};
 use crate::{
     catalog::{real_tables, table_changes},
     pg::{node, xact},
@@ -91,7 +91,7 @@ unsafe extern "C-unwind" fn receive(row: *mut pg_sys::TupleTableSlot, this: *mut
             ExecConstraints(target, row, this.estate);
             pg_sys::MemoryContextReset((*(*this.estate).es_per_tuple_exprcontext).ecxt_per_tuple_memory);
         }
-        writes::insert(target.ri_RelationDesc, row, this.command, 0, null_mut());
+        inserts::insert(target.ri_RelationDesc, row, this.command, 0, null_mut());
         true
     }
 }

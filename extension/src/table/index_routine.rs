@@ -13,12 +13,13 @@ use pgrx::{
 
 use super::{
     cold_row::{in_temporary_context, is_visible},
+    fetches,
     key_summary::LakeState,
     keys::{self, Key},
     lake::Lake,
     method::heap,
     row_search::RowSearch,
-    tid, writes,
+    tid,
 };
 use crate::{
     catalog::real_tables,
@@ -169,7 +170,7 @@ pub unsafe extern "C-unwind" fn fetch(
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
-        writes::fetch_cold((*scan).rel, at, snapshot, slot)
+        fetches::fetch_cold((*scan).rel, at, snapshot, slot)
     }
 }
 

@@ -4,7 +4,7 @@ use std::ffi::c_void;
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{index_routine, sequential, writes};
+use super::{fetches, index_routine, inserts, sequential, writes};
 use crate::{
     catalog::{
         real_tables,
@@ -33,13 +33,13 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
         index_fetch_begin: Some(index_routine::begin_fetch),
         index_fetch_end: Some(index_routine::end_fetch),
         index_fetch_tuple: Some(index_routine::fetch),
-        tuple_fetch_row_version: Some(writes::fetch),
-        tuple_tid_valid: Some(writes::is_valid),
-        tuple_get_latest_tid: Some(writes::latest),
-        tuple_satisfies_snapshot: Some(writes::satisfies),
-        tuple_insert: Some(writes::insert),
-        tuple_insert_speculative: Some(writes::insert_speculative),
-        multi_insert: Some(writes::insert_many),
+        tuple_fetch_row_version: Some(fetches::fetch),
+        tuple_tid_valid: Some(fetches::is_valid),
+        tuple_get_latest_tid: Some(fetches::latest),
+        tuple_satisfies_snapshot: Some(fetches::satisfies),
+        tuple_insert: Some(inserts::insert),
+        tuple_insert_speculative: Some(inserts::insert_speculative),
+        multi_insert: Some(inserts::insert_many),
         tuple_update: Some(writes::update),
         tuple_delete: Some(writes::delete),
         tuple_lock: Some(writes::lock),

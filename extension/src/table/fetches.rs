@@ -1,0 +1,88 @@
+//! The callbacks that fetch a row by its TID, or tell whether a snapshot sees it.
+//!
+//! The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, ItemPointer, Relation, Snapshot, TupleTableSlot},
+};
+
+use super::{cold_row::is_visible, lake::Lake, method::heap, old_rows, tid};
+use crate::{delta::stubs::Stubs, error::OrRaise};
+
+pub unsafe extern "C-unwind" fn fetch(
+    table: Relation,
+    at: ItemPointer,
+    snapshot: Snapshot,
+    slot: *mut TupleTableSlot,
+) -> bool {
+    // SAFETY: the arguments are those of the callback.
+    unsafe {
+        if tid::is_cold(*at) {
+            fetch_cold(table, at, snapshot, slot)
+        } else {
+            heap!(tuple_fetch_row_version(table, at, snapshot, slot))
+        }
+    }
+}
+
+#[pg_guard]
+pub(super) unsafe extern "C-unwind" fn fetch_cold(
+    table: Relation,
+    at: ItemPointer,
+    snapshot: Snapshot,
+    slot: *mut TupleTableSlot,
+) -> bool {
+    // SAFETY: the table is open, and the slot has its row type.
+    unsafe {
+        let id = tid::row(*at).ok_or_else(|| old_rows::not_locked((*table).rd_id)).or_raise();
+        let is_found = (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
+            || Lake::of(table).or_raise().is_some_and(|lake| is_visible(&lake, id, snapshot));
+        if is_found {
+            old_rows::fetch((*table).rd_id, id, slot).or_raise();
+        }
+        is_found
+    }
+}
+
+/// ON CONFLICT asks this about the row that it has found in the newest state. Which rows an older state has is not known,
+/// so all count as invisible, and the statement fails with 40001.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn satisfies(table: Relation, slot: *mut TupleTableSlot, snapshot: Snapshot) -> bool {
+    // SAFETY: the slot holds a row of the open table. The boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        if !tid::is_cold((*slot).tts_tid) {
+            return pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_satisfies_snapshot(table, slot, snapshot)));
+        }
+        let found = Lake::of(table).or_raise().zip(tid::row((*slot).tts_tid));
+        found.is_some_and(|(lake, id)| lake.is_seen_by(snapshot).or_raise() && is_visible(&lake, id, snapshot))
+    }
+}
+
+pub unsafe extern "C-unwind" fn is_valid(scan: pg_sys::TableScanDesc, at: ItemPointer) -> bool {
+    // SAFETY: the arguments are those of the callback.
+    unsafe { tid::is_cold(*at) || heap!(tuple_tid_valid(scan, at)) }
+}
+
+/// Follows a row to the version that the scan's snapshot sees, for WHERE CURRENT OF.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPointer) {
+    // SAFETY: the scan has an open table and a registered snapshot.
+    unsafe {
+        if let Some(lake) = Lake::of((*scan).rs_rd).or_raise() {
+            if !lake.holds_rows() {
+                old_rows::not_locked(lake.table).raise();
+            }
+            if tid::is_cold(*at) {
+                let id = old_rows::to_change(lake.table, *at).or_raise();
+                let stub =
+                    Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, (*scan).rs_snapshot));
+                *at =
+                    stub.and_then(|stub| stub.tombstone?.successor).filter(|next| !tid::is_cold(*next)).unwrap_or(*at);
+            }
+        }
+        if !tid::is_cold(*at) {
+            pg_sys::heap_get_latest_tid(scan, at);
+        }
+    }
+}

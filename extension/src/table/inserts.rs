@@ -1,0 +1,123 @@
+//! The callbacks that insert rows, into the heap part or into the statement's bulk write.
+//!
+//! The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
+
+use std::ptr::null_mut;
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Relation, TupleTableSlot},
+};
+
+use super::{cold_row::in_temporary_context, index_routine, keys, lake::Lake, method::heap, statement};
+use crate::{catalog::real_tables, convert::storable, error::OrRaise, pg::internals, txn::row_sender::ModifyKind};
+
+/// Hands new rows to the statement's bulk write, and returns how many of them it has taken. `batch` is null, or the argument
+/// of [`insert_many`] that `slots` is a part of.
+#[pg_guard]
+unsafe extern "C-unwind" fn collect_rows(
+    table: Relation,
+    slots: *const *mut TupleTableSlot,
+    count: usize,
+    command: u32,
+    batch: *const *mut TupleTableSlot,
+) -> usize {
+    // SAFETY: the table is open, and `slots` has `count` rows of its type.
+    unsafe {
+        let Some(lake) = Lake::of(table).or_raise() else { return 0 };
+        let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise()
+        else {
+            return 0;
+        };
+        lake.lock_to_insert(table, statement::is_running()).or_raise();
+        lake.count(0, 0);
+        let mut collector = collector.borrow_mut();
+        let take = |slot: &&*mut TupleTableSlot| {
+            collector.is_open() && {
+                let added =
+                    collector.add(0, Some(**slot)).inspect_err(|_| internals::blame_copied_row(table, batch, *slot));
+                added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+                (***slot).tts_tableOid = lake.table;
+                true
+            }
+        };
+        std::slice::from_raw_parts(slots, count).iter().take_while(take).count()
+    }
+}
+
+/// Validates and counts new rows, and prepares the indexes into which the executor inserts them next.
+#[pg_guard]
+pub(super) unsafe extern "C-unwind" fn before_write(
+    table: Relation,
+    slots: *const *mut TupleTableSlot,
+    count: usize,
+    batch: *const *mut TupleTableSlot,
+) {
+    // SAFETY: the table is open, and `slots` has `count` rows of its type.
+    unsafe {
+        let lake = Lake::of(table).or_raise();
+        // A hot tier accepts any row, because nothing forces it into the lake.
+        let is_rewritten_hot_tier = || real_tables::keeps_hot_rows((*(*table).rd_rel).relrewrite);
+        let count =
+            if lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows) { 0 } else { count };
+        let check = |slot: &*mut TupleTableSlot| {
+            storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
+        };
+        let bytes = in_temporary_context(|| std::slice::from_raw_parts(slots, count).iter().map(check).sum());
+        if let Some(lake) = lake {
+            lake.lock_to_insert(table, statement::is_running()).or_raise();
+            lake.count(count as u64, bytes);
+        }
+        keys::forget_unchanged();
+        index_routine::prepare(table);
+    }
+}
+
+pub unsafe extern "C-unwind" fn insert(
+    table: Relation,
+    slot: *mut TupleTableSlot,
+    command: u32,
+    options: i32,
+    bulk: *mut pg_sys::BulkInsertStateData,
+) {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        if collect_rows(table, &raw const slot, 1, command, null_mut()) == 0 {
+            before_write(table, &raw const slot, 1, null_mut());
+            heap!(tuple_insert(table, slot, command, options, bulk));
+        }
+    }
+}
+
+pub unsafe extern "C-unwind" fn insert_speculative(
+    table: Relation,
+    slot: *mut TupleTableSlot,
+    command: u32,
+    options: i32,
+    bulk: *mut pg_sys::BulkInsertStateData,
+    token: u32,
+) {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        before_write(table, &raw const slot, 1, null_mut());
+        heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
+    }
+}
+
+pub unsafe extern "C-unwind" fn insert_many(
+    table: Relation,
+    slots: *mut *mut TupleTableSlot,
+    count: i32,
+    command: u32,
+    options: i32,
+    bulk: *mut pg_sys::BulkInsertStateData,
+) {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        let (batch, taken) = (slots, collect_rows(table, slots, count as usize, command, slots));
+        if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
+            before_write(table, slots, count as usize, batch);
+            heap!(multi_insert(table, slots, count, command, options, bulk));
+        }
+    }
+}
