@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from archive import Archiver
 from bare import INSTALL, Bare
 from calls import USER_FUNCTIONS
+from table_kinds import HOT_SINCE
 from values import FILE_LIMIT, PAGE_LIMIT, ROW_LIMITS, literal, near
 
 # Neither role has any special attribute. The first owns the tables and views, and the second runs the queries.
 OWNER, USER = "fuzz_owner", "fuzz_user"
 LINGUISTIC = "linguistic"
-STORAGES = ["decoupled", "wal", "tiered"]
+STORAGES = ["decoupled", "wal", "tiered", "rows"]
 
 # Each column has a type of values.py and a declaration. `id` is unique, and so is `u`, which has one NULL.
 NARROW = {
@@ -107,8 +108,8 @@ class Dataset:
 
     def __init__(self, bare: Bare, seed: int, number: int, mode: str | None):
         self.bare, self.number, self.dice = bare, number, random.Random(f"{seed}/{number}/tables")
-        self.mode = mode or [*STORAGES, "mixed"][number % 4]
-        self.database = LINGUISTIC if number % 5 == 1 else bare.pg.dbname
+        self.mode = mode or [*STORAGES, "mixed"][number % 5]
+        self.database = LINGUISTIC if number % 6 == 1 else bare.pg.dbname
         self.heap, self.cold = f"heap{number}", f"cold{number}"
         self.archiver = Archiver(bare, bare.dir)
         self.archiver.dsn = f"{self.archiver.dsn.rpartition('/')[0]}/{self.database}"
@@ -134,6 +135,8 @@ class Dataset:
             self.owner.execute(f"CREATE TABLE {cold} (LIKE {heap}); INSERT INTO {cold} TABLE {heap}")
         elif storage == "tiered":
             self.load_tiered(table, heap, cold)
+        elif storage == "rows":
+            self.load_tiered_by_rows(table, heap, cold)
         else:
             self.load_decoupled(table, heap, cold, "wal" if storage == "wal" else "lake")
         for name in (heap, cold):
@@ -166,6 +169,13 @@ class Dataset:
         assert self.admin.execute("SELECT to_regclass(%s)", [f"{cold}_old"]).fetchone() == (None,), f"{cold} was not archived"
         self.admin.execute("SELECT coldfront.set_write_path(%s, %s, %s)", [self.cold, table.name, self.dice.choice(["lake", "wal"])])
 
+    def load_tiered_by_rows(self, table: Table, heap: str, cold: str) -> None:
+        self.owner.execute(f"CREATE TABLE {cold} ({table.declaration()}); INSERT INTO {cold} TABLE {heap}")
+        self.admin.execute(f"CALL coldfront.tier_table('{cold}', 'ts', {HOT_SINCE.format('2025-01-01')})")
+        self.archiver.run(cold)
+        moved = self.admin.execute("SELECT rows_moved FROM coldfront.tiering_progress WHERE (schema_name, table_name) = (%s, %s)", [self.cold, table.name])
+        assert moved.fetchone() == self.admin.execute(f"SELECT count(*) FROM {heap} WHERE ts < '2025-01-01'").fetchone(), f"{cold} was not archived"
+
     def small_rows(self, table: Table) -> tuple[str, str]:
         """Returns the rows to load and the rows to insert later."""
         ids = self.dice.sample(range(1, table.rows + 1), table.rows)
@@ -183,7 +193,7 @@ class Dataset:
         return tuple(f"VALUES {', '.join(part)}" if part else "" for part in (rows[:split], rows[split:]))
 
     def large_rows(self, table: Table) -> tuple[str, str]:
-        # The cycle has an odd length, so that every limit meets every mode.
+        # The lengths of the two cycles have no common factor, so that every limit meets every mode.
         limits = [*ROW_LIMITS, 2 * ROW_LIMITS[0]]
         rows_per_page = 157
         first = near(self.dice, limits[self.number % len(limits)]) if table.is_cold else near(self.dice, PAGE_LIMIT) * rows_per_page

@@ -1,8 +1,8 @@
 """Random statements on a relation with cold rows and on its heap twin, which have to say the same.
 
-    fuzz.py [--statements N] [--queries N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
+    fuzz.py [--statements N] [--queries N] [--routes N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
 
-This file runs the statements, and queries.py runs the queries (see README.md). Both run unless only one of the counts is given.
+This file runs the statements, queries.py the queries, and routes/ the routes (see README.md). All run unless one of the counts is given.
 
 Two sessions, one whose search_path has a relation `t` with cold rows and one where `t` is partitioned by month and nothing more,
 run the same statements: queries of all shapes, INSERT, UPDATE, DELETE, MERGE, COPY, transactions at both isolation levels with
@@ -34,6 +34,7 @@ from stack import LOCAL, Stack  # noqa: E402
 
 import queries  # noqa: E402
 from grammar import MADE, Grammar  # noqa: E402
+from routes import rounds  # noqa: E402
 from tables import MODES, partitioned  # noqa: E402
 
 MONTHS = range(-7, 2)
@@ -239,17 +240,23 @@ def main() -> int:
     parser.add_argument("--catalog", choices=["rest", "embedded"], default="rest", help="for the statements; queries always use the embedded lake")
     parser.add_argument("--verbose", action="store_true")
     queries.add_arguments(parser)
+    rounds.add_arguments(parser)
     arguments = parser.parse_args()
-    if arguments.statements is None and arguments.queries is None and not arguments.replay:
+    if arguments.statements is None and arguments.queries is None and arguments.routes is None and not arguments.replay:
         arguments.statements, arguments.queries = 0 if arguments.source else 2000, 6000
+        arguments.routes = 0 if arguments.source or arguments.mode else 4000
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     print(f"fuzz: seed {arguments.seed}", flush=True)
     line, differing = run_statements(arguments) if arguments.statements else (f"seed {arguments.seed}", 0)
+    counts = Counter(differed=differing)
+    if arguments.routes:
+        counts += rounds.run(arguments)
+        line += f", {rounds.summary(counts)}"
     if not arguments.queries and not arguments.replay:
-        print(f"fuzz: {line}, {differing} differed")
-        return 1 if differing else 0
-    counts = queries.run(arguments) + Counter(differed=differing)
-    print(f"fuzz: {line}, {queries.summary(counts)}")
+        print(f"fuzz: {line}, " + f"{counts['crashes']} crashes, " * bool(arguments.routes) + f"{counts['differed']} differed")
+    else:
+        counts += queries.run(arguments)
+        print(f"fuzz: {line}, {queries.summary(counts)}")
     return 1 if counts["differed"] or counts["crashes"] else 0
 
 

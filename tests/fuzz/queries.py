@@ -25,7 +25,7 @@ from stack import LOCAL
 from tree import Query, shrink
 
 SOURCES = ["generator", "sqlsmith"]
-QUERIES_PER_ROUND, ROUNDS_MIN, VIEWS = 1500, 3, 12
+QUERIES_PER_ROUND, ROUNDS_MIN, VIEWS = 1500, 4, 12
 # Undrained rows stay undrained, and plans do not change during a round. A parallel plan would not keep the order of UNION ALL.
 SETTINGS = {"fsync": "off", "jit": "off", "autovacuum": "off", "max_parallel_workers_per_gather": "0", "coldfront.drain_ms": "0"}
 INTERRUPTED = threading.Event()

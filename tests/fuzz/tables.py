@@ -83,10 +83,29 @@ class Tiered(Table):
             self.archiver.call("restore", "--table", f"{self.schema}.t", "--from", below[-1])
 
 
+class Rows(Wal):
+    """One table without partitions, of which the older rows are in Iceberg; the cutoff moves forwards."""
+
+    events_share = 0.03
+
+    def make(self, columns: str, bounds: list[str]) -> None:
+        self.db.execute(f"CREATE TABLE t ({columns})")
+
+    def loaded(self) -> None:
+        self.archive()
+
+    def events(self) -> list[Callable[[], None]]:
+        return [self.archive, *super().events()]
+
+    def archive(self) -> None:
+        self.db.execute(f"CALL coldfront.tier_table('t', 'ts', '{self.dice.choice([1, 2, 3, 4])} months')")
+        self.archiver.run(f"{self.schema}.t")
+
+
 def partitioned(db: psycopg.Connection, columns: str, bounds: list[str]) -> None:
     db.execute(f"CREATE TABLE t ({columns}) PARTITION BY RANGE (ts)")
     for low, high in pairwise(bounds):
         db.execute(f"CREATE TABLE p_{low.replace('-', '_')} PARTITION OF t FOR VALUES FROM ('{low}') TO ('{high}')")
 
 
-MODES = {"tiered": Tiered, "decoupled": Table, "wal": Wal}
+MODES = {"tiered": Tiered, "decoupled": Table, "wal": Wal, "rows": Rows}

@@ -1,0 +1,113 @@
+"""Creates every kind of table with cold rows, and the heap table that it must behave like.
+
+The tables have a column `ts date`. Rows before CUTOFF belong to the cold tier, or to the older of two partitions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import psycopg
+from archive import Archiver
+
+CUTOFF = "2021-01-01"
+# The hot period that puts the cutoff of a table that is tiered by rows on a given day, whatever today is.
+HOT_SINCE = "make_interval(days => current_date - date '{}')"
+
+
+@dataclass(frozen=True)
+class Kind:
+    # The write path, or None for a heap table.
+    path: str | None
+    # The method of tier_table().
+    tiering: str | None = None
+    is_partitioned: bool = False
+    is_view: bool = False
+
+    def twin(self) -> Kind:
+        return replace(self, path=None, tiering=None)
+
+
+HEAP = Kind(None)
+KINDS = {
+    "wal": Kind("wal"),
+    "rows": Kind("wal", "rows"),
+    "partitions-wal": Kind("wal", "partitions", is_partitioned=True),
+    "view-wal": Kind("wal", is_view=True),
+    "lake": Kind("lake"),
+    "partitioned-rows": Kind("wal", "rows", is_partitioned=True),
+    "partitions-lake": Kind("lake", "partitions", is_partitioned=True),
+    "partitioned-wal": Kind("wal", is_partitioned=True),
+    "view-lake": Kind("lake", is_view=True),
+}
+
+
+@dataclass(frozen=True)
+class Table:
+    schema: str
+    name: str
+    kind: Kind
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.name}"
+
+    @property
+    def storage(self) -> str:
+        """The relation that takes the triggers."""
+        if not self.kind.is_view:
+            return str(self)
+        return f'coldfront_base."{self}"' if self.kind.path else f"{self}_base"
+
+    @property
+    def key(self) -> str | None:
+        """The columns of the primary key that this kind of table can have."""
+        return None if self.kind.is_view else "id, ts" if self.kind.is_partitioned else "id"
+
+    def create(self, columns: str) -> str:
+        """Returns the statements for the owner. A tiered table begins as a heap table."""
+        using = " USING iceberg" if self.kind.path and not self.kind.tiering else ""
+        if self.kind.is_partitioned:
+            return (
+                f"CREATE TABLE {self} ({columns}) PARTITION BY RANGE (ts);"
+                f" CREATE TABLE {self}_old PARTITION OF {self} FOR VALUES FROM ('2020-01-01') TO ('{CUTOFF}'){using};"
+                f" CREATE TABLE {self}_new PARTITION OF {self} FOR VALUES FROM ('{CUTOFF}') TO ('2200-01-01')"
+            )
+        if self.kind.is_view and using:
+            return f"SET coldfront.real_tables = off; CREATE TABLE {self} ({columns}){using}; RESET coldfront.real_tables"
+        if self.kind.is_view:
+            return f"CREATE TABLE {self.storage} ({columns}); CREATE VIEW {self} AS TABLE {self.storage}"
+        return f"CREATE TABLE {self} ({columns}){using}"
+
+    def drop_column(self, column: str) -> str:
+        if self.kind.is_view and not self.kind.path:
+            return f"DROP VIEW {self}; ALTER TABLE {self.storage} DROP {column}; CREATE VIEW {self} AS TABLE {self.storage}"
+        return f"ALTER TABLE {self} DROP {column}"
+
+
+def make_cold(admin: psycopg.Connection, archiver: Archiver, tables: list[Table]) -> None:
+    """Moves the first rows of new tables to the lake, and sets their write paths."""
+    for table in tables:
+        if table.kind.tiering:
+            admin.execute(f"CALL coldfront.tier_table('{table}', 'ts', {HOT_SINCE.format(CUTOFF)}, method => '{table.kind.tiering}')")
+    if any(table.kind.tiering for table in tables):
+        archiver.call("run")
+    for table in tables:
+        if table.kind.tiering == "partitions":
+            assert admin.execute("SELECT to_regclass(%s)", [f"{table}_old"]).fetchone() == (None,), f"{table} was not archived"
+        elif table.kind.path and not table.kind.tiering:
+            drain(admin, table)
+        if table.kind.path and table.kind.path != ("lake" if table.kind.tiering == "partitions" else "wal"):
+            admin.execute("SELECT coldfront.set_write_path(%s, %s, %s)", [table.schema, table.name, table.kind.path])
+
+
+def drain(admin: psycopg.Connection, table: Table) -> None:
+    is_in_partition = table.kind.is_partitioned and table.kind.tiering != "partitions"
+    admin.execute("SELECT coldfront.drain(%s)", [f"{table}_old" if is_in_partition else str(table)])
+
+
+def settle(admin: psycopg.Connection, archiver: Archiver, table: Table) -> None:
+    """Moves to the lake all rows that belong there."""
+    if table.kind.path == "wal":
+        drain(admin, table)
+    if table.kind.tiering == "rows":
+        archiver.run(str(table))
