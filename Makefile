@@ -59,17 +59,17 @@ torture-subscription: install ## replicate pgbench to Iceberg tables while the s
 	@.local/venv/bin/python tests/torture_subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
 torture-tiering: install ## tier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
 	@.local/venv/bin/python tests/torture_tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
-pairs: install ## compare pairs of concurrent statements on a real table and a heap table
-	@.local/venv/bin/python tests/lib/row_pairs.py
+pairs: install ## compare pairs of concurrent statements on cold tables and heap tables; PART=changes|joins EVERY=
+	@.local/venv/bin/python tests/lib/row_pairs.py $(if $(PART),--part $(PART)) $(if $(EVERY),--every $(EVERY))
 histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 torture-mesh: install ## kill, fail over, rebuild and disconnect three servers that write one table; ROUNDS= SEED= WRITE_PATH=lake|wal|both
 	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture_mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal KEY= CATALOG=rest|embedded
+fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
-	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
+	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|vectors|keys
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop

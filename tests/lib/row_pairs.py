@@ -1,7 +1,10 @@
 """Runs pairs of statements in two sessions, on a heap table and on cold rows of a real table, and compares the waits, rows,
 errors and trigger calls.
 
-    row_pairs.py [--every N]        runs every Nth of the 2,048 cases
+    row_pairs.py [--part changes|joins] [--every N]
+
+In the 2,048 cases of this file, both statements change or lock the same table. In those of join_pairs.py, the waiting statement
+also joins a table of each kind. `--every` runs every Nth case.
 """
 
 from __future__ import annotations
@@ -12,9 +15,10 @@ import os
 import sys
 from collections.abc import Iterator
 
+import join_pairs
 import psycopg
 from bare import Bare
-from psycopg import pq
+from overlap import overlap, run
 from stack import LOCAL
 
 STATEMENTS = (
@@ -48,15 +52,6 @@ CREATE TRIGGER after AFTER INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE 
 BEFORE = "CREATE TRIGGER before BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION note()"
 
 
-def outcome(result: pq.abc.PGresult) -> object:
-    rows = sorted([result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples))
-    return result.error_field(pq.DiagnosticField.SQLSTATE) or (result.command_status, rows)
-
-
-def run(db: psycopg.Connection, sql: str) -> object:
-    return outcome(db.pgconn.exec_(sql.encode()))
-
-
 def play(sessions: list[psycopg.Connection], method: str, case: tuple) -> tuple:
     (admin, first, second), (has_before, level, earlier, later, end) = sessions, case
     path = f"SET search_path = pairs_{method}_{has_before}"
@@ -66,17 +61,7 @@ def play(sessions: list[psycopg.Connection], method: str, case: tuple) -> tuple:
     for session in first, second:
         run(session, path)
         run(session, f"BEGIN ISOLATION LEVEL {level}; SELECT 1")
-    results, has_waited = [run(first, earlier)], False
-    second.pgconn.send_query(later.encode())
-    while not has_waited:
-        second.pgconn.consume_input()
-        while not second.pgconn.is_busy() and (result := second.pgconn.get_result()):
-            results.append(outcome(result))
-        if not second.pgconn.is_busy():
-            break
-        has_waited = admin.execute("SELECT pg_blocking_pids(%s) <> '{}'", [second.info.backend_pid]).fetchone() == (True,)
-    run(first, end)
-    results += map(outcome, iter(second.pgconn.get_result, None))
+    has_waited, results = overlap(sessions, earlier, later, end)
     return has_waited, results, run(second, "COMMIT"), [run(admin, f"TABLE {table}") for table in ("t", "child", "log")]
 
 
@@ -95,14 +80,21 @@ def differences(bare: Bare, every: int) -> Iterator[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--part", choices=["changes", "joins"], help="by default, both parts run")
     parser.add_argument("--every", type=int, default=1)
-    every, failed = parser.parse_args().every, 0
+    arguments = parser.parse_args()
+    joins, cases, failed = join_pairs.CASES[:: arguments.every], 0, 0
     os.umask(0o022)
-    with Bare(LOCAL / "tests" / f"pairs-{os.getpid()}", fsync="off", **{"coldfront.drain_ms": "1h", "coldfront.auto_maintenance": "off"}) as bare:
-        for difference in differences(bare, every):
-            failed += 1
-            print(difference, flush=True)
-    print(f"{len(CASES[::every]) - failed} passed, {failed} failed")
+    settings = {"fsync": "off", "jit": "off", "autovacuum": "off", "coldfront.drain_ms": "1h", "coldfront.auto_maintenance": "off"}
+    with Bare(LOCAL / "tests" / f"pairs-{os.getpid()}", **settings) as bare:
+        parts = {"changes": (CASES[:: arguments.every], differences(bare, arguments.every)), "joins": (joins, join_pairs.differences(bare, joins))}
+        for name in [arguments.part] if arguments.part else parts:
+            played, found = parts[name]
+            cases += len(played)
+            for difference in found:
+                failed += 1
+                print(difference, flush=True)
+    print(f"{cases - failed} passed, {failed} failed")
     return 1 if failed else 0
 
 
