@@ -7,7 +7,7 @@ use coldfront_core::ident::TableRef;
 use pgrx::{IntoDatum, pg_sys};
 
 use super::read;
-use crate::pg::catalog;
+use crate::pg::{catalog, predicate};
 
 /// Maximum number of bases per table; further ones are recorded as unknown. Even a statement that changes no row adds a
 /// base.
@@ -79,11 +79,12 @@ unsafe fn rows(
     unsafe {
         let mut key: pg_sys::ScanKeyData = std::mem::zeroed();
         pg_sys::ScanKeyInit(&raw mut key, 1, pg_sys::BTEqualStrategyNumber as u16, pg_sys::F_TEXTEQ.into(), name);
-        let scan = pg_sys::systable_beginscan(relation, index.into(), true, snapshot, 1, &raw mut key);
-        while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
+        let scan =
+            pg_sys::systable_beginscan(relation, index.into(), true, predicate::untracked(snapshot), 1, &raw mut key);
+        while let Some(tuple) = predicate::next_tuple(scan, snapshot) {
             let (mut values, mut nulls) = ([pg_sys::Datum::null(); 2], [true; 2]);
             pg_sys::heap_deform_tuple(tuple, (*relation).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
-            found.push(((!nulls[1]).then(|| values[1].value() as i64), tuple.t_self));
+            found.push(((!nulls[1]).then(|| values[1].value() as i64), (*tuple).t_self));
         }
         pg_sys::systable_endscan(scan);
     }

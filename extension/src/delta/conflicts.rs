@@ -11,7 +11,7 @@ use crate::{
     convert::target::targets,
     engine::{query, row_batches::RowBatches},
     error::{Error, Result},
-    pg::{index, interrupts},
+    pg::{index, interrupts, predicate},
 };
 
 /// Whether a snapshot sees any change to a row in a data file. Uses the partial index to avoid reading inserted rows.
@@ -23,8 +23,9 @@ pub unsafe fn are_possible(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bo
     unsafe {
         let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
         let found = index::valid_unique(delta, &INDEX_COLUMNS).is_none_or(|index| {
-            let scan = pg_sys::systable_beginscan(delta, index, true, snapshot, 0, std::ptr::null_mut());
-            let found = !pg_sys::systable_getnext(scan).is_null();
+            let scan =
+                pg_sys::systable_beginscan(delta, index, true, predicate::untracked(snapshot), 0, std::ptr::null_mut());
+            let found = predicate::next_tuple(scan, snapshot).is_some();
             pg_sys::systable_endscan(scan);
             found
         });
@@ -51,9 +52,9 @@ pub unsafe fn find(
     let input = unsafe {
         let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
         let mut changes = RowBatches::new(targets(delta, |attribute| attribute as usize <= OWN_COLUMNS)?, false);
-        let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
+        let scan = pg_sys::table_beginscan(delta, predicate::untracked(snapshot), 0, std::ptr::null_mut());
         let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
+        while predicate::next_row(scan, snapshot, slot) {
             interrupts::serve();
             pg_sys::slot_getsomeattrs_int(slot, OWN_COLUMNS as i32);
             let number = ((*(*slot).tts_values).value() as i64).unsigned_abs();

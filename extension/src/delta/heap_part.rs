@@ -129,7 +129,11 @@ pub(super) unsafe fn drain(
 pub(super) unsafe fn remove(table: pg_sys::Relation, mut at: pg_sys::ItemPointerData) -> Result<()> {
     // SAFETY: the table is open, and this transaction sees the row.
     match unsafe { internals::delete_moved(table, &raw mut at) } {
-        true => Ok(()),
+        true => {
+            // SAFETY: the table is open.
+            unsafe { super::dependencies::hand_on(table, at) };
+            Ok(())
+        }
         false => Err(joint::serialization_failure("A row changed while it was being drained.")),
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     catalog::tiers::Cutoff,
     convert::storable,
     error::Result,
-    pg::{catalog, internals, interrupts, privilege},
+    pg::{catalog, internals, interrupts, predicate::Locks, privilege},
     txn::row_sender::RowSender,
 };
 
@@ -164,6 +164,7 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
         pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
         internals::forget_insert_targets(table);
+        Locks::of(table).widen();
         let (estate, target) =
             (pg_sys::CreateExecutorState(), pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast());
         pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);

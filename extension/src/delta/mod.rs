@@ -27,6 +27,7 @@ pub mod bulk;
 pub mod commit_wait;
 mod completion;
 mod conflicts;
+pub mod dependencies;
 pub mod drain;
 mod drain_failures;
 pub mod epochs;

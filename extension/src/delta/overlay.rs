@@ -12,7 +12,7 @@ use crate::{
     },
     engine::{row_batches::RowBatches, row_set::RowSet, version::Version},
     error::Result,
-    pg::{index, interrupts},
+    pg::{index, interrupts, predicate},
 };
 
 /// The IDs of the inputs that were sent to the engine for one query.
@@ -76,9 +76,9 @@ impl Overlay {
                 None => targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?,
             };
             let mut rows = RowBatches::new(columns, false);
-            let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
+            let scan = pg_sys::table_beginscan(delta, predicate::untracked(snapshot), 0, std::ptr::null_mut());
             let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-            while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
+            while predicate::next_row(scan, snapshot, slot) {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(slot);
                 if read::is_change(slot) {

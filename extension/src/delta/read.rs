@@ -6,7 +6,7 @@ use super::{FILE, OWN_COLUMNS, POSITION, bulk::View, column_map, heap_part, stub
 use crate::{
     engine::{row_set::RowSet, rowid, transaction::Amount},
     error::Result,
-    pg::{expressions, interrupts, io, locks},
+    pg::{expressions, interrupts, io, locks, predicate},
 };
 
 /// Builds the scan keys for a delta from its column map.
@@ -247,10 +247,10 @@ unsafe fn search_in(
     // SAFETY: the relation is open as long as it is used, and the snapshot is registered or static.
     unsafe {
         let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-        let scan = heap_part::begin_scan(relation, snapshot, &mut []);
+        let scan = heap_part::begin_scan(relation, predicate::untracked(snapshot), &mut []);
         let slot = pg_sys::table_slot_create(relation, std::ptr::null_mut());
         let mut found = false;
-        while !found && pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
+        while !found && predicate::next_row(scan, snapshot, slot) {
             pg_sys::slot_getallattrs(slot);
             found = matches(slot);
         }

@@ -5,12 +5,15 @@
 //! its transaction. Locking the stub locks the row. Deleting or updating the row turns the stub into a tombstone.
 //! That of an update has the TID and the [identity](super::row_identity) of the new version.
 
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::{IntoDatum, itemptr::item_pointer_get_both, pg_sys};
 
-use super::{FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, timeline_bits, tombstones};
+use super::{
+    FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, overlay, row_identity::Identity, timeline_bits,
+    tombstones,
+};
 use crate::{
     engine::{rowid, session},
-    pg::{catalog, index, internals, interrupts, sequence, xact},
+    pg::{catalog, index, internals, interrupts, predicate, sequence, xact},
 };
 
 const KEY_HASH: usize = 3;
@@ -27,8 +30,29 @@ pub struct Stubs(pg_sys::Relation);
 pub struct Stub {
     at: pg_sys::ItemPointerData,
     hash: i64,
+    /// What the row's header would have, and whether that is a multixact.
+    pub xmax: pg_sys::TransactionId,
+    is_multi: bool,
     /// Set if the row was deleted or updated.
     pub tombstone: Option<Tombstone>,
+}
+
+impl Stub {
+    /// Returns the running transactions that had locked or changed the stub when it was read.
+    pub fn holders(&self) -> Vec<pg_sys::TransactionId> {
+        // SAFETY: the multixact comes from a tuple header, and its members are returned in an array of that length.
+        unsafe {
+            let mut members = std::ptr::null_mut();
+            let mut holders = match self.is_multi {
+                true => (0..pg_sys::GetMultiXactIdMembers(self.xmax, &raw mut members, false, true))
+                    .map(|at| (*members.offset(at as isize)).xid)
+                    .collect(),
+                false => vec![self.xmax],
+            };
+            holders.retain(|xid| pg_sys::TransactionIdIsNormal(*xid) && pg_sys::TransactionIdIsInProgress(*xid));
+            holders
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -58,10 +82,20 @@ impl Stubs {
     /// # Safety
     /// The snapshot is registered, static or dirty.
     pub unsafe fn find(&self, id: u64, snapshot: pg_sys::Snapshot) -> Option<Stub> {
-        // SAFETY: the delta is open, and each tuple is read before the scan ends.
+        // SAFETY: the tuple belongs to the delta.
+        unsafe { self.visit(id, snapshot, |tuple| self.read(tuple)) }
+    }
+
+    unsafe fn visit<T>(
+        &self,
+        id: u64,
+        snapshot: pg_sys::Snapshot,
+        read: impl FnOnce(pg_sys::HeapTuple) -> T,
+    ) -> Option<T> {
+        // SAFETY: the delta is open, and the tuple is read before the scan ends.
         rowid::resolve(id, |file, position| unsafe {
             let index = index::valid_unique(self.0, &INDEX_COLUMNS);
-            tombstones::find(self.0, index, snapshot, file, position, |tuple| self.read(tuple))
+            tombstones::find(self.0, index, snapshot, file, position, read)
         })
     }
 
@@ -79,7 +113,10 @@ impl Stubs {
                         .then(|| pg_sys::HeapTupleHeaderGetCmin((*tuple).t_data)),
                 }
             });
-            Stub { at: (*tuple).t_self, hash: values[KEY_HASH].value() as i64, tombstone }
+            let header = &*(*tuple).t_data;
+            let is_multi = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_IS_MULTI != 0;
+            let (hash, xmax) = (values[KEY_HASH].value() as i64, header.t_choice.t_heap.t_xmax);
+            Stub { at: (*tuple).t_self, hash, xmax, is_multi, tombstone }
         }
     }
 
@@ -111,28 +148,60 @@ impl Stubs {
                 }
                 continue;
             };
-            // A transaction snapshot cannot follow an update, and need not if the key that it locks is still there.
-            let is_lockable = |stub: Stub| {
-                stub.tombstone.is_none_or(|tombstone| {
-                    mode == pg_sys::LockTupleMode::LockTupleKeyShare
-                        && xact::uses_transaction_snapshot()
-                        && (tombstone.successor.is_some() && tombstone.own_command.is_none() && stub.hash == key_hash)
-                })
-            };
-            if let Some(tombstone) = stub.tombstone.filter(|_| !is_lockable(stub)) {
-                return Lock::Changed(tombstone);
+            if let Some(tombstone) = stub.tombstone {
+                return Lock::Changed(self.first_change(id, tombstone));
             }
             match self.lock_tuple(stub.at, mode, wait) {
                 pg_sys::TM_Result::TM_WouldBlock => return Lock::WouldBlock,
-                // FOR KEY SHARE also succeeds on a stub whose change has just been committed.
-                pg_sys::TM_Result::TM_Ok
-                    if mode != pg_sys::LockTupleMode::LockTupleKeyShare || self.newest(id).is_some_and(is_lockable) =>
-                {
-                    return Lock::Held(stub);
-                }
+                pg_sys::TM_Result::TM_Ok => return Lock::Held(stub),
                 _ => {}
             }
         }
+    }
+
+    /// Takes a FOR KEY SHARE lock on a row that has changed, which is no conflict if its updates have kept the key. The header
+    /// of its former stub tells whether they have, unless a bulk write has created the tombstone.
+    ///
+    /// # Safety
+    /// `snapshot` is the registered snapshot with which the statement has read the row.
+    pub unsafe fn lock_kept_key(
+        &self,
+        (id, identity): (u64, &Identity),
+        snapshot: pg_sys::Snapshot,
+        wait: pg_sys::LockWaitPolicy::Type,
+    ) -> Option<Lock> {
+        // SAFETY: the snapshot is registered.
+        let former = unsafe { self.find(id, snapshot) }.filter(|stub| stub.tombstone.is_none());
+        let keeps_key = |stub: &Stub| {
+            stub.tombstone.is_some_and(|it| it.own_command.is_none() && it.successor.is_some_and(is_in_table))
+                && (identity.key.is_empty() || stub.hash == identity.hash)
+        };
+        loop {
+            interrupts::serve();
+            let stub = former.or_else(|| self.newest(id).filter(keeps_key))?;
+            match self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleKeyShare, wait) {
+                pg_sys::TM_Result::TM_WouldBlock => return Some(Lock::WouldBlock),
+                pg_sys::TM_Result::TM_Ok => return Some(Lock::Held(stub)),
+                _ if former.is_some() => return None,
+                _ => {}
+            }
+        }
+    }
+
+    /// Describes the first change of a row. This transaction may have [rewritten](Self::follow) its tombstone since.
+    fn first_change(&self, id: u64, newest: Tombstone) -> Tombstone {
+        if newest.own_command.is_none() {
+            return newest;
+        }
+        // SAFETY: the snapshot is a private copy. It sees the version that this transaction has replaced first.
+        let first = xact::with_newest_snapshot(|snapshot| unsafe {
+            (*snapshot).curcid = pg_sys::FirstCommandId;
+            self.visit(id, snapshot, |tuple| {
+                let own_command = Some(pg_sys::HeapTupleHeaderGetCmax((*tuple).t_data));
+                self.read(tuple).tombstone.unwrap_or(Tombstone { own_command, ..newest })
+            })
+        });
+        first.unwrap_or(newest)
     }
 
     fn lock_tuple(
@@ -274,33 +343,23 @@ impl Stubs {
         }
     }
 
-    /// Waits for the holders of FOR KEY SHARE locks on cold rows that had a key. An UPDATE that keeps the key does not
-    /// wait for them, so whoever removes the key from the heap part later has to. Returns false instead of blocking if
-    /// `wait` says so.
-    pub fn await_key_sharers(&self, key_hash: i64, wait: pg_sys::LockWaitPolicy::Type) -> bool {
-        self.updates_with(key_hash).iter().all(|(stub, ..)| {
-            self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait)
-                != pg_sys::TM_Result::TM_WouldBlock
-        })
+    /// Returns the tombstones that carry the FOR KEY SHARE locks on the cold version of a row in the heap part. An UPDATE that
+    /// keeps the key does not wait for those, so whoever removes the key later has to. `is_own` gets each successor.
+    pub fn with_key_locks(&self, hash: i64, is_own: impl Fn(pg_sys::ItemPointerData) -> bool) -> Vec<Stub> {
+        let stubs = self.updates_with(hash).into_iter().map(|(stub, ..)| stub);
+        stubs.filter(|stub| stub.tombstone.and_then(|tombstone| tombstone.successor).is_some_and(&is_own)).collect()
+    }
+
+    /// Locks such a tombstone exclusively. Returns false instead of blocking if `wait` says so.
+    pub fn exclude_key_locks(&self, stub: Stub, wait: pg_sys::LockWaitPolicy::Type) -> bool {
+        self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait) != pg_sys::TM_Result::TM_WouldBlock
     }
 
     /// Returns the tombstones whose successors have an identity, with their places and numbers.
     fn updates_with(&self, key_hash: i64) -> Vec<(Stub, Place, i64)> {
-        // SAFETY: the delta is open and the snapshot registered during the scan, which the key outlives.
+        // SAFETY: the delta is open and the snapshot registered during the scan.
         xact::with_newest_snapshot(|snapshot| unsafe {
-            let mut key = pg_sys::ScanKeyData::default();
-            let (column, is_equal) = (KEY_HASH as i16 + 1, pg_sys::BTEqualStrategyNumber as u16);
-            pg_sys::ScanKeyInit(&raw mut key, column, is_equal, pg_sys::F_INT8EQ.into(), key_hash.into());
-            let index = index::valid(self.0, &[KEY_HASH]);
-            let scan = pg_sys::systable_beginscan(
-                self.0,
-                index.unwrap_or_default(),
-                index.is_some(),
-                snapshot,
-                1,
-                &raw mut key,
-            );
-            let stubs = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|tuple| !tuple.is_null()));
+            let scan = self.begin_scan(Some(key_hash), predicate::untracked(snapshot));
             let update = |tuple| {
                 let value = |at: usize| pg_sys::heap_getattr(tuple, at as i32 + 1, (*self.0).rd_att, &mut false);
                 let stub =
@@ -308,10 +367,50 @@ impl Stubs {
                 let file = pg_sys::pg_detoast_datum_copy(value(FILE).cast_mut_ptr()).into();
                 Some((stub, (file, value(POSITION)), value(0).value() as i64))
             };
-            let found = stubs.filter_map(update).collect();
+            let found = std::iter::from_fn(|| predicate::next_tuple(scan, snapshot)).filter_map(update).collect();
             pg_sys::systable_endscan(scan);
             found
         })
+    }
+
+    /// At SERIALIZABLE, records a conflict with each concurrent transaction that has changed a cold row with an identity, or
+    /// any cold row.
+    ///
+    /// # Safety
+    /// The snapshot is valid.
+    pub(super) unsafe fn miss_changes(&self, identity: Option<i64>, snapshot: pg_sys::Snapshot) {
+        // SAFETY: the delta is open, and its first column is a bigint that is never NULL.
+        unsafe {
+            if !overlay::may_have_changes(self.0) {
+                return;
+            }
+            let scan = self.begin_scan(identity, &raw mut pg_sys::SnapshotAnyData);
+            while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
+                if pg_sys::heap_getattr(tuple, 1, (*self.0).rd_att, &mut false).value() == 0 {
+                    predicate::miss_change(self.0, (*scan).slot, snapshot);
+                }
+            }
+            pg_sys::systable_endscan(scan);
+        }
+    }
+
+    /// Begins a scan of the stubs with a hash, or of all.
+    unsafe fn begin_scan(&self, key_hash: Option<i64>, snapshot: pg_sys::Snapshot) -> pg_sys::SysScanDesc {
+        // SAFETY: the delta is open, and the scan copies the key.
+        unsafe {
+            let (mut key, hash) = (pg_sys::ScanKeyData::default(), key_hash.unwrap_or(0).into());
+            let (column, is_equal) = (KEY_HASH as i16 + 1, pg_sys::BTEqualStrategyNumber as u16);
+            pg_sys::ScanKeyInit(&raw mut key, column, is_equal, pg_sys::F_INT8EQ.into(), hash);
+            let (index, count) = (key_hash.and_then(|_| index::valid(self.0, &[KEY_HASH])), key_hash.is_some().into());
+            pg_sys::systable_beginscan(
+                self.0,
+                index.unwrap_or_default(),
+                index.is_some(),
+                snapshot,
+                count,
+                &raw mut key,
+            )
+        }
     }
 
     unsafe fn form_tombstone(
@@ -369,5 +468,10 @@ pub unsafe fn successor(slot: *mut pg_sys::TupleTableSlot) -> Option<pg_sys::Ite
     // SAFETY: the column is a bigint.
     let (is_null, at) = unsafe { (*(*slot).tts_isnull.add(SUCCESSOR), (*(*slot).tts_values.add(SUCCESSOR)).value()) };
     let at = (!is_null).then(|| rowid::to_item_pointer(at as u64));
-    at.filter(|at| pgrx::itemptr::item_pointer_get_both(*at).0 != pg_sys::InvalidBlockNumber)
+    at.filter(|at| is_in_table(*at))
+}
+
+/// Whether a successor is not the mark of a move to another partition.
+fn is_in_table(successor: pg_sys::ItemPointerData) -> bool {
+    item_pointer_get_both(successor).0 != pg_sys::InvalidBlockNumber
 }

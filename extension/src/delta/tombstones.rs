@@ -9,7 +9,7 @@ use super::{FILE, INDEX_COLUMNS, POSITION, overlay, read};
 use crate::{
     engine::{row_set::RowSet, rowid},
     error::OrRaise,
-    pg::index,
+    pg::{index, predicate},
 };
 
 /// After this many index lookups, a scan reads all tombstones into a bitmap.
@@ -110,8 +110,9 @@ pub unsafe fn find<T>(
         // `ScanKeyInit` assumes the C collation, but the index is ordered by that of the database.
         keys[1].sk_collation = pg_sys::DEFAULT_COLLATION_OID;
         let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
-        let scan = pg_sys::systable_beginscan(delta, index, has_index, snapshot, 2, keys.as_mut_ptr());
-        let found = Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()).map(read);
+        let scan =
+            pg_sys::systable_beginscan(delta, index, has_index, predicate::untracked(snapshot), 2, keys.as_mut_ptr());
+        let found = predicate::next_tuple(scan, snapshot).map(read);
         pg_sys::systable_endscan(scan);
         found
     }

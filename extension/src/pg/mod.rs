@@ -18,6 +18,7 @@ pub mod locks;
 pub mod node;
 pub mod partition;
 pub mod planner;
+pub mod predicate;
 pub mod privilege;
 pub mod remote;
 pub mod remote_call;

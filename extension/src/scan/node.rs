@@ -33,6 +33,8 @@ pub struct ScanNode {
     pub tables: Vec<ScanTable>,
     /// The bulk writes that the scan sees, for each table.
     pub views: Vec<View>,
+    /// The scan continues that of a real table.
+    pub is_nested: bool,
     pub stream: Stream,
 }
 
@@ -64,10 +66,11 @@ impl ScanNode {
             }
             let command = (*(*estate).es_snapshot).curcid;
             let view = |table: &ScanTable| View::new(table.delta, command, false).or_raise();
+            let is_nested = views.is_some();
             let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
             let stream = Stream::new((*estate).es_query_cxt);
             shared::join(estate as usize);
-            Self { estate, econtext, values, condition, tables, views, stream }
+            Self { estate, econtext, values, condition, tables, views, is_nested, stream }
         }
     }
 

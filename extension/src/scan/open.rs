@@ -15,7 +15,7 @@ use super::{
 use crate::{
     catalog::{embedded, extension_version, lake},
     convert::KEPT_BUFFER_BYTES,
-    delta::ReadCheck,
+    delta::{ReadCheck, dependencies},
     engine::{
         client::{Connection, Interrupts},
         session,
@@ -143,6 +143,11 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     }
     for (table, choice) in node.tables.iter().zip(choices) {
         watermark::served(&table.name, choice.version);
+        // A real table knows more exactly what it reads.
+        if let Some(delta) = table.delta.filter(|_| !node.is_nested) {
+            // SAFETY: the snapshot stays registered while the node runs.
+            unsafe { dependencies::read(table.foreign_table, delta, node.snapshot(), || None) };
+        }
     }
     // SAFETY: the snapshot stays registered while the node runs.
     checks.iter().try_for_each(|check| unsafe { check.run(node.snapshot()) })

@@ -5,15 +5,15 @@ use std::{ptr::null_mut, rc::Rc};
 use pgrx::{
     PgMemoryContexts,
     pg_sys::{
-        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData,
-        TM_Result, TupleTableSlot,
+        self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result,
+        TupleTableSlot,
     },
 };
 
-use super::{lake::Lake, old_rows, tid};
+use super::{lake::Lake, old_rows, serializable, tid};
 use crate::{
     delta::{
-        bulk,
+        bulk, dependencies,
         row_identity::{self, Identity},
         stubs::{Lock, Stub, Stubs, Tombstone},
     },
@@ -63,6 +63,15 @@ pub unsafe fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot) -> bool {
     }
 }
 
+/// Sets the `xmax` that a slot shows for its row.
+///
+/// # Safety
+/// The slot owns its tuple.
+pub unsafe fn set_xmax(slot: *mut TupleTableSlot, xmax: pg_sys::TransactionId) {
+    // SAFETY: the tuple is not in a buffer.
+    unsafe { (*(*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_data).t_choice.t_heap.t_xmax = xmax };
+}
+
 /// A cold row that the executor has read for a write.
 pub struct ColdRow {
     pub lake: Rc<Lake>,
@@ -88,18 +97,23 @@ impl ColdRow {
         })
     }
 
-    /// Locks the row, or describes the obstacle as heap would. `crosscheck` is a snapshot that must see the row, or null.
+    /// Locks the row, or describes the obstacle as heap would. `crosscheck` is a second snapshot that must see the row,
+    /// or null.
     pub unsafe fn lock(
         &self,
         stubs: &Stubs,
         (mode, wait): (LockTupleMode::Type, LockWaitPolicy::Type),
-        crosscheck: Snapshot,
+        (snapshot, crosscheck): (Snapshot, Snapshot),
         failure: *mut TM_FailureData,
     ) -> Result<Stub, TM_Result::Type> {
-        // SAFETY: `failure` is the caller's output, and the snapshot is valid unless it is null.
+        // SAFETY: `failure` is the caller's output, and the snapshots are valid unless they are null.
         unsafe {
             *failure = TM_FailureData { ctid: self.at, ..Default::default() };
-            match stubs.lock(self.id, self.identity.hash, mode, wait) {
+            let mut lock = stubs.lock(self.id, self.identity.hash, mode, wait);
+            if mode == LockTupleMode::LockTupleKeyShare && matches!(lock, Lock::Changed(_)) {
+                lock = stubs.lock_kept_key((self.id, &self.identity), snapshot, wait).unwrap_or(lock);
+            }
+            match lock {
                 Lock::Held(_) if !crosscheck.is_null() && !self.lake.is_seen_by(crosscheck).or_raise() => {
                     Err(TM_Result::TM_Updated)
                 }
@@ -146,17 +160,12 @@ impl ColdRow {
         successor: Option<(ItemPointerData, i64)>,
         command: u32,
     ) {
-        unsafe extern "C-unwind" {
-            /// `storage/predicate.h`; not part of the generated bindings.
-            fn CheckForSerializableConflictIn(table: Relation, at: ItemPointer, block: pg_sys::BlockNumber);
-        }
-        // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
-        unsafe {
-            pg_sys::ffi::pg_guard_ffi_boundary(|| {
-                CheckForSerializableConflictIn(table, null_mut(), pg_sys::InvalidBlockNumber)
-            });
-        }
         stubs.remove_row(self.id, stub, successor, command);
+        if xact::is_serializable() {
+            serializable::before_write(&self.lake);
+            // SAFETY: the table is open.
+            unsafe { dependencies::change(table, self.lake.foreign_table, self.identity.hash) };
+        }
         self.lake.count(u64::from(self.lake.keeps_hot_rows || successor.is_none_or(|(at, _)| tid::is_cold(at))), 0);
     }
 }

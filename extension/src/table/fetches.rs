@@ -7,7 +7,12 @@ use pgrx::{
     pg_sys::{self, ItemPointer, Relation, Snapshot, TupleTableSlot},
 };
 
-use super::{cold_row::is_visible, lake::Lake, method::heap, old_rows, tid};
+use super::{
+    cold_row::{is_visible, set_xmax},
+    lake::Lake,
+    method::heap,
+    old_rows, tid,
+};
 use crate::{delta::stubs::Stubs, error::OrRaise};
 
 pub unsafe extern "C-unwind" fn fetch(
@@ -36,10 +41,14 @@ pub(super) unsafe extern "C-unwind" fn fetch_cold(
     // SAFETY: the table is open, and the slot has its row type.
     unsafe {
         let id = tid::row(*at).ok_or_else(|| old_rows::not_locked((*table).rd_id)).or_raise();
-        let is_found = (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
-            || Lake::of(table).or_raise().is_some_and(|lake| is_visible(&lake, id, snapshot));
+        let is_any = (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY;
+        let is_found = is_any || Lake::of(table).or_raise().is_some_and(|lake| is_visible(&lake, id, snapshot));
         if is_found {
             old_rows::fetch((*table).rd_id, id, slot).or_raise();
+            // This is how the executor gets the old version for RETURNING and for triggers.
+            if is_any && old_rows::to_change((*table).rd_id, *at).is_ok() {
+                set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
+            }
         }
         is_found
     }

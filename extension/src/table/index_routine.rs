@@ -19,12 +19,12 @@ use super::{
     lake::Lake,
     method::heap,
     row_search::RowSearch,
-    tid,
+    serializable, tid,
 };
 use crate::{
     catalog::real_tables,
     error::{Error, OrRaise},
-    pg::{catalog, internals, locks, node, xact},
+    pg::{catalog, internals, locks, node, predicate, xact},
 };
 
 unsafe extern "C-unwind" {
@@ -106,7 +106,7 @@ unsafe fn replace_routine(index: Relation) {
         let copy = || {
             let original = *(*index).rd_indam;
             let with_lake = pg_sys::IndexAmRoutine {
-                aminsert: Some(keys::insert),
+                aminsert: Some(insert),
                 amrescan: Some(rescan),
                 amgettuple: Some(next),
                 ..original
@@ -133,6 +133,7 @@ pub unsafe extern "C-unwind" fn begin_fetch(table: Relation) -> *mut pg_sys::Ind
     // SAFETY: zeroes are the initial state of heap's part, which heap's callbacks later reset and free.
     unsafe {
         prepare(table);
+        serializable::note_use(table);
         let fetch: *mut Fetch = pg_sys::palloc0(size_of::<Fetch>()).cast();
         (*fetch).heap.xs_base.rel = table;
         fetch.cast()
@@ -166,11 +167,37 @@ pub unsafe extern "C-unwind" fn fetch(
     // SAFETY: the arguments are those of the callback, in which `is_dead` may be null.
     unsafe {
         if !tid::is_cold(*at) {
-            return heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+            let is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+            if is_found && predicate::is_tracked(snapshot) {
+                serializable::read((*scan).rel, slot, snapshot);
+            }
+            return is_found;
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
         fetches::fetch_cold((*scan).rel, at, snapshot, slot)
+    }
+}
+
+#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
+unsafe extern "C-unwind" fn insert(
+    index: Relation,
+    values: *mut pg_sys::Datum,
+    nulls: *mut bool,
+    at: ItemPointer,
+    table: Relation,
+    check: pg_sys::IndexUniqueCheck::Type,
+    is_unchanged: bool,
+    info: *mut pg_sys::IndexInfo,
+) -> bool {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        // A serialization failure takes precedence over a duplicate. Only the second check cannot miss a reader.
+        let find_readers = || xact::is_serializable().then(|| serializable::write_key(index, values, nulls));
+        find_readers();
+        let is_unique = keys::insert(index, values, nulls, at, table, check, is_unchanged, info);
+        find_readers();
+        is_unique
     }
 }
 
@@ -212,7 +239,14 @@ unsafe extern "C-unwind" fn lock_rows(table: Relation) {
 unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDirection::Type) -> bool {
     // SAFETY: the scan has begun, and `begin_fetch` has created the fetch state of a real table.
     unsafe {
-        let next_in_index = || original!((*scan).indexRelation, amgettuple(scan, direction));
+        let next_in_index = move || original!((*scan).indexRelation, amgettuple(scan, direction));
+        if predicate::is_tracked((*scan).xs_snapshot) && serializable::read_key(scan) {
+            // The B-tree uses its snapshot only to lock pages and to keep pins. An error ends the scan.
+            let snapshot = std::mem::replace(&mut (*scan).xs_snapshot, &raw mut pg_sys::SnapshotAnyData);
+            let is_found = next_in_index();
+            (*scan).xs_snapshot = snapshot;
+            return is_found;
+        }
         if !looks_for_row(scan) {
             return next_in_index();
         }

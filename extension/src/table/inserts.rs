@@ -9,7 +9,7 @@ use pgrx::{
     pg_sys::{self, Relation, TupleTableSlot},
 };
 
-use super::{cold_row::in_temporary_context, index_routine, keys, lake::Lake, method::heap, statement};
+use super::{cold_row::in_temporary_context, index_routine, keys, lake::Lake, method::heap, serializable, statement};
 use crate::{catalog::real_tables, convert::storable, error::OrRaise, pg::internals, txn::row_sender::ModifyKind};
 
 /// Hands new rows to the statement's bulk write, and returns how many of them it has taken. `batch` is null, or the argument
@@ -67,6 +67,7 @@ pub(super) unsafe extern "C-unwind" fn before_write(
         if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);
+            serializable::before_write(&lake);
         }
         keys::forget_unchanged();
         index_routine::prepare(table);

@@ -4,7 +4,7 @@ use std::ffi::c_void;
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{fetches, index_routine, inserts, sequential, writes};
+use super::{fetches, index_routine, inserts, row_locks, sequential, serializable, writes};
 use crate::{
     catalog::{
         real_tables,
@@ -24,7 +24,7 @@ pub(super) use heap;
 
 pub fn routine() -> *const pg_sys::TableAmRoutine {
     real_tables::routine(|| pg_sys::TableAmRoutine {
-        scan_begin: Some(sequential::begin),
+        scan_begin: Some(serializable::begin_scan),
         scan_getnextslot: Some(sequential::next),
         scan_rescan: Some(sequential::rescan),
         scan_end: Some(sequential::end),
@@ -42,7 +42,7 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
         multi_insert: Some(inserts::insert_many),
         tuple_update: Some(writes::update),
         tuple_delete: Some(writes::delete),
-        tuple_lock: Some(writes::lock),
+        tuple_lock: Some(row_locks::lock),
         relation_set_new_filelocator: Some(set_new_file),
         relation_nontransactional_truncate: Some(truncate_in_place),
         relation_copy_for_cluster: Some(copy_for_cluster),

@@ -25,8 +25,10 @@ mod moves;
 mod old_rows;
 pub mod paths;
 pub mod reads;
+mod row_locks;
 mod row_search;
 mod sequential;
+pub mod serializable;
 mod shared_filter;
 pub mod statement;
 mod successors;
@@ -48,6 +50,7 @@ pub fn end_transaction() {
     heap_part::set_dumping(false);
     table_changes::forget_from(0);
     statement::forget_from(0);
+    serializable::reset();
     if real_tables::may_be_open() {
         key_summary::transaction_changed();
         old_rows::reset();

@@ -9,7 +9,10 @@ use pgrx::{
 
 use super::{cold_row::in_temporary_context, lake::Lake, method::heap};
 use crate::{
-    delta::{row_identity, stubs::Stubs},
+    delta::{
+        row_identity,
+        stubs::{Stub, Stubs},
+    },
     error::OrRaise,
     pg::{internals, xact},
 };
@@ -28,14 +31,26 @@ pub struct Departure {
     pub is_blocked: bool,
     /// The row loses the identity `hash`, which a tombstone may have.
     pub is_followed: bool,
+    /// The row loses its key, which others can have locked on a tombstone.
+    ends_key_locks: bool,
     hash: i64,
     /// The table may have equal rows, which only their places tell apart.
     is_keyless: bool,
     at: ItemPointerData,
 }
 
+impl Departure {
+    fn is_at(&self, successor: ItemPointerData) -> bool {
+        !self.is_keyless || itemptr::item_pointer_get_both(successor) == itemptr::item_pointer_get_both(self.at)
+    }
+
+    fn tombstones(&self, stubs: &Stubs) -> Vec<Stub> {
+        stubs.with_key_locks(self.hash, |successor| self.is_at(successor))
+    }
+}
+
 /// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`, which may be null. If that takes
-/// its key away, it waits for those who have locked the key on a cold version.
+/// its key away, it waits for those who have locked the key on a cold version. It takes no lock, so that they can go on.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn depart(
     table: Relation,
@@ -43,9 +58,16 @@ pub unsafe extern "C-unwind" fn depart(
     new: *mut TupleTableSlot,
     wait: LockWaitPolicy::Type,
 ) -> Departure {
-    let unnoticed = Departure { is_blocked: false, is_followed: false, hash: 0, is_keyless: false, at: moved() };
     // SAFETY: the table is open, and `at` is a row of its heap part.
     in_temporary_context(|| unsafe {
+        let unnoticed = Departure {
+            is_blocked: false,
+            is_followed: false,
+            ends_key_locks: false,
+            hash: 0,
+            is_keyless: false,
+            at: *at,
+        };
         let Some(lake) = Lake::of(table).or_raise() else { return unnoticed };
         let slot = pg_sys::table_slot_create(table, null_mut());
         let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
@@ -59,11 +81,27 @@ pub unsafe extern "C-unwind" fn depart(
             returns_to_lake || old.key.is_empty() || new.as_ref().is_none_or(|new| new.hash != old.hash)
         };
         let Some(old) = old.filter(is_followed) else { return unnoticed };
-        let keeps_key = old.key.is_empty() || new.is_some_and(|new| new.key == old.key);
-        let is_blocked = !keeps_key
-            && !Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.await_key_sharers(old.hash, wait));
-        Departure { is_blocked, is_followed: true, hash: old.hash, is_keyless: old.key.is_empty(), at: *at }
+        let departure = Departure { is_followed: true, hash: old.hash, is_keyless: old.key.is_empty(), ..unnoticed };
+        if new.is_some_and(|new| new.key == old.key) {
+            return departure;
+        }
+        let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| departure.tombstones(stubs));
+        let mut others: Vec<_> = tombstones.iter().flat_map(Stub::holders).collect();
+        others.retain(|xid| !pg_sys::TransactionIdIsCurrentTransactionId(*xid));
+        let is_blocked = !others.is_empty() && wait != LockWaitPolicy::LockWaitBlock;
+        others.into_iter().filter(|_| !is_blocked).for_each(xact::wait_for);
+        Departure { is_blocked, ends_key_locks: !tombstones.is_empty(), ..departure }
     })
+}
+
+/// Runs once the row is changed or locked. It keeps further key locks out, and waits for those that were taken meanwhile.
+/// Returns false instead of blocking if `wait` says so.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn end_key_locks(table: Relation, from: Departure, wait: LockWaitPolicy::Type) -> bool {
+    let exclude = |stubs: &Stubs| from.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
+    // SAFETY: the table is open.
+    let lake = unsafe { Lake::of(table) }.or_raise().filter(|_| from.ends_key_locks);
+    lake.is_none_or(|lake| in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)))
 }
 
 /// Runs after a row of the heap part has lost its identity. `new` is its next version, or null.
@@ -78,12 +116,11 @@ pub unsafe extern "C-unwind" fn follow(
     // SAFETY: the table is open, and `new` is null or a stored row of it.
     in_temporary_context(|| unsafe {
         let Some(lake) = Lake::of(table).or_raise() else { return };
+        end_key_locks(table, from, LockWaitPolicy::LockWaitBlock);
         let successor = (!new.is_null()).then(|| ((*new).tts_tid, row_identity::of(table, new).hash));
         let successor = successor.or(moves.then(|| (moved(), 0)));
         // VACUUM FULL and a restore leave tombstones whose successors are stale. Any of those can stand for the row.
-        let rank = |at| match !from.is_keyless
-            || itemptr::item_pointer_get_both(at) == itemptr::item_pointer_get_both(from.at)
-        {
+        let rank = |at| match from.is_at(at) {
             true => Some(0),
             false => (identity_at(table, at) != Some(from.hash)).then_some(1),
         };

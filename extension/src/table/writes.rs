@@ -1,21 +1,19 @@
-//! The callbacks that lock, update and delete rows by TID.
+//! The callbacks that update and delete rows by TID.
 //!
 //! A row of the heap part is heap's business. A cold row is locked and removed through its stub, and its new version goes
 //! to the heap part. The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
 
 use std::ptr::null_mut;
 
-use coldfront_core::sqlstate;
 use pgrx::{
     pg_guard,
     pg_sys::{
-        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData,
-        TM_Result, TupleTableSlot,
+        self, ItemPointer, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result, TupleTableSlot,
     },
 };
 
 use super::{
-    cold_row::ColdRow,
+    cold_row::{ColdRow, set_xmax},
     inserts::before_write,
     keys,
     lake::Lake,
@@ -26,8 +24,8 @@ use super::{
 };
 use crate::{
     delta::row_identity,
-    error::{Error, OrRaise},
-    pg::internals,
+    error::OrRaise,
+    pg::{internals, xact},
     txn::row_sender::ModifyKind,
 };
 
@@ -84,7 +82,7 @@ pub unsafe extern "C-unwind" fn update(
         before_write(table, &raw const new, 1, null_mut());
         let result = if tid::is_cold(*at) {
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
-            update_cold(table, at, new, command, crosscheck, waits, failure, mode)
+            update_cold(table, at, new, command, snapshot, crosscheck, waits, failure, mode)
         } else {
             let departure = depart(table, at, new, blocking(waits));
             if departure.is_blocked {
@@ -111,6 +109,7 @@ unsafe extern "C-unwind" fn update_cold(
     at: ItemPointer,
     new: *mut TupleTableSlot,
     command: u32,
+    snapshot: Snapshot,
     crosscheck: Snapshot,
     waits: bool,
     failure: *mut TM_FailureData,
@@ -122,7 +121,7 @@ unsafe extern "C-unwind" fn update_cold(
             let identity = row_identity::of(table, new);
             let keeps_key = identity.key == row.identity.key;
             *mode = if keeps_key { LockTupleMode::LockTupleNoKeyExclusive } else { LockTupleMode::LockTupleExclusive };
-            let stub = match row.lock(stubs, (*mode, blocking(waits)), crosscheck, failure) {
+            let stub = match row.lock(stubs, (*mode, blocking(waits)), (snapshot, crosscheck), failure) {
                 Ok(stub) => stub,
                 Err(result) => return result,
             };
@@ -136,9 +135,26 @@ unsafe extern "C-unwind" fn update_cold(
                 }),
                 None => pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_insert(table, new, command, 0, null_mut()))),
             }
+            if !stub.holders().is_empty() {
+                inherit_lock(table, new);
+            }
             row.remove(table, stubs, stub, Some(((*new).tts_tid, identity.hash)), command);
             TM_Result::TM_Ok
         })
+    }
+}
+
+/// The new version of a locked row has an `xmax`, by which applications tell the two outcomes of ON CONFLICT apart.
+unsafe fn inherit_lock(table: Relation, new: *mut TupleTableSlot) {
+    // SAFETY: this transaction has just stored the slot's row, of which the slot has its own copy.
+    unsafe {
+        let mut tuple = pg_sys::HeapTupleData { t_self: (*new).tts_tid, ..Default::default() };
+        let (mut buffer, mut failure) = (0, TM_FailureData::default());
+        let (mode, wait) = (LockTupleMode::LockTupleKeyShare, LockWaitPolicy::LockWaitBlock);
+        let (tuple, command) = (&raw mut tuple, xact::LAST_COMMAND);
+        pg_sys::heap_lock_tuple(table, tuple, command, mode, wait, false, &raw mut buffer, &raw mut failure);
+        pg_sys::ReleaseBuffer(buffer);
+        set_xmax(new, pg_sys::GetCurrentTransactionId());
     }
 }
 
@@ -158,7 +174,7 @@ pub unsafe extern "C-unwind" fn delete(
         if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
             TM_Result::TM_Ok
         } else if tid::is_cold(*at) {
-            delete_cold(table, at, command, crosscheck, waits, failure, moves)
+            delete_cold(table, at, command, snapshot, crosscheck, waits, failure, moves)
         } else {
             let departure = depart(table, at, null_mut(), blocking(waits));
             if departure.is_blocked {
@@ -183,10 +199,12 @@ unsafe extern "C-unwind" fn count_deletion(table: Relation) {
 }
 
 #[pg_guard]
+#[allow(clippy::too_many_arguments, reason = "these are the arguments of the callback")]
 unsafe extern "C-unwind" fn delete_cold(
     table: Relation,
     at: ItemPointer,
     command: u32,
+    snapshot: Snapshot,
     crosscheck: Snapshot,
     waits: bool,
     failure: *mut TM_FailureData,
@@ -195,8 +213,12 @@ unsafe extern "C-unwind" fn delete_cold(
     // SAFETY: the arguments are those of the callback.
     unsafe {
         ColdRow::with(table, *at, |row, stubs| {
-            let stub = match row.lock(stubs, (LockTupleMode::LockTupleExclusive, blocking(waits)), crosscheck, failure)
-            {
+            let stub = match row.lock(
+                stubs,
+                (LockTupleMode::LockTupleExclusive, blocking(waits)),
+                (snapshot, crosscheck),
+                failure,
+            ) {
                 Ok(stub) => stub,
                 Err(result) => return result,
             };
@@ -205,79 +227,6 @@ unsafe extern "C-unwind" fn delete_cold(
             }
             row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
             TM_Result::TM_Ok
-        })
-    }
-}
-
-#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
-pub unsafe extern "C-unwind" fn lock(
-    table: Relation,
-    at: ItemPointer,
-    snapshot: Snapshot,
-    slot: *mut TupleTableSlot,
-    command: u32,
-    mode: LockTupleMode::Type,
-    wait: LockWaitPolicy::Type,
-    flags: u8,
-    failure: *mut TM_FailureData,
-) -> TM_Result::Type {
-    // SAFETY: the arguments are those of the callback. The statement's snapshot keeps a successor from being removed.
-    unsafe {
-        // A subscription that has scanned for a row locks a copy of the slot, which has lost the TID but not the tuple.
-        if (*at).ip_posid == pg_sys::InvalidOffsetNumber {
-            *at = stored_tid(slot);
-        }
-        let is_cold = tid::is_cold(*at);
-        if is_cold {
-            let follows = u32::from(flags) & pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION != 0;
-            let result = lock_cold(table, at, slot, mode, wait, follows, failure);
-            if result != TM_Result::TM_Updated || !follows {
-                return result;
-            }
-            *at = (*failure).ctid;
-        }
-        if mode == LockTupleMode::LockTupleExclusive && depart(table, at, null_mut(), wait).is_blocked {
-            return TM_Result::TM_WouldBlock;
-        }
-        let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
-        (*failure).traversed |= is_cold;
-        result
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn stored_tid(slot: *mut TupleTableSlot) -> ItemPointerData {
-    // SAFETY: the slot holds a heap tuple.
-    unsafe { (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_self }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn lock_cold(
-    table: Relation,
-    at: ItemPointer,
-    slot: *mut TupleTableSlot,
-    mode: LockTupleMode::Type,
-    wait: LockWaitPolicy::Type,
-    follows: bool,
-    failure: *mut TM_FailureData,
-) -> TM_Result::Type {
-    // SAFETY: the arguments are those of the callback.
-    unsafe {
-        ColdRow::with(table, *at, |row, stubs| {
-            // Heap's error for NOWAIT would name the delta.
-            let policy = if wait == LockWaitPolicy::LockWaitError { LockWaitPolicy::LockWaitSkip } else { wait };
-            let result =
-                row.lock(stubs, (mode, policy), null_mut(), failure).map_or_else(|result| result, |_| TM_Result::TM_Ok);
-            if result == TM_Result::TM_WouldBlock && policy != wait {
-                let name = crate::pg::catalog::schema_and_name(row.lake.table).1;
-                Error::value("55P03", format!("could not obtain lock on row in relation \"{name}\"")).raise();
-            }
-            if result == TM_Result::TM_Updated && follows && tid::is_cold((*failure).ctid) {
-                let message = "tuple to be locked was already moved to another partition due to concurrent update";
-                Error::value(sqlstate::SERIALIZATION_FAILURE, message).raise();
-            }
-            old_rows::fetch(row.lake.table, row.id, slot).or_raise();
-            result
         })
     }
 }

@@ -121,6 +121,13 @@ pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
     }
 }
 
+/// Fails with 40001 if the cutoff has moved after the transaction snapshot was taken.
+pub fn refuse_missed_cutover(table: &TableRef) -> Result<()> {
+    // SAFETY: the transaction snapshot is an MVCC snapshot that stays valid.
+    let missed = unsafe { missed_by(table, pg_sys::GetTransactionSnapshot()) }?;
+    if missed.is_empty() { Ok(()) } else { Err(serialization_failure("Its cutoff moved.")) }
+}
+
 /// Builds the error for a reader whose snapshot no longer has a matching state in the lake.
 pub fn serialization_failure(why: &str) -> Error {
     Error::Refused {

@@ -1,0 +1,146 @@
+//! Tells PostgreSQL what a SERIALIZABLE transaction reads of a real table, in terms that stay valid when rows move.
+//!
+//! New rows always enter the heap part, where PostgreSQL finds their conflicts itself. Changes of cold rows are the subject
+//! of [`dependencies`].
+
+use std::{cell::RefCell, collections::BTreeSet};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Datum, IndexScanDesc, Relation, Snapshot, TupleTableSlot},
+};
+
+use super::{cold_row::in_temporary_context, lake::Lake, sequential};
+use crate::{
+    delta::{dependencies, row_identity},
+    error::OrRaise,
+    pg::{
+        io,
+        predicate::{self, Locks},
+        xact,
+    },
+    txn::joint,
+};
+
+thread_local! {
+    /// The tables that are tiered by rows and that the transaction has read.
+    static HOT_TIERS: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+pub fn reset() {
+    HOT_TIERS.take();
+    dependencies::reset();
+}
+
+/// Records the read of a row, which must have all its columns. Null stands for any rows.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn read(table: Relation, row: *mut TupleTableSlot, snapshot: Snapshot) {
+    // SAFETY: the table is open, the slot is null or has one of its rows, and the snapshot is null or valid.
+    unsafe {
+        if predicate::is_tracked(snapshot)
+            && let Some(lake) = note_use(table)
+        {
+            let identity = || (!row.is_null()).then(|| row_identity::of(table, row).hash);
+            in_temporary_context(|| dependencies::read(lake.foreign_table, lake.delta, snapshot, identity));
+        }
+    }
+}
+
+/// Notes that the transaction may read a table.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn note_use(table: Relation) -> Option<std::rc::Rc<Lake>> {
+    // SAFETY: the table is open. A scan reports the error itself.
+    let lake = xact::is_serializable().then(|| unsafe { Lake::of(table) }.ok().flatten())??;
+    HOT_TIERS.with_borrow_mut(|all| all.extend(lake.keeps_hot_rows.then_some(lake.table.to_u32())));
+    Some(lake)
+}
+
+/// Begins a sequential, bitmap or TID scan.
+pub unsafe extern "C-unwind" fn begin_scan(
+    table: Relation,
+    snapshot: Snapshot,
+    key_count: i32,
+    keys: *mut pg_sys::ScanKeyData,
+    parallel: pg_sys::ParallelTableScanDesc,
+    flags: u32,
+) -> pg_sys::TableScanDesc {
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        read(table, std::ptr::null_mut(), snapshot);
+        sequential::begin(table, snapshot, key_count, keys, parallel, flags)
+    }
+}
+
+/// Fails if the rows that a transaction writes to a cold partition may have been read in a partition that is gone now.
+pub fn before_write(lake: &Lake) {
+    if xact::is_serializable() && lake.cutoff.is_some() {
+        joint::refuse_missed_cutover(&lake.cold.table).or_raise();
+    }
+}
+
+/// Returns the page whose lock stands for a key of a unique B-tree, if its operators have hash functions. Each value comes
+/// with its type, or with the invalid OID if that is the index's own.
+unsafe fn page_of_key(index: Relation, key: impl Iterator<Item = (pg_sys::Oid, Datum)>) -> Option<pg_sys::BlockNumber> {
+    // SAFETY: the index is open, and has an operator family, an input type and a collation for each value.
+    let hash = |(at, (ty, value)): (usize, (pg_sys::Oid, Datum))| unsafe {
+        let (family, own) = (*(*index).rd_opfamily.add(at), *(*index).rd_opcintype.add(at));
+        // An array or a row can have a hash function that its elements lack.
+        let is_polymorphic = pg_sys::get_typtype(own) as u8 == pg_sys::TYPTYPE_PSEUDO && own != pg_sys::ANYENUMOID;
+        let functions = |ty| {
+            let equals = pg_sys::get_opfamily_member(family, own, ty, pg_sys::BTEqualStrategyNumber as i16);
+            let (mut left, mut right) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+            pg_sys::get_op_hash_functions(equals, &raw mut left, &raw mut right).then_some((left, right))
+        };
+        let (stored, _) = functions(own).filter(|_| !is_polymorphic)?;
+        let (_, function) =
+            functions(if ty == pg_sys::InvalidOid { own } else { ty }).filter(|(left, _)| *left == stored)?;
+        let hash = pg_sys::OidFunctionCall1Coll(function, *(*index).rd_indcollation.add(at), value);
+        Some((hash.value() as u32).to_le_bytes())
+    };
+    let hashes: Vec<_> = in_temporary_context(|| key.enumerate().map(hash).collect::<Option<_>>())?;
+    Some(predicate::page_of(io::hash(hashes.as_flattened())))
+}
+
+/// Locks the key that a scan looks up, and returns whether it did. The scan then need not lock pages. Those of a heap part
+/// are so few that they would make all lookups conflict with all new versions of cold rows.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn read_key(scan: IndexScanDesc) -> bool {
+    // SAFETY: the scan has its keys, and its index is open.
+    unsafe {
+        let (index, count) = ((*scan).indexRelation, (*scan).numberOfKeys as usize);
+        if !is_key(index) || count != (*(*index).rd_index).indnkeyatts as usize {
+            return false;
+        }
+        let keys = std::slice::from_raw_parts((*scan).keyData, count);
+        // The upper half of the flags belongs to the access method.
+        let is_equality = |(key, column): (&pg_sys::ScanKeyData, i16)| {
+            (key.sk_attno, u32::from(key.sk_strategy), key.sk_flags as u16)
+                == (column, pg_sys::BTEqualStrategyNumber, 0)
+        };
+        let values = keys.iter().map(|key| (key.sk_subtype, key.sk_argument));
+        let page = keys.iter().zip(1..).all(is_equality).then(|| page_of_key(index, values)).flatten();
+        page.inspect(|page| Locks::of(index).read(*page, (*scan).xs_snapshot)).is_some()
+    }
+}
+
+/// Records a conflict with the transactions that have looked up a key that is being inserted.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn write_key(index: Relation, values: *mut Datum, nulls: *mut bool) {
+    // SAFETY: the index is open, and the arrays have an entry for each of its columns.
+    unsafe {
+        let columns = 0..(*(*index).rd_index).indnkeyatts as usize;
+        if is_key(index)
+            && columns.clone().all(|at| !*nulls.add(at))
+            && let Some(page) = page_of_key(index, columns.map(|at| (pg_sys::InvalidOid, *values.add(at))))
+        {
+            Locks::of(index).write(page);
+        }
+    }
+}
+
+unsafe fn is_key(index: Relation) -> bool {
+    // SAFETY: the index is open.
+    unsafe { (*(*index).rd_index).indisunique && (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID }
+}
