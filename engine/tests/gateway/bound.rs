@@ -7,8 +7,8 @@ use coldfront_core::ident::TableRef;
 use coldfront_engine::gateway::Gateway;
 use coldfront_engine::gateway::problem::ProblemKind;
 
-use crate::http::Client;
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::Client;
+use crate::support::scripted::{Reply, Scripted};
 
 const TABLE: &str = "/v1/namespaces/n/tables/t";
 

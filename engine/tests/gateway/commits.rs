@@ -8,7 +8,7 @@ use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableCommit, TableId};
 use serde_json::json;
 
-use crate::scripted::{Reply, Scripted, answer};
+use crate::support::scripted::{Reply, Scripted, answer};
 
 const BEFORE: &str =
     r#"{"metadata":{"table-uuid":"u","location":"l","current-snapshot-id":5,"snapshots":[{"snapshot-id":5}]}}"#;

@@ -9,8 +9,8 @@ use coldfront_engine::gateway::problem::ProblemKind;
 use coldfront_engine::gateway::{Gateway, client};
 use coldfront_lake::LakeError;
 
-use crate::http::{Client, post};
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::{Client, post};
+use crate::support::scripted::{Reply, Scripted};
 
 const COMMIT: &str = "/v1/p/transactions/commit";
 /// Leaves no trace that could be recognised, so nothing is read back.

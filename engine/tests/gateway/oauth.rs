@@ -9,8 +9,8 @@ use coldfront_engine::gateway::problem::ProblemKind;
 use coldfront_engine::gateway::{Gateway, client};
 use coldfront_lake::LakeError;
 
-use crate::http::Client;
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::Client;
+use crate::support::scripted::{Reply, Scripted};
 
 const SECRET: &str = "s3cr3t&/+";
 
@@ -83,7 +83,7 @@ fn a_refused_token_is_renewed_once_and_the_request_repeated() {
     let gateway = Gateway::start().unwrap();
     let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
     let commit = "/v1/p/transactions/commit";
-    crate::http::post(&lake, commit, r#"{"table-changes":[]}"#).unwrap();
+    crate::support::http::post(&lake, commit, r#"{"table-changes":[]}"#).unwrap();
     let (token, send) = ("POST /v1/oauth/tokens".to_owned(), format!("POST {commit}"));
     assert_eq!(catalog.lines(), [token.clone(), send.clone(), token, send]);
     assert_eq!(catalog.requests()[3].text(), r#"{"table-changes":[]}"#);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use coldfront_core::frame::{CatalogAuth, Lake};
 use coldfront_engine::gateway::{Gateway, RegisterError, client};
 
-use crate::http::{self, Client};
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::{self, Client};
+use crate::support::scripted::{Reply, Scripted};
 
 #[test]
 fn paths_queries_headers_and_bodies_pass_byte_for_byte() {

@@ -4,8 +4,8 @@ use coldfront_engine::gateway::{Gateway, Registration, client};
 use coldfront_lake::LakeError;
 use serde_json::json;
 
-use crate::http;
-use crate::seaweed::{SECRET, SeaweedFs, WAREHOUSE};
+use crate::support::http;
+use crate::support::seaweed::{SECRET, SeaweedFs, WAREHOUSE};
 
 fn create_table(lake: &Registration) {
     for _ in 0..2 {

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::{Gateway, client};
 
-use crate::http::{Client, Message, commit};
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::{Client, Message, commit};
+use crate::support::scripted::{Reply, Scripted};
 
 const TABLE: &str = "/v1/namespaces/n/tables/t";
 const APPEND: &str = r#"{

@@ -3,8 +3,8 @@
 use coldfront_core::frame::CatalogAuth;
 use coldfront_engine::gateway::Gateway;
 
-use crate::http::{Client, post};
-use crate::scripted::{Reply, Scripted};
+use crate::support::http::{Client, post};
+use crate::support::scripted::{Reply, Scripted};
 
 const COMMIT: &str = "/v1/transactions/commit";
 const CHANGE: &str = r#"{"table-changes":[{"identifier":{"namespace":["n"],"name":"t"},"requirements":[],"updates":[

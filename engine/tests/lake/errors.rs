@@ -3,9 +3,9 @@
 
 use coldfront_core::frame::{Failure, Lake, Scope};
 
-use crate::seaweed::{KEY, READER_KEY, SECRET};
-use crate::support::Engine;
-use crate::world::{client_at, client_with, lake, login, ports, storage};
+use super::world::{client_at, client_with, lake, login, ports, storage};
+use crate::support::engine::Engine;
+use crate::support::seaweed::{KEY, READER_KEY, SECRET};
 
 /// What a read and a write give with a lake that is wrong somewhere.
 fn read_and_write(engine: &Engine, table: &str, lake: Lake) -> (Result<i64, Failure>, Result<u64, Failure>) {

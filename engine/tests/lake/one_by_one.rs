@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, TcpStream};
 
 use coldfront_core::frame::{CatalogAuth, Scope};
 
-use crate::http::{self, Message};
-use crate::scripted::{Reply, Scripted};
-use crate::support::Engine;
-use crate::world::{client_at, client_with, lake, ports};
+use super::world::{client_at, client_with, lake, ports};
+use crate::support::engine::Engine;
+use crate::support::http::{self, Message};
+use crate::support::scripted::{Reply, Scripted};
 
 /// What the catalog says that it has.
 const ENDPOINTS: &[&str] = &[

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use coldfront_core::frame::{Exec, Kind, Scope, Undo};
 use rustix::process::Signal;
 
-use crate::support::{Client, Engine, input_batch};
-use crate::world::{client_at, client_with, lake, objects, stage};
+use super::world::{client_at, client_with, lake, objects, stage};
+use crate::support::engine::{Client, Engine, input_batch};
 
 const PARTITIONED: &str = "PARTITIONED BY (bucket(4, n))";
 

@@ -3,8 +3,8 @@
 use coldfront_core::frame::{Kind, Scope, Stats, TableStats};
 use coldfront_core::write::Written;
 
-use crate::support::Engine;
-use crate::world::{client_at, client_with, lake, stage};
+use super::world::{client_at, client_with, lake, stage};
+use crate::support::engine::Engine;
 
 #[test]
 fn several_statements_on_several_tables_commit_together() {
@@ -66,7 +66,7 @@ fn a_dropped_table_is_gone_with_its_files_if_that_is_asked_for() {
     client.commit().unwrap();
     client.exec(Scope::Write, "DROP TABLE \"ice_drop_purge\".\"t\".\"dropped\"").unwrap();
     client.commit().unwrap();
-    assert!(crate::world::objects("dropped").is_empty());
+    assert!(super::world::objects("dropped").is_empty());
     let failure = client.number(Scope::Read(1), "SELECT count(*) FROM \"ice\".\"t\".\"dropped\"").unwrap_err();
     assert_eq!(failure.sqlstate, "42P01");
 }

@@ -14,8 +14,8 @@ use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{ClientOptions, ObjectStore};
 
-use crate::seaweed::{KEY, SECRET, SeaweedFs, WAREHOUSE};
-use crate::support::{Client, Engine};
+use crate::support::engine::{Client, Engine};
+use crate::support::seaweed::{KEY, SECRET, SeaweedFs, WAREHOUSE};
 
 static WEED: LazyLock<Mutex<Option<SeaweedFs>>> = LazyLock::new(|| Mutex::new(None));
 

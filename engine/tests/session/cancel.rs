@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::Scope;
 
-use crate::support::{Client, Engine};
+use crate::support::engine::{Client, Engine};
 
 const ENDLESS: &str = "SELECT count(*) FROM range(1000000000000) t(i) WHERE sin(i) > 2";
 

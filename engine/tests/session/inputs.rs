@@ -2,7 +2,7 @@
 
 use coldfront_core::frame::Scope;
 
-use crate::support::Engine;
+use crate::support::engine::Engine;
 
 const CREATE: &str = "CREATE TABLE t (n BIGINT, s VARCHAR)";
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use coldfront_core::frame::{Kind, PROTOCOL_VERSION, Scope};
 use rustix::process::Signal;
 
-use crate::support::{Client, Engine, command};
+use crate::support::engine::{Client, Engine, command};
 
 #[test]
 fn the_socket_is_for_its_owner_only() {

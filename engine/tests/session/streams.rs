@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{BATCH_TARGET_BYTES, Scope};
 
-use crate::support::Engine;
+use crate::support::engine::Engine;
 
 #[test]
 fn a_large_result_streams_in_batches_and_the_first_comes_early() {

@@ -2,7 +2,7 @@
 
 use coldfront_core::frame::Scope;
 
-use crate::support::Engine;
+use crate::support::engine::Engine;
 
 #[test]
 fn a_write_is_seen_by_its_session_and_by_others_after_the_commit() {

@@ -5,5 +5,4 @@ mod cancel;
 mod inputs;
 mod life;
 mod streams;
-mod support;
 mod transactions;

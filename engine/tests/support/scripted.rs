@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coldfront_core::frame::{CatalogAuth, Lake};
 
-use crate::http::{self, Message};
+use crate::support::http::{self, Message};
 
 /// What to do about a request.
 #[derive(Clone)]
