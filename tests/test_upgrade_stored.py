@@ -16,6 +16,7 @@ pytestmark = pytest.mark.coldfront
 
 TIERED = ["kept.events", "kept.unfinished"]
 RELATIONS = {"0.1.0": ["kept.every_type", *TIERED], "0.2.0": ["kept.direct", "kept.undrained", *TIERED]}
+RELATIONS["0.3.0"] = ["kept.by_rows", "kept.keyed", *RELATIONS["0.2.0"]]
 UPDATE = "ALTER EXTENSION coldfront UPDATE"
 # These pass through the hooks of the library, which must not need objects that the database does not have yet.
 HEAP_STATEMENTS = [
@@ -118,6 +119,45 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
         with server.connect(user="keeper") as keeper:
             assert keeper.execute("SELECT count(*) FROM coldfront.storage_secret").fetchone() == (2 if kind == "stack" else 0,)
         db.execute(f"DROP TABLE {relations[0]}")
+
+
+@pytest.mark.parametrize("kind", ["stack", "embedded"])
+def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
+    relations = RELATIONS["0.3.0"]
+    with getattr(stored, kind)("0.3.0") as server, server.connect() as db:
+        archiver = Archiver(server, tmp_path)
+        for statement in HEAP_STATEMENTS:
+            db.execute(statement)
+        for relation in relations[:-1]:
+            assert UPDATE in fails(db, f"TABLE {relation}", "55000").diag.message_hint
+        db.execute(UPDATE)
+        db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
+        assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
+        for relation in ("kept.by_rows", "kept.keyed"):
+            fails(db, f"INSERT INTO {relation} (id) VALUES (100)", "23505")
+        for relation in relations:
+            change(db, relation, "UPDATE {} SET v = 'after' WHERE id = 100", "DELETE FROM {} WHERE id = 102")
+        for relation in ("kept.undrained", "kept.events", "kept.by_rows"):
+            assert db.execute("SELECT coldfront.drain(%s)", [relation]).fetchone()[0] > 0
+        archiver.call("run")
+        assert left_overs(db, "kept") == []
+        Compactor(server, tmp_path).call("run", "--all")
+        assert_equal_to_heap(db, relations)
+        with server.connect(user="app") as app:
+            assert app.execute("SELECT count(*) > 0, count(*) FILTER (WHERE id % 2 = 1) FROM kept.by_rows").fetchone() == (True, 0)
+
+
+def test_a_mesh_of_0_3_0_is_updated_one_server_at_a_time():
+    relations = ["kept.direct", "kept.undrained"]
+    with stored.mesh("0.3.0") as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+        wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
+        first.execute(UPDATE)
+        change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
+        second.execute(UPDATE)
+        assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]
+        assert_equal_to_heap(first, [*relations, "kept.events"])
+        cold = second.execute("SELECT count(*), max(ts) FROM kept.events").fetchone()
+        assert cold == first.execute("SELECT count(*), max(ts) FROM kept.events_was WHERE ts <= %s", cold[1:]).fetchone() and cold[0] > 0
 
 
 def test_the_servers_of_a_mesh_are_updated_one_after_the_other():

@@ -61,6 +61,30 @@ def tiered_table(db: psycopg.Connection, archiver: Archiver, table: str) -> str:
     return f"kept.{table}"
 
 
+def forms_since_0_3_0(db: psycopg.Connection, archiver: Archiver) -> None:
+    """Adds a table that is tiered by rows, a real table with a key, a read-only view and a dropped view."""
+    for relation, method in (("by_rows", "heap"), ("keyed", "iceberg")):
+        columns = COLUMNS.replace("id bigint", "id int PRIMARY KEY")
+        db.execute(f"CREATE TABLE kept.{relation} ({columns}) USING {method}; CREATE TABLE kept.{relation}_was ({columns})")
+        stored.change(db, f"kept.{relation}", insert(1, 200))
+    stored.change(db, "kept.by_rows", "UPDATE {} SET ts = '2999-01-01' WHERE id > 180")
+    db.execute("ALTER TABLE kept.by_rows ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON kept.by_rows USING (id % 2 = 0)")
+    db.execute("CALL coldfront.tier_table('kept.by_rows', time_column => 'ts', hot_period => '30 days')")
+    archiver.run("kept.by_rows")
+    db.execute("SELECT coldfront.set_write_path('kept', 'keyed', 'lake')")
+    stored.change(db, "kept.keyed", "ALTER TABLE {} ALTER id TYPE bigint", "INSERT INTO {} (id) VALUES (1e10)")
+    for relation in ("kept.by_rows", "kept.keyed"):
+        update_and_delete(db, relation, 1)
+        db.execute(f"ANALYZE {relation}")
+    for relation in ("adopted", "dropped"):
+        create(db, "kept", relation, "id bigint, v text")
+        db.execute(f"CREATE TABLE kept.{relation}_was (id bigint, v text)")
+        stored.change(db, f"kept.{relation}", "INSERT INTO {} SELECT id, v FROM kept.direct_was")
+    db.execute("SELECT coldfront.release_iceberg_table('kept', 'adopted')")
+    db.execute("SELECT coldfront.adopt_iceberg_table('kept', 'adopted')")
+    db.execute("DROP TABLE kept.dropped")
+
+
 def store_token(db: psycopg.Connection) -> None:
     db.execute("CREATE TABLE kept.token AS SELECT coldfront.last_watermark() AS token")
 
@@ -74,6 +98,8 @@ def single_server(server: Bare | Stack, version: str) -> None:
         update_and_delete(db, "kept.events", 1)
         archiver.pause_at("exported", "run", "--table", tiered_table(db, archiver, "unfinished")).kill()
         update_and_delete(db, "kept.unfinished", 1)
+        if version != "0.2.0":
+            forms_since_0_3_0(db, archiver)
         db.execute("SELECT coldfront.grant_app_access('app'); GRANT EXECUTE ON FUNCTION coldfront.archive_status() TO app")
         db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('kept', 'direct')")
 
@@ -133,6 +159,10 @@ def mesh(version: str) -> None:
             stored.change(first, "kept.undrained", insert(201, 220))
             second.execute(insert(221, 240).format("kept.undrained"))
             first.execute(insert(221, 240).format("kept.undrained_was"))
+            if version != "0.2.0":
+                archiver = Archiver(made.stack, made.stack.dir)
+                archiver.run(tiered_table(first, archiver, "events"))
+                wait_until("the second server to have the cold tier", lambda: second.execute("TABLE kept.events").fetchall())
         stop(*made.servers)
         made.stack.weed.stop()
         pack(made.stack.dir, "mesh", version)
