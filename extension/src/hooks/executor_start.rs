@@ -1,4 +1,5 @@
-//! The `ExecutorStart` hook, which waits for `coldfront.min_watermark` and restarts statements with a stale snapshot.
+//! The `ExecutorStart` hook, which waits for `coldfront.min_watermark`, restarts statements with a stale snapshot, and
+//! verifies their scans.
 //!
 //! A statement that waited for a write lock during its start will change the latest rows. It must not compare them with
 //! older versions of other rows, so it starts again with a snapshot from after the wait.
@@ -11,6 +12,7 @@ use crate::{
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, xact},
+    scan::verification,
     table::{create_as, statement},
     txn::joint,
     watermark,
@@ -45,6 +47,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
                 break;
             }
         }
+        verification::check_plan(description);
         if is_writer(description, flags) {
             statement::begin_executor(description);
         } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && real_statements::is_creating() {

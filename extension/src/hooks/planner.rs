@@ -11,12 +11,24 @@ use crate::{
         self, Candidates, cursor, custom_path, raw_calls,
         table_functions::{self, Inlined},
     },
-    table,
+    table::{self, paths::union_recheck},
     tier::route,
 };
 
 static mut PREVIOUS_INFO: pg_sys::get_relation_info_hook_type = None;
-static mut PREVIOUS_PATHS: pg_sys::set_rel_pathlist_hook_type = None;
+
+type PathsHook = unsafe extern "C-unwind" fn(
+    *mut pg_sys::PlannerInfo,
+    *mut pg_sys::RelOptInfo,
+    pg_sys::Index,
+    *mut pg_sys::RangeTblEntry,
+);
+
+/// The instances of [`paths`], which [`stay_last`] installs in this order.
+const PATHS: [PathsHook; 4] = [paths::<0>, paths::<1>, paths::<2>, paths::<3>];
+/// The hook that each instance has replaced.
+static mut PREVIOUS_PATHS: [pg_sys::set_rel_pathlist_hook_type; PATHS.len()] = [None; PATHS.len()];
+static mut INSTALLED_PATHS: usize = 0;
 
 unsafe extern "C-unwind" fn plan(
     query: *mut pg_sys::Query,
@@ -26,6 +38,7 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
     unsafe {
+        stay_last();
         if older_views::may_be_written(query) {
             older_views::convert_targets(query);
         }
@@ -73,8 +86,26 @@ fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {
     entry.rtekind == pg_sys::RTEKind::RTE_RELATION && entry.relkind as u8 == b'r' && !entry.inh
 }
 
+fn is_installed(instance: PathsHook) -> bool {
+    // SAFETY: a backend has a single thread.
+    unsafe { pg_sys::set_rel_pathlist_hook }.is_some_and(|hook| std::ptr::fn_addr_eq(hook, instance))
+}
+
+/// Installs [`paths`] again if a library that was loaded later has put its own hook in front. That hook could otherwise
+/// restore the paths that miss cold rows, as pg_hint_plan does for a scan hint.
+fn stay_last() {
+    // SAFETY: a backend has a single thread.
+    unsafe {
+        let next = INSTALLED_PATHS;
+        if next < PATHS.len() && !PATHS.into_iter().any(is_installed) {
+            PREVIOUS_PATHS[next] = pg_sys::set_rel_pathlist_hook;
+            (pg_sys::set_rel_pathlist_hook, INSTALLED_PATHS) = (Some(PATHS[next]), next + 1);
+        }
+    }
+}
+
 /// Gives each pushed-down query and each real table its custom scan path, and passes conditions to the functions that run engine SQL.
-unsafe extern "C-unwind" fn paths(
+unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
     root: *mut pg_sys::PlannerInfo,
     rel: *mut pg_sys::RelOptInfo,
     index: pg_sys::Index,
@@ -82,8 +113,12 @@ unsafe extern "C-unwind" fn paths(
 ) {
     // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
-        if let Some(previous) = PREVIOUS_PATHS {
+        if let Some(previous) = PREVIOUS_PATHS[INSTANCE] {
             previous(root, rel, index, entry);
+        }
+        // The outermost instance does the work.
+        if INSTANCE + 1 < INSTALLED_PATHS && !is_installed(PATHS[INSTANCE]) {
+            return;
         }
         if custom_path::is_pushed_query(&*entry) {
             custom_path::replace_paths(root, rel, entry);
@@ -91,6 +126,8 @@ unsafe extern "C-unwind" fn paths(
             raw_calls::push_conditions(root, rel, entry);
         } else if real_tables::may_be_open() && is_table(&*entry) {
             table::paths::replace(root, rel, entry);
+        } else if union_recheck::may_be_needed(&*root, &*entry) {
+            union_recheck::cover_paths(rel, entry);
         }
     }
 }
@@ -108,6 +145,8 @@ unsafe extern "C-unwind" fn relation_info(
         if let Some(previous) = PREVIOUS_INFO {
             previous(root, relation, is_parent, rel);
         }
+        // Another planner hook may not have called ours.
+        stay_last();
         let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
         if time_travel::point(entry).is_some() {
             compat::forget_not_null(&mut *rel);
@@ -120,14 +159,13 @@ unsafe extern "C-unwind" fn relation_info(
 pub fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
-        for methods in [custom_path::scan_methods(), table::custom_scan::methods()] {
+        for methods in [custom_path::scan_methods(), table::custom_scan::methods(), union_recheck::methods()] {
             pg_sys::RegisterCustomScanMethods(methods);
         }
         planner::set_next(pg_sys::planner_hook);
         pg_sys::planner_hook = Some(plan);
         PREVIOUS_INFO = pg_sys::get_relation_info_hook;
         pg_sys::get_relation_info_hook = Some(relation_info);
-        PREVIOUS_PATHS = pg_sys::set_rel_pathlist_hook;
-        pg_sys::set_rel_pathlist_hook = Some(paths);
     }
+    stay_last();
 }

@@ -1,6 +1,15 @@
-//! Runs planned statements that return no rows, and restarts statements with a new snapshot.
+//! Runs scans, and restarts statements with a new snapshot.
 
 use pgrx::pg_sys;
+
+unsafe extern "C-unwind" {
+    /// Declared without pgrx's guard, so that the errors of conditions pass through unchanged.
+    pub fn ExecScan(
+        node: *mut pg_sys::ScanState,
+        next: pg_sys::ExecScanAccessMtd,
+        recheck: pg_sys::ExecScanRecheckMtd,
+    ) -> *mut pg_sys::TupleTableSlot;
+}
 
 /// Undoes `ExecutorStart` and gives the statement a current snapshot, as if it had just arrived. That snapshot also
 /// becomes the active one, which the statement's functions use.

@@ -18,7 +18,7 @@ use crate::{
         expressions::comes_from_nodes,
         node::{self, Step},
     },
-    scan::shared,
+    scan::{shared, verification},
 };
 
 /// Classifies an error that calls for a fallback. Returns `None` if PostgreSQL's plan would fail too, as it would
@@ -183,6 +183,7 @@ impl Fallback {
                 shared::nest(estate as usize, || {
                     pg_sys::standard_ExecutorStart(executor, pg_sys::EXEC_FLAG_SKIP_TRIGGERS as i32)
                 });
+                verification::check_plan(executor);
                 executor
             })
         };

@@ -173,11 +173,11 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
     // SAFETY: the planner owns the tree.
     unsafe {
         // This has to happen before the statement takes the snapshot with which it runs.
-        if relocation::may_need_relocation() && reads(query, is_cold) {
+        if relocation::may_need_relocation() && reads_cold(query) {
             relocation::await_relocation();
         }
         REASONS.with_borrow_mut(Vec::clear);
-        if !gucs::whole_queries() || !xact::can_use_engine() || !reads(query, is_cold) || node::is_deep(query.cast()) {
+        if !gucs::whole_queries() || !xact::can_use_engine() || !reads_cold(query) || node::is_deep(query.cast()) {
             return std::ptr::null_mut();
         }
         let original = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
@@ -202,6 +202,15 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
 
 fn is_cold(entry: &pg_sys::RangeTblEntry) -> bool {
     entry.relkind as u8 == b'f' && catalog::is_cold_schema(entry.relid)
+}
+
+/// Whether a cold table occurs anywhere in a query.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn reads_cold(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: the query is valid.
+    unsafe { reads(query, is_cold) }
 }
 
 fn is_heap(entry: &pg_sys::RangeTblEntry) -> bool {

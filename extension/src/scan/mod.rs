@@ -17,3 +17,4 @@ pub mod shared;
 pub mod snapshot;
 pub mod statistics;
 pub mod stream;
+pub mod verification;

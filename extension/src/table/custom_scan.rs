@@ -23,12 +23,12 @@ use crate::{
     delta::{bulk::View, heap_part},
     error::OrRaise,
     fdw::{self, JoinSide, Nested},
-    pg::{catalog, compat, expressions, io, node, xact},
-    scan::{explain::Explain, plan},
+    pg::{catalog, compat, executor::ExecScan, expressions, io, node, xact},
+    scan::{explain::Explain, plan, verification},
     txn::{joint, row_sender::ModifyKind},
 };
 
-pub const NAME: &CStr = c"Iceberg Table";
+pub const NAME: &CStr = verification::TABLE_SCAN;
 
 /// A table of callbacks in a static.
 pub struct Methods<T>(pub T);
@@ -455,14 +455,6 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
 }
 
 unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut TupleTableSlot {
-    // Declared without pgrx's guard, so that the errors of conditions pass through unchanged.
-    unsafe extern "C-unwind" {
-        fn ExecScan(
-            node: *mut pg_sys::ScanState,
-            next: pg_sys::ExecScanAccessMtd,
-            recheck: pg_sys::ExecScanRecheckMtd,
-        ) -> *mut TupleTableSlot;
-    }
     unsafe extern "C-unwind" fn recheck(_node: *mut pg_sys::ScanState, _row: *mut TupleTableSlot) -> bool {
         true
     }

@@ -1,19 +1,15 @@
 //! Plans the scan of a real table. PostgreSQL's own paths would read the heap part only, so all of them are replaced.
 
-use coldfront_core::sqlstate;
+mod blocks;
+pub mod union_recheck;
+
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
 use super::{custom_scan, hot_paths, lake::Lake, lookups};
-use crate::{
-    catalog::real_tables,
-    deparse::table_rows,
-    error::Error,
-    fdw::estimate,
-    pg::{catalog, node},
-};
+use crate::{catalog::real_tables, deparse::table_rows, fdw::estimate, pg::node};
 
 /// The cost of one query in the engine, of each row that it reads, and of each row that it returns.
 const QUERY_COST: f64 = 25.0;
@@ -87,7 +83,7 @@ pub unsafe extern "C-unwind" fn replace(
             if table_rows::has_only_hot_rows(&*entry) {
                 return paths.into_iter().for_each(|path| add_hot_path(rel, path));
             }
-            refuse_blocks(&*entry, &restrictions);
+            blocks::refuse(root, rel, &*entry);
             if lake.is_some_and(|lake| lake.keeps_hot_rows) {
                 return paths.into_iter().for_each(|path| add_path(rel, table, (*path).param_info, false, Some(path)));
             }
@@ -100,27 +96,6 @@ pub unsafe extern "C-unwind" fn replace(
                 add_path(rel, table, parameters, true, None);
             }
         });
-    }
-}
-
-/// Rejects scans that select blocks. Programs that copy a table in ranges of `ctid` would silently miss its cold rows.
-unsafe fn refuse_blocks(entry: &pg_sys::RangeTblEntry, restrictions: &[*mut pg_sys::RestrictInfo]) {
-    let ranges = [pg_sys::F_TIDLT, pg_sys::F_TIDLE, pg_sys::F_TIDGT, pg_sys::F_TIDGE];
-    // SAFETY: each cast follows a check of the tag.
-    let has_range = restrictions.iter().any(|info| unsafe {
-        node::cast::<pg_sys::OpExpr, _>((**info).clause, Tag::T_OpExpr).is_some_and(|call| {
-            let is_ctid = |operand| {
-                node::cast::<pg_sys::Var, pg_sys::Node>(operand, Tag::T_Var).is_some_and(|var| (*var).varattno < 0)
-            };
-            ranges.contains(&pg_sys::get_opcode((*call).opno).to_u32())
-                && node::members((*call).args).into_iter().any(is_ctid)
-        })
-    });
-    if has_range || !entry.tablesample.is_null() {
-        let (what, name) =
-            (if has_range { "a range of ctid" } else { "TABLESAMPLE" }, catalog::qualified_name(entry.relid));
-        let message = format!("coldfront: cannot use {what} on {name}, because its cold rows are not stored in blocks");
-        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Select the rows by their columns.").raise();
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
     delta::bulk::View,
     error::{Error, OrRaise},
     fdw::Nested,
+    scan::verification,
 };
 
 enum Phase {
@@ -77,11 +78,17 @@ pub unsafe extern "C-unwind" fn begin(
     parallel: pg_sys::ParallelTableScanDesc,
     flags: u32,
 ) -> pg_sys::TableScanDesc {
+    use pg_sys::ScanOptions::{SO_TYPE_BITMAPSCAN, SO_TYPE_SAMPLESCAN, SO_TYPE_SEQSCAN, SO_TYPE_TIDRANGESCAN};
     // SAFETY: the arguments are those of the callback, and a sequential scan has a snapshot.
     unsafe {
         let begin = || pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
+        let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
+        let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0;
+        if is_by_blocks || (is_by_bitmap && !verification::is_permitted((*table).rd_id, snapshot)) {
+            verification::refuse((*table).rd_id);
+        }
         // Index builds, VACUUM FULL, CLUSTER, ANALYZE and the widening of a column work on the heap part.
-        if flags & pg_sys::ScanOptions::SO_TYPE_SEQSCAN == 0
+        if flags & SO_TYPE_SEQSCAN == 0
             || !parallel.is_null()
             || table_changes::of((*table).rd_id).contains(&Change::Widened)
             || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
@@ -117,6 +124,10 @@ pub unsafe extern "C-unwind" fn next(
 ) -> bool {
     // SAFETY: `begin` has started the scan, and the slot has the row type that the caller expects.
     unsafe {
+        // A parallel index build begins such a scan too, but continues it with heap's own routine.
+        if !(*scan).rs_parallel.is_null() {
+            verification::refuse((*(*scan).rs_rd).rd_id);
+        }
         let Some(state) = State::of(scan) else { return pg_sys::heap_getnextslot(scan, direction, slot) };
         assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
         if matches!(state.phase, Phase::HeapPart) {

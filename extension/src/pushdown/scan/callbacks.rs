@@ -8,7 +8,7 @@ use super::PushdownScan;
 use crate::{
     delta,
     error::OrRaise,
-    pg::{expressions, node},
+    pg::{executor::ExecScan, expressions, node},
     pushdown::custom_path,
     scan::{
         explain::Explain,
@@ -47,15 +47,6 @@ static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
 struct Callbacks(pg_sys::CustomExecMethods);
 // SAFETY: the table is immutable and points only to functions and a static string.
 unsafe impl Sync for Callbacks {}
-
-unsafe extern "C-unwind" {
-    /// Declared without pgrx's guard, so that errors pass through unchanged.
-    fn ExecScan(
-        node: *mut pg_sys::ScanState,
-        access: pg_sys::ExecScanAccessMtd,
-        recheck: pg_sys::ExecScanRecheckMtd,
-    ) -> *mut pg_sys::TupleTableSlot;
-}
 
 /// Creates the executor node.
 #[pg_guard]
