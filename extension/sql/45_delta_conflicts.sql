@@ -87,6 +87,7 @@ BEGIN
               FROM moved AS m LEFT JOIN found USING (filename, file_row_number)$q$,
             v_aside, v_delta, (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position") FROM coldfront._delta_columns(v_delta, 3)))
             USING v_conflicts, v_entry.iceberg_table;
+        PERFORM coldfront._protect_copy(coldfront._view_of(v_entry), v_aside::regclass);
         IF v_table IS NOT NULL THEN
             EXECUTE format('DROP TABLE %s', v_delta);
         END IF;

@@ -90,6 +90,7 @@ BEGIN
                     USING heap WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, fillfactor = 80)', v_delta);
     EXECUTE format('CREATE UNIQUE INDEX ON %1$s (file_row_number, filename); CREATE INDEX ON %1$s (key_hash); ALTER TABLE %1$s REPLICA IDENTITY FULL', v_delta);
     PERFORM coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
+    PERFORM coldfront._mirror_row_security(coldfront._view_of(v_entry));
 END
 $$;
 

@@ -43,6 +43,7 @@ BEGIN
     EXECUTE format('SELECT EXISTS (SELECT %s)', v_rows) INTO v_found;
     IF v_found THEN
         EXECUTE format('CREATE TABLE %s USING heap AS SELECT * %s', v_aside, v_rows);
+        PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
         EXECUTE 'DELETE ' || v_rows;
         RAISE NOTICE 'coldfront: moved undrained rows of %.% to %', quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
             USING HINT = 'The lake already contains the rows written before this copy was taken. Check the table for later rows, then drop it.';
@@ -78,6 +79,7 @@ BEGIN
     END LOOP;
     IF v_rows <> '{}' THEN
         EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s', v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
+        PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
         RAISE NOTICE 'coldfront: moved rows of % to %, because the lake has rows with the same keys', v_table, v_aside
             USING HINT = 'Compare the two tables, then drop the new one.';
     END IF;

@@ -40,6 +40,7 @@ BEGIN
     EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE '
         'INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s', v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname));
     EXECUTE format('ALTER TABLE %s OWNER TO %I', v_new, v_parent.owner);
+    PERFORM coldfront._protect_partition(p_parent, v_new::regclass);
     RETURN v_new::regclass;
 END
 $$;
@@ -127,6 +128,7 @@ BEGIN
         END IF;
         EXECUTE format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)', v_schema, v_name, p_root, v_value, p_key);
         EXECUTE format('ALTER TABLE %I.%I OWNER TO %I', v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root));
+        PERFORM coldfront._protect_partition(p_root, format('%I.%I', v_schema, v_name)::regclass);
         RETURN NEXT format('%I.%I', v_schema, v_name);
     END LOOP;
 END

@@ -46,10 +46,7 @@ CREATE OR REPLACE FUNCTION coldfront._new_tier(p_table regclass, p_name name, p_
 DECLARE
     v_tier regclass := coldfront._create_like(p_table, p_name, p_clause);
 BEGIN
-    IF (SELECT relacl IS NOT NULL FROM pg_class WHERE oid = v_tier) THEN
-        PERFORM coldfront._revoke_all(v_tier);
-        EXECUTE format('GRANT ALL ON %s TO %s', v_tier, (SELECT relowner::regrole FROM pg_class WHERE oid = v_tier));
-    END IF;
+    PERFORM coldfront._protect_copy(p_table, v_tier);
     RETURN v_tier;
 END
 $$;

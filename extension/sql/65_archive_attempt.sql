@@ -138,6 +138,7 @@ BEGIN
                  string_agg(quote_ident(name), ', ' ORDER BY "position")]
       INTO v_names, v_values FROM coldfront._columns(v_root);
     EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap', v_id, v_names);
+    PERFORM coldfront._copy_row_security(v_root, format('coldfront_archive.capture_%s', v_id)::regclass);
     -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
     EXECUTE format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id);
     -- The function is SECURITY DEFINER so that writers need no privileges on the capture table. TRUNCATE is captured as

@@ -9,7 +9,10 @@ CREATE OR REPLACE FUNCTION coldfront._managed_relations(p_tables regclass[] DEFA
             UNION SELECT to_regclass(format('%I.%I', p.schema_name, p.table_name)) FROM coldfront.partition_config AS p
                    WHERE NOT EXISTS (SELECT FROM coldfront.tiered_views AS v WHERE v.schema_name = p.schema_name AND v.table_name = p.table_name)
             UNION SELECT unnest(p_tables)) AS m (root)
-      CROSS JOIN LATERAL pg_partition_tree(m.root) AS t
+      CROSS JOIN LATERAL (SELECT relid, level FROM pg_partition_tree(m.root)
+                          -- A table without partitions has no tree. If a superuser owns it, the server archives it.
+                          UNION SELECT m.root, 0 FROM pg_class JOIN pg_roles AS o ON o.oid = relowner
+                                 WHERE pg_class.oid = m.root AND relkind = 'r' AND NOT o.rolsuper) AS t
       JOIN pg_class AS c ON c.oid = t.relid
       JOIN pg_namespace AS n ON n.oid = c.relnamespace
       JOIN pg_roles AS r ON r.oid = c.relowner;

@@ -1,5 +1,33 @@
 -- Privileges. Only superusers and coldfront_admin may call functions that access the engine directly.
 
+-- Default privileges are meant for the application's objects. On those of the extension, they would let a role run engine
+-- SQL, change the registry or read the credentials.
+DO $$
+DECLARE
+    v_statement text;
+BEGIN
+    FOR v_statement IN
+        SELECT DISTINCT pg_catalog.format('REVOKE %s ON %s %s FROM %s CASCADE', g.privilege_type, k.keyword, o.identity,
+                                          coldfront._grantee(g.grantee))
+          FROM pg_catalog.pg_default_acl AS a CROSS JOIN pg_catalog.aclexplode(a.defaclacl) AS g
+          JOIN (VALUES ('r', 'TABLE', '{table, view}'::text[], 'SELECT'), ('S', 'SEQUENCE', '{sequence}', 'SELECT'),
+                       ('f', 'ROUTINE', '{function, procedure}', ''), ('n', 'SCHEMA', '{schema}', 'USAGE'))
+               AS k (letter, keyword, types, harmless) ON k.letter = a.defaclobjtype::text
+          JOIN pg_catalog.pg_extension AS e ON e.extname = 'coldfront'
+          JOIN pg_catalog.pg_depend AS d ON (d.refclassid, d.refobjid, d.deptype) = (e.tableoid, e.oid, 'e')
+          JOIN pg_catalog.pg_identify_object(d.classid, d.objid, 0) AS o ON o.type = ANY (k.types)
+         WHERE a.defaclrole IN (e.extowner, pg_catalog.quote_ident(current_user)::regrole)
+           AND (a.defaclnamespace = 0 OR a.defaclnamespace::regnamespace::text = o.schema)
+           AND (g.privilege_type <> k.harmless OR o.identity = 'coldfront.storage_secret')
+           -- The scripts have already decided what PUBLIC may execute, and what administrators may do.
+           AND CASE g.grantee WHEN 0 THEN k.letter <> 'f'
+                              ELSE NOT pg_catalog.pg_has_role(g.grantee, 'coldfront_admin', 'USAGE') END
+    LOOP
+        EXECUTE v_statement;
+    END LOOP;
+END
+$$;
+
 GRANT USAGE ON SCHEMA coldfront TO PUBLIC;
 GRANT USAGE, CREATE ON SCHEMA coldfront_cold, coldfront_base TO coldfront_admin;
 GRANT USAGE ON FOREIGN SERVER coldfront TO coldfront_admin;
@@ -26,7 +54,11 @@ CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
 DECLARE
     v_entry record;
 BEGIN
-    FOR v_entry IN SELECT schema_name, table_name FROM coldfront.tiered_views ORDER BY 1, 2 LOOP
+    -- A partition that is tiered by rows is registered itself, but lacks the policies of its table.
+    FOR v_entry IN SELECT DISTINCT coalesce(l.schema_name, v.schema_name) AS schema_name,
+                          coalesce(l.table_name, v.table_name) AS table_name
+                     FROM coldfront.tiered_views AS v, coldfront._row_lifecycle(coldfront._view_of(v)) AS l
+                    ORDER BY 1, 2 LOOP
         EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', v_entry.schema_name, p_role);
         EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I', v_entry.schema_name, v_entry.table_name, p_role);
     END LOOP;

@@ -8,7 +8,7 @@ use std::{
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_guard, pg_sys, pg_sys::NodeTag};
 
-use super::{copy, dispatch::Plan, guard};
+use super::{copy, dispatch::Plan, guard, part_access};
 use crate::{
     catalog::{real_tables, registry},
     delta::heap_part,
@@ -64,8 +64,13 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
         {
             heap_part::set_dumping(true);
         }
+        if part_access::is_dumped_flag(statement) {
+            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+            return true;
+        }
         refuse_unrestorable(statement);
         add_cold_rows(plan);
+        skip_empty_part(plan);
         if !is_restoring() {
             return false;
         }
@@ -95,7 +100,7 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
 /// If cold rows were requested, replaces the empty table `coldfront.dumped_rows` in a COPY TO by a query. Dropped
 /// tables are then left out, because the dump does not have their rows.
 unsafe fn add_cold_rows(plan: &mut Plan) {
-    // SAFETY: the tag is checked before the cast. The tree is only changed in a copy, because it may be cached.
+    // SAFETY: the tag is checked before the cast.
     unsafe {
         if (gucs::dump_cold_rows() || INCLUDES_FOREIGN_DATA.get())
             && let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
@@ -109,11 +114,31 @@ unsafe fn add_cold_rows(plan: &mut Plan) {
                 }
                 _ => return,
             };
-            plan.statement = node::copy(plan.statement);
-            let copy = &mut *(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-            copy.query = (*copy::parse(node::c_string(query))).stmt;
-            (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
+            copy_query_instead(plan, query);
         }
+    }
+}
+
+unsafe fn skip_empty_part(plan: &mut Plan) {
+    // SAFETY: the tag is checked before the cast, and the relation is null or a RangeVar.
+    unsafe {
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
+            && !(*copy).is_from
+            && part_access::is_empty_in_dump(catalog::resolve((*copy).relation))
+        {
+            copy_query_instead(plan, "SELECT LIMIT 0");
+        }
+    }
+}
+
+/// Replaces the relation of the plan's COPY TO.
+unsafe fn copy_query_instead(plan: &mut Plan, query: &str) {
+    // SAFETY: the statement is a CopyStmt. It is only changed in a copy, because it may be cached.
+    unsafe {
+        plan.statement = node::copy(plan.statement);
+        let copy = &mut *(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
+        copy.query = (*copy::parse(node::c_string(query))).stmt;
+        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
     }
 }
 

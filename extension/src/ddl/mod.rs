@@ -17,6 +17,7 @@ mod layout;
 mod like;
 pub mod older_views;
 mod owner;
+pub mod part_access;
 pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;

@@ -19,6 +19,7 @@ use crate::{
         catalog::{self, ColdTable},
         locks,
         node::{self, Step},
+        privilege,
     },
 };
 
@@ -189,6 +190,10 @@ unsafe fn replace(
         let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
         (*access).selectedCols = selected_columns(query, index);
+        // The planner would deny access in a message that calls a table a view.
+        if privilege::lacks_select(query, &*entry) {
+            privilege::deny(view);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
-//! Keeps `pg_read_all_data` away from the lake's credentials, and `pg_write_all_data` away from the extension's own
-//! tables.
+//! Keeps `pg_read_all_data` away from the lake's credentials, `pg_write_all_data` away from the extension's own
+//! tables, and the roles that policies restrict away from the foreign table, to which PostgreSQL applies none.
 //!
-//! PostgreSQL gives these roles privileges on every relation, and REVOKE cannot take them away. The keys of the store
+//! PostgreSQL gives the two roles privileges on every relation, and REVOKE cannot take them away. The keys of the store
 //! allow writes, however, and a changed row of the catalog or of a delta corrupts a table. On these relations a member
 //! therefore needs the same explicit privileges as any other role.
 
@@ -32,24 +32,42 @@ fn shows_credentials(relation: pg_sys::Oid, columns: &[i16]) -> bool {
     [view, toast].contains(&relation.to_u32())
 }
 
-/// Whether a relation is the foreign table of a real table whose policies apply to a user.
-fn bypasses_row_security(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
-    catalog::is_cold_schema(relation)
-        && real_tables::of_foreign_table(relation).is_some_and(|table| {
-            [table].into_iter().chain(partition::parent(table)).any(|table| privilege::has_row_security(table, user))
-        })
+/// Returns the table of a foreign table if its policies apply to a user. Those of a tiered table never restrict its
+/// owner here, because the archiver reads the foreign table with the owner's privileges.
+fn restricting_table(foreign_table: pg_sys::Oid, user: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    let table = catalog::is_cold_schema(foreign_table).then(|| real_tables::of_foreign_table(foreign_table))??;
+    partition::parent(table)
+        .filter(|tiered| privilege::has_row_security(*tiered, user) && !privilege::owns_relation(*tiered, user))
+        .filter(|_| real_tables::is_cold_partition(table))
+        .or_else(|| privilege::has_row_security(table, user).then_some(table))
 }
 
-/// The column numbers in a set of an `RTEPermissionInfo`.
+/// Whether a relation is the delta of a table whose policies apply to a user. It has the hashes of keys.
+fn is_restricted_delta(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    let (schema, name) = catalog::schema_and_name(relation);
+    schema == "coldfront_delta"
+        && restricting_table(catalog::relation_oid("coldfront_cold", &name).into(), user).is_some()
+}
+
+/// Returns the error for an entry that reads a foreign table in place of a table with policies. Writes need no test,
+/// because they are redirected to the table or rejected.
 ///
 /// # Safety
-/// `set` is null or a valid Bitmapset.
-unsafe fn column_numbers(set: *const pg_sys::Bitmapset) -> Vec<i16> {
-    // SAFETY: `set` is null or valid, and bms_next_member accepts both.
-    let next = |member: &i32| Some(unsafe { pg_sys::bms_next_member(set, *member) }).filter(|next| *next >= 0);
-    std::iter::successors(next(&-1), next)
-        .map(|member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16)
-        .collect()
+/// `accesses` is the list of valid nodes to which the entry refers.
+unsafe fn bypass_of_policies(entry: *mut pg_sys::RangeTblEntry, accesses: *mut pg_sys::List) -> Option<Error> {
+    // SAFETY: an entry with such an index has a node in the list.
+    let access = unsafe {
+        ((*entry).relkind as u8 == b'f' && (*entry).perminfoindex != 0).then_some(())?;
+        &*pg_sys::getRTEPermissionInfo(accesses, entry)
+    };
+    (access.requiredPerms & pg_sys::AclMode::from(pg_sys::ACL_SELECT) != 0).then_some(())?;
+    let table = catalog::qualified_name(restricting_table(access.relid, privilege::checked_user(access))?);
+    Some(denial(access, format!("It would bypass the row security of {table}. Read that table instead.")))
+}
+
+fn denial(access: &pg_sys::RTEPermissionInfo, hint: impl Into<String>) -> Error {
+    let message = format!("coldfront: permission denied for relation {}", catalog::qualified_name(access.relid));
+    Error::refused(sqlstate::INSUFFICIENT_PRIVILEGE, message, hint)
 }
 
 /// Whether an access that PostgreSQL has allowed touches a protected relation and rests on a predefined role alone.
@@ -70,11 +88,9 @@ unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
     })
     .any(|(mode, _, set)| {
         // SAFETY: the set is null or one of the valid sets of `access`.
-        let columns = unsafe { column_numbers(set) };
+        let columns = unsafe { privilege::column_numbers(set) };
         let is_protected = match mode {
-            pg_sys::ACL_SELECT => {
-                shows_credentials(access.relid, &columns) || bypasses_row_security(access.relid, user)
-            }
+            pg_sys::ACL_SELECT => shows_credentials(access.relid, &columns) || is_restricted_delta(access.relid, user),
             _ => INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid).0.as_str()),
         };
         is_protected && !privilege::is_granted(access.relid, &columns, user, mode)
@@ -84,19 +100,16 @@ unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
 /// Runs after PostgreSQL's own check has passed, for queries and for COPY.
 #[pg_guard]
 unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_sys::List, raises: bool) -> bool {
-    // SAFETY: the executor passes a list of valid RTEPermissionInfo nodes. PREVIOUS does not change after the preload.
+    // SAFETY: the executor passes a range table and its permission nodes. PREVIOUS does not change after the preload.
     unsafe {
-        let list = PgList::<pg_sys::RTEPermissionInfo>::from_pg(accesses);
-        let denied = list.iter_ptr().find(|access| is_denied(&**access));
+        let hint = "pg_read_all_data does not cover the lake's credentials or rows that policies hide, and \
+                    pg_write_all_data does not cover the internal tables of ColdFront. Grant the privilege explicitly, \
+                    or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
+        let (entries, list) = (PgList::from_pg(tables), PgList::<pg_sys::RTEPermissionInfo>::from_pg(accesses));
+        let denied = (entries.iter_ptr().find_map(|entry| bypass_of_policies(entry, accesses)))
+            .or_else(|| list.iter_ptr().find(|access| is_denied(&**access)).map(|access| denial(&*access, hint)));
         match (denied, PREVIOUS) {
-            (Some(access), _) if raises => Error::refused(
-                sqlstate::INSUFFICIENT_PRIVILEGE,
-                format!("coldfront: permission denied for relation {}", catalog::qualified_name((*access).relid)),
-                "pg_read_all_data does not cover the lake's credentials, and pg_write_all_data does not cover the \
-                 internal tables of ColdFront. Grant the privilege explicitly, or call coldfront.grant_maintenance() \
-                 for the role of the archiver and the compactor.",
-            )
-            .raise(),
+            (Some(error), _) if raises => error.raise(),
             (Some(_), _) => false,
             (None, Some(previous)) => pg_sys::ffi::pg_guard_ffi_boundary(|| previous(tables, accesses, raises)),
             (None, None) => true,

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::table_changes,
-    ddl::{base_names, copy_cold, dispatch, files, real_tables, views},
+    ddl::{base_names, copy_cold, dispatch, files, part_access, real_tables, views},
     delta::tokens,
     pg::node,
     table,
@@ -69,9 +69,20 @@ unsafe extern "C-unwind" fn process_utility(
         if is_load {
             table::statement::begin_load(statement as usize);
         }
+        let redirected = (*plan.as_ref().map_or(statement, |plan| plan.statement)).utilityStmt;
+        let may_change_access = part_access::may_apply(redirected);
+        if may_change_access {
+            part_access::before(redirected);
+        }
+        let finish = || {
+            settle();
+            if may_change_access {
+                part_access::after(redirected);
+            }
+        };
         if plan.is_null() {
             next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
-            settle();
+            finish();
             return;
         }
         let (to_hide, load, transfer, copy) = ((*plan).to_hide, (*plan).load, (*plan).transfer, (*plan).copy_cold);
@@ -88,7 +99,7 @@ unsafe extern "C-unwind" fn process_utility(
             next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
         }
         dispatch::after(plan);
-        settle();
+        finish();
         if !to_hide.is_null() {
             views::hide(to_hide);
         }

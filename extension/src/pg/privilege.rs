@@ -152,14 +152,30 @@ pub fn require_owner(relation: pg_sys::Oid) {
     }
 }
 
-/// Raises an error if the current user lacks a privilege on a view.
-pub fn require(view: pg_sys::Oid, privilege: u32) {
+/// Whether the current user has a privilege on a whole relation.
+pub fn has(relation: pg_sys::Oid, privilege: u32) -> bool {
+    // SAFETY: the lookup runs inside a transaction.
+    unsafe { pg_sys::pg_class_aclcheck(relation, current_user(), privilege.into()) == pg_sys::AclResult::ACLCHECK_OK }
+}
+
+/// Whether the current user may read all rows and columns of a relation.
+pub fn sees_all_of(relation: pg_sys::Oid) -> bool {
+    has(relation, pg_sys::ACL_SELECT) && !has_row_security(relation, current_user())
+}
+
+/// Raises an error if the current user lacks a privilege on a relation.
+pub fn require(relation: pg_sys::Oid, privilege: u32) {
+    if !has(relation, privilege) {
+        deny(relation);
+    }
+}
+
+/// Raises PostgreSQL's error for a missing privilege on a relation.
+pub fn deny(relation: pg_sys::Oid) {
     // SAFETY: the lookups run inside a transaction, and the name is a palloc'd C string.
     unsafe {
-        let answer = pg_sys::pg_class_aclcheck(view, current_user(), pg_sys::AclMode::from(privilege));
-        if answer != pg_sys::AclResult::ACLCHECK_OK {
-            pg_sys::aclcheck_error(answer, pg_sys::ObjectType::OBJECT_VIEW, pg_sys::get_rel_name(view));
-        }
+        let kind = pg_sys::get_relkind_objtype(pg_sys::get_rel_relkind(relation));
+        pg_sys::aclcheck_error(pg_sys::AclResult::ACLCHECK_NO_PRIV, kind, pg_sys::get_rel_name(relation));
     }
 }
 
@@ -168,20 +184,39 @@ pub fn checked_user(access: &pg_sys::RTEPermissionInfo) -> pg_sys::Oid {
     if access.checkAsUser == pg_sys::InvalidOid { current_user() } else { access.checkAsUser }
 }
 
-/// Whether a query must fail because its user may read no column of a relation.
+/// The column numbers in a set of an `RTEPermissionInfo`.
+///
+/// # Safety
+/// `set` is null or a valid Bitmapset.
+pub unsafe fn column_numbers(set: *const pg_sys::Bitmapset) -> Vec<i16> {
+    // SAFETY: `set` is null or valid, and bms_next_member accepts both.
+    let next = |member: &i32| Some(unsafe { pg_sys::bms_next_member(set, *member) }).filter(|next| *next >= 0);
+    std::iter::successors(next(&-1), next)
+        .map(|member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16)
+        .collect()
+}
+
+/// Whether a query must fail because its user may not read the columns of a relation that it uses.
 ///
 /// # Safety
 /// `entry` is a relation in the range table of `query`.
 pub unsafe fn lacks_select(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry) -> bool {
-    use pg_sys::{AclMaskHow::ACLMASK_ANY, AclResult::ACLCHECK_OK};
+    use pg_sys::{
+        AclMaskHow::{ACLMASK_ALL, ACLMASK_ANY},
+        AclResult::ACLCHECK_OK,
+    };
     // SAFETY: an entry with such an index has a node in the list, and the lookups run inside a transaction.
     entry.perminfoindex != 0
         && unsafe {
             let access = &*pg_sys::getRTEPermissionInfo((*query).rteperminfos, std::ptr::from_ref(entry).cast_mut());
-            let user = checked_user(access);
-            let select = pg_sys::AclMode::from(pg_sys::ACL_SELECT);
+            let (user, select) = (checked_user(access), pg_sys::AclMode::from(pg_sys::ACL_SELECT));
+            let is_denied = |column| match column {
+                0 => pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ALL) != ACLCHECK_OK,
+                _ => pg_sys::pg_attribute_aclcheck(entry.relid, column, user, select) != ACLCHECK_OK,
+            };
             access.requiredPerms & select != 0
                 && pg_sys::pg_class_aclcheck(entry.relid, user, select) != ACLCHECK_OK
-                && pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ANY) != ACLCHECK_OK
+                && (pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ANY) != ACLCHECK_OK
+                    || column_numbers(access.selectedCols).into_iter().any(is_denied))
         }
 }

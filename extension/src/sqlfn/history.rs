@@ -28,7 +28,11 @@ fn _table_states(view: pg_sys::Oid) -> SetOfIterator<'static, JsonB> {
         privilege::require(view, pg_sys::ACL_SELECT);
     }
     let states = history::states(&registry::parse_table_ref(&entry.iceberg_table), None);
-    let states = states.map_err(|error| error.on_relation(&entry.relation())).or_raise();
+    let mut states = states.map_err(|error| error.on_relation(&entry.relation())).or_raise();
+    if !privilege::sees_all_of(view) {
+        // Other engines can list the values of the changed partitions.
+        states.iter_mut().for_each(|state| state.summary.retain(|key, _| !key.starts_with("partitions.")));
+    }
     SetOfIterator::new(states.into_iter().map(|state| JsonB(serde_json::json!(state))))
 }
 
