@@ -72,6 +72,24 @@ pub unsafe fn set_xmax(slot: *mut TupleTableSlot, xmax: pg_sys::TransactionId) {
     unsafe { (*(*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_data).t_choice.t_heap.t_xmax = xmax };
 }
 
+/// Returns the transaction or multixact that has last locked, updated or deleted a cold row, unless a drain has followed.
+///
+/// # Safety
+/// The snapshot is registered, and sees the row.
+pub unsafe fn xmax(lake: &Lake, id: u64, snapshot: Snapshot) -> pg_sys::TransactionId {
+    // SAFETY: both snapshots are valid.
+    in_temporary_context(|| unsafe {
+        let stub = Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, snapshot));
+        stub.map(|stub| stub.xmax).unwrap_or_else(|| {
+            // A bulk write creates no stubs.
+            let mut dirty =
+                pg_sys::SnapshotData { snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY, ..Default::default() };
+            is_visible(lake, id, &raw mut dirty);
+            dirty.xmax
+        })
+    })
+}
+
 /// A cold row that the executor has read for a write.
 pub struct ColdRow {
     pub lake: Rc<Lake>,

@@ -15,7 +15,7 @@ use super::{
     cold_scan::{ColdScan, Request},
     hot_paths,
     lake::Lake,
-    old_rows, statement, whole_files,
+    old_rows, serializable, statement, whole_files,
 };
 use crate::{
     catalog::table_changes,
@@ -82,6 +82,7 @@ struct State {
     /// Set if the statement deletes every row that satisfies `conditions`, and needs no values. It tells whether those rows
     /// count as the statement's.
     deletes_all: Option<bool>,
+    uses_xmax: bool,
     /// The number of rows that the engine has returned, for EXPLAIN.
     cold_rows: u64,
 }
@@ -185,6 +186,7 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             has_no_cold_rows: false,
             keeps_only_current: false,
             deletes_all: None,
+            uses_xmax: [(*planned).scan.plan.targetlist, (*planned).scan.plan.qual].into_iter().any(|it| has_xmax(it)),
             cold_rows: 0,
         };
         // If this waits for a lock, the ExecutorStart hook restarts the statement with a new snapshot.
@@ -202,6 +204,16 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             state.nested.view = View::new(Some(lake.delta), (*(*estate).es_snapshot).curcid, is_for_write).or_raise();
         }
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
+    }
+}
+
+unsafe fn has_xmax(expressions: *mut pg_sys::List) -> bool {
+    // SAFETY: the list holds expressions.
+    unsafe {
+        node::walk(expressions.cast(), &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            Some(var) if i32::from((*var).varattno) == pg_sys::MaxTransactionIdAttributeNumber => node::Step::Found,
+            _ => node::Step::Into,
+        })
     }
 }
 
@@ -289,7 +301,10 @@ impl State {
             let (table, snapshot) = (node.ss_currentRelation, (*node.ps.state).es_snapshot);
             (self.has_found_key, self.key) = (false, None);
             let Some(index) = self.plan.index else {
-                let sequential = || Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []));
+                let sequential = || {
+                    serializable::read(table, null_mut(), snapshot);
+                    Phase::Sequential(heap_part::begin_scan(table, snapshot, &mut []))
+                };
                 return self.child.map_or_else(sequential, Phase::Child);
             };
             let memory = (*self.key_context).ecxt_per_tuple_memory;
@@ -324,14 +339,12 @@ impl State {
 
     /// Describes the scan with the current values of its parameters. The caller frees their list.
     unsafe fn request(&self, node: &pg_sys::ScanState) -> Request<'_> {
-        unsafe extern "C-unwind" {
-            /// `storage/predicate.h`; not part of the generated bindings.
-            fn PredicateLockRelation(table: pg_sys::Relation, snapshot: pg_sys::Snapshot);
-        }
         // SAFETY: the list has room for each parameter. The planner copies the values, because they are marked as constant.
         unsafe {
             let (table, estate) = (node.ss_currentRelation, &*node.ps.state);
-            pg_sys::ffi::pg_guard_ffi_boundary(|| PredicateLockRelation(table, estate.es_snapshot));
+            if self.plan.index.is_none() {
+                serializable::read(table, null_mut(), estate.es_snapshot);
+            }
             let parameters = pg_sys::makeParamList(self.parameters.len() as i32);
             for (slot, (ptype, value)) in
                 (*parameters).params.as_mut_slice(self.parameters.len()).iter_mut().zip(&self.parameters)
@@ -370,6 +383,26 @@ impl State {
         !self.lacks_lock
     }
 
+    /// Whether a predicate lock is taken on the row that the scan finds, which needs all its columns.
+    fn locks_found_row(&self) -> bool {
+        self.plan.index.is_some() && xact::is_serializable()
+    }
+
+    /// Runs when the scan slot has received a cold row.
+    unsafe fn found_cold_row(&self, node: &pg_sys::ScanState, id: u64) {
+        // SAFETY: the node is running, and its slot owns the row.
+        unsafe {
+            let (table, slot, snapshot) =
+                (node.ss_currentRelation, node.ss_ScanTupleSlot, (*node.ps.state).es_snapshot);
+            if self.locks_found_row() {
+                serializable::read(table, slot, snapshot);
+            }
+            if let Some(lake) = self.uses_xmax.then(|| Lake::of(table).or_raise()).flatten() {
+                cold_row::set_xmax(slot, cold_row::xmax(&lake, id, snapshot));
+            }
+        }
+    }
+
     unsafe fn begin_cold_rows(&mut self, node: &pg_sys::ScanState, lake: Rc<Lake>) -> Phase {
         // SAFETY: the node is running, and its executor's memory outlives the scan.
         unsafe {
@@ -388,7 +421,7 @@ impl State {
                 let deleted = whole_files::delete(table, &lake, &mut request.nested.excluded, estate).or_raise();
                 estate.es_processed += if sets_count { deleted } else { 0 };
             }
-            let needs = |attribute| self.plan.attributes.binary_search(&attribute).is_ok();
+            let needs = |attribute| self.locks_found_row() || self.plan.attributes.binary_search(&attribute).is_ok();
             request.needs = &needs;
             let scan = ColdScan::open(&lake, &request, estate.es_query_cxt);
             pg_sys::pfree(request.parameters.cast());
@@ -420,7 +453,8 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                 }
                 Phase::Child(child) => hot_paths::next(*child, slot),
                 Phase::Cold(scan) => {
-                    match scan.next(slot).or_raise().inspect(|_| state.cold_rows += 1) {
+                    let found = scan.next(slot).or_raise().inspect(|_| state.cold_rows += 1);
+                    match found.inspect(|id| state.found_cold_row(&*node, *id)) {
                         Some(id) if state.keeps_only_current => old_rows::set_current(node as usize, Some((id, slot))),
                         Some(id) if state.plan.is_fetched_again => {
                             old_rows::remember(id, slot, state.plan.is_for_write).or_raise();
@@ -446,6 +480,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
                 let known = state.key.as_deref().and_then(old_rows::by_key);
                 if let Some(id) = known.filter(|id| cold_row::is_visible(&lake, *id, (*(*node).ps.state).es_snapshot)) {
                     old_rows::fetch(lake.table, id, slot).or_raise();
+                    state.found_cold_row(&*node, id);
                     return slot;
                 }
                 state.phase = state.begin_cold_rows(&*node, lake);
