@@ -13,6 +13,7 @@ use super::{dispatch::Plan, tiers, views};
 use crate::{
     catalog::real_tables,
     delta,
+    deparse::whole_rows,
     engine::session,
     pg::{catalog, compat, config, node},
 };
@@ -154,7 +155,7 @@ pub unsafe extern "C-unwind" fn redirect_writes(statement: *mut pg_sys::Query) {
             if let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query)
                 && let Some(entry) = target(query)
                 && let Some(table) = behind(entry.relid)
-                && !uses_whole_row(query)
+                && !whole_rows::uses_whole_row(query, (*query).resultRelation)
                 && columns(entry.relid, pg_sys::NoLock) == columns(table, entry.rellockmode as u32)
             {
                 (*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry)).relid = table;
@@ -162,20 +163,6 @@ pub unsafe extern "C-unwind" fn redirect_writes(statement: *mut pg_sys::Query) {
             }
             node::Step::Into
         });
-    }
-}
-
-unsafe fn uses_whole_row(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the query is valid.
-    unsafe {
-        node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
-            Some(var)
-                if ((*var).varno, (*var).varlevelsup + 1, (*var).varattno) == ((*query).resultRelation, depth, 0) =>
-            {
-                node::Step::Found
-            }
-            _ => node::Step::Into,
-        })
     }
 }
 

@@ -47,4 +47,5 @@ mod tiers;
 pub mod time_travel;
 mod to_char;
 mod translate;
+pub mod whole_rows;
 mod window;

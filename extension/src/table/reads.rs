@@ -9,7 +9,7 @@ use pgrx::{
 use super::{lake::Lake, lookups, tiers};
 use crate::{
     catalog::{real_tables, table_changes},
-    deparse::table_rows,
+    deparse::{table_rows, whole_rows},
     error::OrRaise,
     pg::{
         node::{self, Step},
@@ -90,6 +90,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);
             }
+            whole_rows::protect(query);
             Step::Into
         });
     }

@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use super::view::Side;
-use crate::pg::{compat, node};
+use crate::pg::node;
 
 /// Returns the range table entry with a one-based index.
 ///
@@ -12,27 +12,6 @@ use crate::pg::{compat, node};
 pub unsafe fn entry(query: *mut pg_sys::Query, index: i32) -> *mut pg_sys::RangeTblEntry {
     // SAFETY: `query` is valid, and `index` is within its range table.
     unsafe { pg_sys::list_nth((*query).rtable, index - 1).cast() }
-}
-
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn expand_var(
-    var: *mut pg_sys::Var,
-    context: *mut pg_sys::replace_rte_variables_context,
-) -> *mut pg_sys::Node {
-    // SAFETY: the argument is the entry that the Var refers to. Its expansion includes dropped columns, as a row type
-    // requires.
-    unsafe {
-        if (*var).varattno != 0 {
-            return node::copy(var).cast();
-        }
-        let row: *mut pg_sys::RowExpr = node::make(pg_sys::NodeTag::T_RowExpr);
-        (*row).args = compat::expand((*context).callback_arg.cast(), (*var).varno).1;
-        (*row).row_typeid = (*var).vartype;
-        (*row).row_format = pg_sys::CoercionForm::COERCE_IMPLICIT_CAST;
-        (*row).location = (*var).location;
-        pg_sys::IncrementVarSublevelsUp(row.cast(), (*var).varlevelsup as i32, 0);
-        row.cast()
-    }
 }
 
 /// Adds a condition to the WHERE clause.

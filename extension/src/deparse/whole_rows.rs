@@ -1,0 +1,75 @@
+//! Keeps the planner from taking apart the whole rows of a table with dropped columns, once a subquery has replaced it.
+//!
+//! The planner turns such a reference into `ROW(…)` with a NULL for each dropped column. The executor ignores those, but
+//! constant folding splits a null test into one for each field, so that no row would be `IS NOT NULL`. The test may also
+//! come from an outer query or an inlined function, which is why every reference is hidden behind a conversion to its own
+//! type.
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use crate::pg::{
+    catalog, compat,
+    node::{self, Step},
+};
+
+/// Protects the references to the replaced tables of one query, including past states. This may replace all nodes below
+/// it with copies.
+///
+/// # Safety
+/// The planner owns the query, and its relations are locked.
+pub unsafe fn protect(query: *mut pg_sys::Query) {
+    // SAFETY: the range table holds entries, and the copy of a query is a query.
+    unsafe {
+        for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
+            if (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
+                && (*entry).relid != pg_sys::InvalidOid
+                && has_dropped_column((*entry).relid)
+                && uses_whole_row(query, index)
+            {
+                let none = std::ptr::null_mut();
+                *query = *pg_sys::replace_rte_variables(query.cast(), index, 0, Some(hide), none, none.cast()).cast();
+            }
+        }
+    }
+}
+
+fn has_dropped_column(relation: pg_sys::Oid) -> bool {
+    // SAFETY: the descriptor is valid while the relation is open.
+    catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
+        (0..(*(*opened).rd_att).natts).any(|at| (*compat::attribute((*opened).rd_att, at)).attisdropped)
+    })
+}
+
+/// Whether a query refers to the whole row of the range table entry with this index.
+///
+/// # Safety
+/// The query is valid.
+pub unsafe fn uses_whole_row(query: *mut pg_sys::Query, index: i32) -> bool {
+    // SAFETY: the cast follows a check of the tag.
+    unsafe {
+        node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            Some(var) if ((*var).varno, (*var).varlevelsup + 1, (*var).varattno) == (index, depth, 0) => Step::Found,
+            _ => Step::Into,
+        })
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn hide(
+    var: *mut pg_sys::Var,
+    _context: *mut pg_sys::replace_rte_variables_context,
+) -> *mut pg_sys::Node {
+    // SAFETY: the reference is valid, and only new nodes are written to.
+    unsafe {
+        if (*var).varattno != 0 {
+            return node::copy(var).cast();
+        }
+        let row: *mut pg_sys::ConvertRowtypeExpr = node::make(Tag::T_ConvertRowtypeExpr);
+        ((*row).arg, (*row).resulttype) = (node::copy(var).cast(), (*var).vartype);
+        ((*row).convertformat, (*row).location) = (pg_sys::CoercionForm::COERCE_IMPLICIT_CAST, -1);
+        row.cast()
+    }
+}
