@@ -65,8 +65,7 @@ unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
         if catalog::relation_oid(&schema, &table) != 0 {
             return Ok(None);
         }
-        let path = catalog::text(pg_sys::defGetString(source));
-        let (mut options, _) = Options::new(Some(path.clone()), true, given.clone())?;
+        let (mut options, _) = Options::new(Some(catalog::text(pg_sys::defGetString(source))), true, given.clone())?;
         options.require_privilege()?;
         if let Format::Csv(dialect) = &mut options.format {
             dialect.has_header |= given.extract_if(.., |it| is_one_of(*it, &["header"])).count() == 0;
@@ -91,11 +90,14 @@ unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
         let given: Vec<_> =
             given.into_iter().map(|it| format!("{} {}", catalog::text((*it).defname), value(it))).collect();
         let given = if given.is_empty() { String::new() } else { format!(" ({})", given.join(", ")) };
+        // With a plain path, PostgreSQL's own COPY would read the file, and in another way than the engine has.
+        let path = options.path.unwrap_or_default();
+        let url = if path.starts_with('/') { format!("file://{path}") } else { path };
         let copy = format!(
             "COPY {}.{}{columns} FROM {}{given}",
             quote::ident(&schema),
             quote::ident(&table),
-            literal(c_string(&path))
+            literal(c_string(&url))
         );
         Ok(is_one_of(source, &["load_from"]).then_some(copy))
     }
