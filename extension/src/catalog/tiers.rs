@@ -96,7 +96,7 @@ impl Cutoff {
         unsafe {
             let key = self.is_above(row).then(|| pg_sys::slot_getattr(row, self.key.into(), &mut false))?;
             *self = Self::new(self.key, self.ty, key);
-            Some(io::output_iso(key, self.ty))
+            Some(io::output_stored(key, self.ty))
         }
     }
 

@@ -159,7 +159,7 @@ fn scalars(array: &ArrayRef, ty: ColumnType, oid: pg_sys::Oid) -> Result<Vec<Val
             return Value::Null;
         }
         // SAFETY: the datum is a non-null value of type `oid`, and `datums` keeps its memory alive.
-        let text = unsafe { io::output_iso(*datum, oid) };
+        let text = unsafe { io::output_stored(*datum, oid) };
         match ty {
             ColumnType::Bool => Value::Json((text == "t").to_string()),
             ColumnType::Int4 | ColumnType::Int8 | ColumnType::Numeric { .. } => Value::Json(text),

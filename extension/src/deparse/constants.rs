@@ -169,7 +169,7 @@ impl Statement {
             let Some(sql) = literal::render(ty, (*constant).constvalue) else {
                 return not_shippable(format!("a constant of type {}", type_name(type_oid)));
             };
-            let origin = Origin::Constant(io::output((*constant).constvalue, type_oid), (*constant).constvalue);
+            let origin = Origin::Constant(io::output_stored((*constant).constvalue, type_oid), (*constant).constvalue);
             Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).needing_cast() })
         }
     }

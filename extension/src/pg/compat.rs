@@ -402,4 +402,8 @@ pub struct CopyFromStart {
     column_and_value: [*const libc::c_char; 2],
     /// The context of an error names only the table.
     pub is_hidden: bool,
+    memory: pg_sys::MemoryContext,
+    defaults: i16,
+    /// One for each attribute of the relation. Those of dropped attributes are not initialized.
+    pub input_functions: *mut pg_sys::FmgrInfo,
 }

@@ -227,26 +227,6 @@ pub fn input_stored<'a>(texts: impl Iterator<Item = Option<&'a str>>, type_oid: 
     }
 }
 
-/// Like [`output`], but always uses the ISO date style.
-///
-/// # Safety
-/// `datum` is a valid value of type `type_oid`.
-pub unsafe fn output_iso(datum: Datum, type_oid: pg_sys::Oid) -> String {
-    struct Restore(i32);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            // SAFETY: DateStyle is a plain int of this single-threaded process.
-            unsafe { pg_sys::DateStyle = self.0 };
-        }
-    }
-    // SAFETY: `datum` has type `type_oid`, and only the backend's single thread accesses DateStyle.
-    unsafe {
-        let _restore = Restore(pg_sys::DateStyle);
-        pg_sys::DateStyle = pg_sys::USE_ISO_DATES as i32;
-        output(datum, type_oid)
-    }
-}
-
 /// Calls a built-in function that never returns NULL for these arguments.
 ///
 /// # Safety

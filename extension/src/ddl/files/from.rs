@@ -14,7 +14,7 @@ use crate::{
     ddl::copy_cold::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
-    pg::{catalog, client_copy, compat, internals, node},
+    pg::{catalog, client_copy, compat, config, internals, node},
     table,
 };
 
@@ -63,7 +63,33 @@ unsafe fn try_open(transfer: &mut Transfer, relation: pg_sys::Relation) -> Resul
                 return Ok(loaded);
             }
         }
+        if !matches!(format, Format::Csv(_)) && !pg_sys::Array_nulls {
+            let functions = (*internals::copy_position(transfer.state)).input_functions;
+            numbers.iter().for_each(|number| allow_null_elements(&mut *functions.add(*number as usize - 1)));
+        }
         job.run(Step::Convert { format, columns }).map(|()| None)
+    }
+}
+
+/// Makes an input function ignore `array_nulls = off`, under which the text of a list could not have a NULL. Defaults and
+/// triggers still run with the session's setting.
+unsafe fn allow_null_elements(function: &mut pg_sys::FmgrInfo) {
+    unsafe extern "C-unwind" fn input(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
+        // SAFETY: `fn_extra` is the original function, and COPY builds the call for this one value.
+        unsafe {
+            (*call).flinfo = (*(*call).flinfo).fn_extra.cast();
+            let original = (*(*call).flinfo).fn_addr.expect("COPY has looked up the function");
+            config::with_setting(c"array_nulls", c"on", || original(call))
+        }
+    }
+    if [pg_sys::F_ARRAY_IN, pg_sys::F_RECORD_IN, pg_sys::F_DOMAIN_IN].contains(&function.fn_oid.to_u32()) {
+        // SAFETY: the function has not been called yet, and its copy lives as long as it does.
+        unsafe {
+            let original = pg_sys::MemoryContextAlloc(function.fn_mcxt, size_of::<pg_sys::FmgrInfo>());
+            original.cast::<pg_sys::FmgrInfo>().write(*function);
+            function.fn_extra = original;
+            function.fn_addr = Some(input);
+        }
     }
 }
 

@@ -256,6 +256,8 @@ unsafe extern "C-unwind" fn receive(row: *mut pg_sys::TupleTableSlot, receiver: 
 }
 
 unsafe fn json_line(row: *mut pg_sys::TupleTableSlot, row_type: pg_sys::TupleDesc) -> Vec<u8> {
+    // The session's styles could drop digits of floats, or print values that another session reads differently.
+    let _style = io::StoredStyle::set();
     // SAFETY: the row has this registered type, and the function returns a json value.
     let mut line = unsafe {
         pg_sys::slot_getallattrs(row);
