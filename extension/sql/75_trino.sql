@@ -115,7 +115,7 @@ COMMENT ON FUNCTION coldfront.stored_text IS 'Returns the text by which Iceberg 
 CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass) RETURNS TABLE ("position" smallint, name text, type text, expression text, output text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT c."position", coldfront._engine_ident(c.name), coldfront._trino_type(s.storage),
-           format(CASE WHEN s.storage = 'VARCHAR' AND c.type ~ '^(text|character|bpchar|coldfront.padded_char)' AND c.type !~ '\[]' THEN '%1$I::text'
+           format(CASE WHEN s.storage = 'VARCHAR' AND c.type ~ '^(text|character)' AND c.type !~ '\[]' THEN '%1$I::text'
                        WHEN s.storage = 'VARCHAR' THEN 'coldfront.stored_text(%1$I)'
                        -- Trino 434 cannot read arrays of strings from a query.
                        WHEN s.storage = 'VARCHAR[]' THEN 'to_json(coldfront.stored_text(%1$I)::text[])::text'

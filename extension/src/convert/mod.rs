@@ -25,6 +25,10 @@ use crate::{
 /// The backend's allocator retains freed batch buffers up to this size for reuse.
 pub const KEPT_BUFFER_BYTES: i32 = 32 * 1024 * 1024;
 
+/// The type of a `bpchar` that is stored with its trailing spaces, because its column has no length to restore them from.
+/// They do not count in comparisons, so the engine must not compare or group such strings as they are.
+pub const PADDED_TEXT: ColumnType = ColumnType::AsText { type_oid: coldfront_core::types::oid::BPCHAR };
+
 /// The built-in types whose text form round-trips, regardless of settings and database contents.
 const TEXTUAL: &[pg_sys::Oid] = &[
     pg_sys::NUMERICOID,
@@ -54,6 +58,7 @@ const TEXTUAL: &[pg_sys::Oid] = &[
 /// as a list. Enums, ranges, other extension types and [`nested`] types are sent in their text form, as in a dump.
 pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<ColumnType, UnsupportedType> {
     let why = match ColumnType::from_postgres(type_oid.to_u32(), typmod) {
+        Ok(ColumnType::Bpchar) if typmod < 0 => return Ok(PADDED_TEXT),
         Ok(known) => return Ok(known),
         Err(why) => why,
     };
@@ -65,7 +70,7 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Co
             let (base, typmod) = nested::base_type(type_oid, typmod);
             Ok(match column_type(base, typmod)? {
                 // A domain column has no type modifier from which the padding could be restored.
-                ColumnType::Bpchar => ColumnType::AsText { type_oid: base.to_u32() },
+                ColumnType::Bpchar => PADDED_TEXT,
                 ty => ty,
             })
         }

@@ -88,6 +88,18 @@ pub fn read(ty: ColumnType, column: &str) -> String {
     }
 }
 
+/// Returns the JSON for any value of the engine.
+pub fn to_json(value: &str) -> String {
+    let json = ColumnType::Nested.to_wire(value);
+    // The engine begins a long decimal with the point if its type has no integer digits. Each match extends to such a
+    // point, past strings and other numbers, so one more point is appended for the last match.
+    let up_to_point = r#"((?:"(?:[^"\\]|\\.)*"|\d\.|[^".])*)\."#;
+    format!(
+        "CASE WHEN contains(typeof({value}), 'DECIMAL') \
+         THEN left(regexp_replace({json} || ' .', '{up_to_point}', '\\10.', 'g'), -3) ELSE {json} END"
+    )
+}
+
 /// Whether a type was made by `CREATE TYPE … AS (…)`. The row type of a table changes too easily to be stored.
 pub fn is_composite(type_oid: pg_sys::Oid) -> bool {
     // SAFETY: the catalog lookup accepts any OID.

@@ -27,10 +27,7 @@ pub fn comparison(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, rig
         let pattern = format!("({{}} {} {{}})", operator.symbol);
         return Ok(Expr::boolean(Template::format(&pattern, &keys?.each_ref())));
     }
-    let (left, right) = match operator.condition {
-        Condition::Numeric => into_pair(number::comparable(vec![left, right]))?,
-        _ => (left, right),
-    };
+    let (left, right) = comparable(operator.condition, left, right)?;
     let (left, right) = with_safe_pruning(left, right);
     Ok(Expr::boolean(Template::format(&format!("({{}} {} {{}})", operator.symbol), &[&left.sql, &right.sql])))
 }
@@ -53,15 +50,19 @@ pub fn distinct(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, right
     if let Some(keys) = number::exact_keys(&left, &right) {
         return Ok(Expr::boolean(Template::format("({} IS DISTINCT FROM {})", &keys?.each_ref())));
     }
-    let (left, right) = match operator.condition {
-        Condition::Numeric => into_pair(number::comparable(vec![left, right]))?,
-        _ => (left, right),
-    };
+    let (left, right) = comparable(operator.condition, left, right)?;
     Ok(Expr::boolean(Template::format("({} IS DISTINCT FROM {})", &[&left.masked().sql, &right.masked().sql])))
 }
 
-fn into_pair(numbers: Vec<Expr>) -> Shippable<(Expr, Expr)> {
-    <[Expr; 2]>::try_from(numbers).map(|[left, right]| (left, right)).map_err(|_| NotShippable("a comparison".into()))
+/// Converts two operands to the form in which the engine's operator agrees with PostgreSQL's.
+fn comparable(condition: Condition, left: Expr, right: Expr) -> Shippable<(Expr, Expr)> {
+    match condition {
+        Condition::Numeric => <[Expr; 2]>::try_from(number::comparable(vec![left, right]))
+            .map(|[left, right]| (left, right))
+            .map_err(|_| NotShippable("a comparison".into())),
+        Condition::Padded => Ok((left.without_padding(), right.without_padding())),
+        _ => Ok((left, right)),
+    }
 }
 
 fn check(condition: Condition, collation_oid: pg_sys::Oid) -> Shippable<()> {
@@ -149,6 +150,7 @@ impl Statement {
             };
             check(condition, (*expression).inputcollid)?;
             let left = self.expression(arguments[0], at)?;
+            let left = if condition == Condition::Padded { left.without_padding() } else { left };
             if !left.is_close() {
                 return not_shippable(TOO_LONG);
             }

@@ -117,6 +117,14 @@ impl Expr {
         Self { sql, needs_cast: false, ..self }
     }
 
+    /// Converts a string to the form in which the engine compares `char(n)`.
+    pub fn without_padding(self) -> Self {
+        match self.ty {
+            ColumnType::Bpchar => self,
+            _ => Self::computed(Template::format("rtrim({}, ' ')", &[&self.sql]), ColumnType::Bpchar),
+        }
+    }
+
     /// Wraps a bare column so that the engine neither prunes by it nor pushes join filters down to it.
     pub fn masked(self) -> Self {
         match self.origin {

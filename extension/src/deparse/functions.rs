@@ -152,6 +152,10 @@ impl Statement {
             }
             ((*call).funcid, self.arguments(&arguments, at)?, (*call).funcresulttype, (*call).inputcollid)
         };
+        let arguments = match function.to_u32() {
+            pg_sys::F_TEXT_BPCHAR => arguments.into_iter().map(Expr::without_padding).collect(),
+            _ => arguments,
+        };
         let entries = Entries::of_function(function);
         let call = Call { arguments, result, collation, clauses: None };
         match (entries.has_code(), entries.has_sql()) {

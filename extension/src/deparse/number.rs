@@ -125,15 +125,23 @@ fn combined(left: &Expr, right: &Expr, scale_pattern: &str, text_pattern: &str) 
     }
 }
 
+/// Formats a decimal with all digits of its scale. The engine's cast omits the zero before the point if the type has no
+/// integer digits. From a scale of 18, that can be true of the engine's type without being true of `ty`, which includes
+/// the widening of a retry.
+pub fn decimal_text(decimal: &Template, ty: ColumnType) -> Template {
+    let needs_zero = matches!(ty, ColumnType::Numeric { precision, .. } if scale(ty) >= precision.min(SHORT));
+    Template::format(if needs_zero { "coldfront_nested_text({})" } else { "CAST({} AS VARCHAR)" }, &[decimal])
+}
+
 /// Returns an expression that formats a number as PostgreSQL does.
 pub fn as_text(number: &Expr) -> Option<Template> {
     match (&number.decimals, number.ty) {
         (Decimals::Written { text, .. }, _) => Some(text.clone()),
         (Decimals::Fixed, ColumnType::Numeric { .. }) => {
-            Some(Template::format("CAST({} AS VARCHAR)", &[&number.clone().with_storage_type().sql]))
+            Some(decimal_text(&number.clone().with_storage_type().sql, number.ty))
         }
         (Decimals::ByRow(decimals), ColumnType::Numeric { scale: 1.., .. }) => {
-            let text = Template::format("CAST({} AS VARCHAR)", &[&number.clone().with_storage_type().sql]);
+            let text = decimal_text(&number.clone().with_storage_type().sql, number.ty);
             let more = Template::format(&format!("({{}} - {})", scale(number.ty)), &[decimals]);
             // A trailing decimal point is removed too.
             let pattern = "CASE WHEN {} >= 0 THEN {} || repeat('0', {}) ELSE rtrim(left({}, {}), '.') END";

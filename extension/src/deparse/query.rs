@@ -401,22 +401,28 @@ fn combined_scale(one: &Column, other: &Column) -> ColumnScale {
 
 /// Gives a UNION ALL branch exactly the extra scale and text columns that the union needs.
 fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -> Template {
-    let mut names: Vec<String> = (1..=columns.len()).map(|number| format!("c{number}")).collect();
+    let mut extra = Template::default();
     for (number, (column, other)) in (1..).zip(columns.iter().zip(others)) {
-        names.push(match (combined_scale(column, other), column.display_scale) {
-            (ColumnScale::ByRow, ColumnScale::Fixed) => format!("{} AS c{number}s", number::scale(column.ty)),
-            (ColumnScale::ByRow, _) => format!("c{number}s"),
-            (ColumnScale::Written { .. }, ColumnScale::Fixed) => format!("CAST(c{number} AS VARCHAR) AS c{number}t"),
-            (ColumnScale::Written { .. }, _) => format!("c{number}t"),
-            _ => continue,
-        });
+        match (combined_scale(column, other), column.display_scale) {
+            (ColumnScale::ByRow, ColumnScale::Fixed) => {
+                extra.push(&format!(", {} AS c{number}s", number::scale(column.ty)));
+            }
+            (ColumnScale::ByRow, _) => extra.push(&format!(", c{number}s")),
+            (ColumnScale::Written { .. }, ColumnScale::Fixed) => {
+                let text = number::decimal_text(&Template::text(&format!("c{number}")), column.ty);
+                extra.append(Template::format(&format!(", {{}} AS c{number}t"), &[&text]));
+            }
+            (ColumnScale::Written { .. }, _) => extra.push(&format!(", c{number}t")),
+            _ => {}
+        }
     }
     let has_more =
         columns.iter().any(|column| !matches!(column.display_scale, ColumnScale::Fixed | ColumnScale::Unknown));
-    match has_more || names.len() > columns.len() {
-        true => Template::format(&format!("SELECT {} FROM ({{}}) AS u", names.join(", ")), &[&branch]),
-        false => branch,
+    if !has_more && extra.0.is_empty() {
+        return branch;
     }
+    let names: Vec<String> = (1..=columns.len()).map(|number| format!("c{number}")).collect();
+    Template::format(&format!("SELECT {}{{}} FROM ({{}}) AS u", names.join(", ")), &[&extra, &branch])
 }
 
 fn is_of_type(column: &Column, type_oid: pg_sys::Oid) -> bool {

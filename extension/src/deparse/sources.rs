@@ -1,5 +1,6 @@
 //! Deparses the tables, joins and subqueries in FROM, and the subqueries in expressions.
 
+use coldfront_core::types::ColumnType;
 use pgrx::{is_a, pg_sys};
 
 use super::{
@@ -209,11 +210,15 @@ impl Statement {
                     }
                     // IN is shippable only if the equivalent comparison is. The SQL of that comparison is not needed.
                     compare::comparison(function, (*test).inputcollid, left.clone(), right.clone())?;
-                    if !has_wrong_bounds(column.ty) {
-                        return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql])));
-                    }
+                    let is_padded = function == pg_sys::F_BPCHAREQ.into();
+                    let left = if is_padded { left.without_padding() } else { left };
+                    let (left, right) = match column.ty {
+                        ty if is_padded && ty != ColumnType::Bpchar => (left, right.without_padding()),
+                        ty if has_wrong_bounds(ty) => (left.masked(), right.masked()),
+                        _ => return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql]))),
+                    };
                     let pattern = "({} IN (SELECT {} FROM ({}) AS x))";
-                    Ok(Expr::boolean(Template::format(pattern, &[&left.masked().sql, &right.masked().sql, &sql])))
+                    Ok(Expr::boolean(Template::format(pattern, &[&left.sql, &right.sql, &sql])))
                 }
                 _ => not_shippable("an ALL, ARRAY or row-valued subquery"),
             }

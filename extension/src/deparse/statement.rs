@@ -321,6 +321,7 @@ unsafe fn underlying_expression(entry: *mut pg_sys::RangeTblEntry, attribute: i1
 fn function_column(name: &str, var: &pg_sys::Var) -> Shippable<Expr> {
     match ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod) {
         Ok(ColumnType::Interval) | Err(_) => not_shippable("a column that the engine returns as text"),
+        Ok(ColumnType::Bpchar) => Ok(Expr::computed(Template::text(&quote::ident(name)), convert::PADDED_TEXT)),
         Ok(ty) => Ok(Expr::column(Template::text(&quote::ident(name)), ty, Decimals::Fixed)),
     }
 }
@@ -342,8 +343,7 @@ pub fn iceberg_column(alias: Option<&str>, relation: pg_sys::Oid, attribute: i16
     match convert::column_type(type_oid, typmod) {
         // Padding is stored only in tables that another program created.
         Ok(ColumnType::Bpchar) if catalog::is_padded(relation) => {
-            let sql = Template::text(&format!("rtrim({name}, ' ')"));
-            Ok(Expr::computed(sql, ColumnType::Bpchar))
+            Ok(Expr::computed(Template::text(&name), convert::PADDED_TEXT).without_padding())
         }
         Ok(ty) => Ok(Expr::column(Template::text(&convert::nested::read(ty, &name)), ty, Decimals::Fixed)),
         Err(why) => not_shippable(why.to_string()),

@@ -269,6 +269,7 @@ unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
             let typmod = match pg_sys::exprType(expression) {
                 // Any precision will do.
                 pg_sys::NUMERICOID => (1 << 16) + 4,
+                pg_sys::BPCHAROID => pg_sys::exprTypmod(expression),
                 _ => -1,
             };
             convert::column_type(pg_sys::exprType(expression), typmod)

@@ -22,6 +22,7 @@ impl Output {
     /// Returns the select list item that reads this column of a base table.
     pub fn of_table(&self) -> String {
         match self {
+            Self::Column { ty: ColumnType::Nested, name, .. } => nested::to_json(&quote::ident(name)),
             Self::Column { ty, name, .. } => ty.to_wire(&nested::read(*ty, &quote::ident(name))),
             Self::Average { .. } => unreachable!("averages come from upper scans"),
         }

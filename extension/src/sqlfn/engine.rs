@@ -13,7 +13,7 @@ use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
 
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
-    convert::text_rows,
+    convert::{nested, text_rows},
     engine::{heap_catalog, query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     gucs,
@@ -275,7 +275,7 @@ fn query(sql: &str) -> SetOfIterator<'static, AnyElement> {
         Err(error) if scope == Scope::Write || error.sqlstate() != sqlstate::FEATURE_NOT_SUPPORTED => error.raise(),
         // The engine can convert every type to JSON, though not always exactly.
         _ => {
-            let wrapped = format!("SELECT CAST(to_json(q) AS VARCHAR) FROM ({sql}) AS q");
+            let wrapped = format!("SELECT {} FROM ({sql}) AS q", nested::to_json("q"));
             let texts = collect(&wrapped, scope, usize::MAX, text_rows::rows).or_raise().unwrap_or_default();
             texts.into_iter().flatten().map(text_rows::Value::text).collect()
         }

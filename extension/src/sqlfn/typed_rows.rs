@@ -11,7 +11,10 @@ use pgrx::{
 use super::engine::{quoted_path, read_scope};
 use crate::{
     convert::{self, read, target::Target},
-    deparse::statement::{type_name, value_type},
+    deparse::{
+        expression::NUMERIC_TEXT,
+        statement::{type_name, value_type},
+    },
     engine::{heap_catalog, query::collect},
     error::{Error, OrRaise, Result},
     pg::{catalog, compat, io},
@@ -103,9 +106,13 @@ fn select(columns: &[Target], source: &str, condition: &str) -> String {
         let value = match column.ty {
             ColumnType::Json | ColumnType::Jsonb => format!(
                 "CASE WHEN typeof({value}) = 'VARCHAR' THEN CAST(CAST(CAST({value} AS VARCHAR) AS JSON) AS VARCHAR) ELSE {} END",
-                ColumnType::Nested.to_wire(&value)
+                convert::nested::to_json(&value)
             ),
-            ColumnType::Bpchar => format!("rtrim(CAST({value} AS VARCHAR), ' ')"),
+            // The engine's cast can omit the zero before the decimal point.
+            ColumnType::Text | NUMERIC_TEXT | convert::PADDED_TEXT => format!(
+                "CASE WHEN typeof({value}) LIKE 'DECIMAL(%)' THEN coldfront_nested_text({value}) \
+                 ELSE CAST({value} AS VARCHAR) END"
+            ),
             ty => convert::nested::read(ty, &value),
         };
         format!("CAST({value} AS {}) AS {name}", column.ty.storage_type())

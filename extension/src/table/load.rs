@@ -63,6 +63,8 @@ unsafe fn rules(table: Relation) -> Option<Vec<Rule>> {
     let rule = |column: &pg_sys::FormData_pg_attribute| {
         let (ty, typmod) =
             (ColumnType::from_postgres(column.atttypid.to_u32(), column.atttypmod).ok()?, column.atttypmod);
+        // Without a length, the trailing spaces are part of the stored value.
+        let ty = if ty == ColumnType::Bpchar && typmod < 0 { ColumnType::Text } else { ty };
         let max_characters = match ty {
             ColumnType::Text | ColumnType::Bpchar => usize::try_from(typmod - pg_sys::VARHDRSZ as i32).ok(),
             ColumnType::Numeric { .. } => None,
