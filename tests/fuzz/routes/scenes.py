@@ -133,6 +133,7 @@ class Scene:
 
     def transition_trigger(self, table: Relation) -> None:
         terms, event = self.terms, self.terms.one_of(*EVENTS)
+        table.has_transition_tables = True
         rows = f"{terms.one_of(*ROW_NAMES[event])}_rows AS n"
         clauses = f"REFERENCING {' '.join(f'{row} TABLE AS {row}_rows' for row in ROW_NAMES[event])} FOR EACH"
         if terms.chance(0.5):
@@ -190,7 +191,7 @@ class Scene:
         create = f"CREATE VIEW {view.name}{' WITH (' + ', '.join(options) + ')' if options else ''} AS {query}; GRANT ALL ON {view.name} TO {USER}"
         self.definitions.append(Definition(as_owner(create), f"DROP VIEW {view.name} CASCADE"))
         if not base.rules and terms.chance(0.7 if is_join else 0.15):
-            self.instead_trigger(view, base)
+            self.instead_trigger(view, self.tables[base.rank])
         elif is_join:
             view.is_writable = False
         elif query.startswith(f"SELECT {qualified('b')}") and terms.chance(0.3):

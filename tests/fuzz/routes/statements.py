@@ -152,8 +152,11 @@ class Statements:
             f"WHEN NOT MATCHED AND {terms.test('j')} THEN INSERT ({NAMES}) VALUES ({new_id}, j.k, j.v, j.s, j.ts)",
             f"WHEN NOT MATCHED BY SOURCE AND {terms.test('t')} THEN {'DELETE' if may_delete else 'UPDATE SET ' + terms.assignments(['t'])}",
         ]
+        if target.is_partitioned and target.has_transition_tables:
+            # On heap tables too, PostgreSQL 18 puts an inserted row into the transition table of the next other action.
+            del actions[2]
         # INSTEAD OF triggers change all rows with an id, so the order of different actions would matter.
-        chosen = sorted(self.dice.sample(range(len(actions)), 1 if target.has_instead_triggers else self.dice.randint(2, 4)))
+        chosen = sorted(self.dice.sample(range(len(actions)), 1 if target.has_instead_triggers else self.dice.randint(2, len(actions))))
         returning = terms.maybe(0.5, f" RETURNING merge_action(), {terms.one_of('t.*, j.id', 't', 'old.*, new.*')}")
         return f"MERGE INTO {target.name} AS t USING {terms.unique_source()} AS j ON t.{column} = j.id {' '.join(actions[at] for at in chosen)}{returning}"
 

@@ -28,6 +28,7 @@ class Relation:
     is_partitioned: bool
     is_writable: bool = True
     has_instead_triggers: bool = False
+    has_transition_tables: bool = False
     # It has a rule or a trigger that uses other rows than the changed one.
     is_active: bool = False
     rules: set[str] = field(default_factory=set)
