@@ -153,7 +153,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         " JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid"
         " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE') ORDER BY 1"
     ).fetchall()
-    as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)"]
+    as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)",

@@ -113,7 +113,7 @@ BEGIN
                 CASE WHEN v_new = v_root THEN p_entry.table_name ELSE (SELECT relname::text FROM pg_class WHERE oid = v_new) END, v_begin, p_config.period);
             v_period := jsonb_set(v_period, ARRAY['-1', 'new'], to_jsonb(v_new::text));
             v_sources := v_sources || format('SELECT %s FROM %s', v_columns, v_new);
-            v_moved := v_moved + coldfront._as_owner(v_root, format(
+            v_moved := v_moved + coldfront._move_as_owner(v_root, format(
                 'INSERT INTO %1$s (%2$s) SELECT %2$s FROM %3$s WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
                 v_new, v_columns, coldfront._heap_part(p_entry.foreign_table), v_key.key_column, v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true')));
             PERFORM coldfront._give_way(v_name);

@@ -167,6 +167,9 @@ BEGIN
     IF v_method IS DISTINCT FROM 'rows' THEN
         v_whole := ARRAY(SELECT o FROM coldfront._partition_obstacles(v_config, v_column) AS o);
     END IF;
+    IF v_method IS NULL AND v_whole = '{}' THEN
+        v_whole := ARRAY(SELECT o FROM coldfront._publication_obstacles(v_config) AS o);
+    END IF;
     v_method := coalesce(v_method, CASE WHEN v_whole = '{}' THEN 'partitions' ELSE 'rows' END);
     IF v_method = 'rows' THEN
         v_config.period := coalesce(v_config.period, (SELECT 'hourly' FROM coldfront._columns(relation) WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'), 'daily');
@@ -193,6 +196,7 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._store_lifecycle(v_config);
+    PERFORM coldfront._warn_of_publications(NULL, relation);
     PERFORM coldfront._for_owner(oid, '_advance_row_cutoff') FROM pg_class WHERE oid = relation AND relkind = 'r';
     RAISE NOTICE 'coldfront: % is tiered by %', relation, concat(v_method, v_summary) USING HINT = CASE WHEN current_setting('coldfront.auto_maintenance')::boolean
         THEN 'The rows move in the background. See coldfront.tiering_progress.' ELSE 'Turn coldfront.auto_maintenance on, or run coldfront-archiver, to move the rows.' END;

@@ -176,6 +176,7 @@ BEGIN
         EXECUTE format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column());
     END IF;
     PERFORM coldfront._replace_delta(v_entry, v_table), coldfront._leave_extension(v_cold);
+    PERFORM coldfront._warn_of_publications(NULL, p_view) WHERE EXISTS (SELECT FROM pg_publication WHERE puballtables);
 END
 $$;
 

@@ -6,7 +6,7 @@ use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
     analyze, copy, copy_cold::Target, dump, files, former_names, guard, late_locks, like, owner::NewOwner,
-    real_statements, rename, tiers, triggers, types, using_iceberg, views,
+    real_statements, rename, replication, tiers, triggers, types, using_iceberg, views,
 };
 use crate::{
     engine::session,
@@ -41,6 +41,8 @@ pub struct Plan {
     pub renamed: Option<rename::Pending>,
     /// Null, or the name of a real table to put behind a view at the very end.
     pub to_hide: *mut pg_sys::RangeVar,
+    /// A publication or a subscription to examine afterwards.
+    replication: Option<replication::Subject>,
     /// Decoupled tables to drop.
     pub drops: using_iceberg::Drops,
     /// The statement sets `coldfront.min_watermark`.
@@ -63,6 +65,7 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
         && plan.view.is_none()
         && plan.to_hide.is_null()
         && plan.renamed.is_none()
+        && plan.replication.is_none()
         && plan.drops.entries.is_empty()
         && !plan.is_block
         && !plan.sets_watermark
@@ -97,6 +100,9 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         if let Some(renamed) = &(*plan).renamed {
             rename::propagate(renamed);
         }
+        if let Some(subject) = &(*plan).replication {
+            subject.complete();
+        }
         using_iceberg::drop(&(*plan).drops);
         if (*plan).sets_watermark && watermark::must_wait() {
             watermark::await_minimum().or_raise();
@@ -122,6 +128,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         view: None,
         is_done: false,
         renamed: None,
+        replication: None,
         to_hide: std::ptr::null_mut(),
         drops: using_iceberg::Drops::default(),
         sets_watermark: false,
@@ -133,6 +140,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     }
     // SAFETY: casts follow tag checks.
     unsafe {
+        plan.replication = replication::before((*statement).utilityStmt);
         if dump::handle(&mut plan) {
             return plan;
         }

@@ -22,6 +22,7 @@ pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;
 mod rename;
+pub mod replication;
 mod tiers;
 mod triggers;
 pub mod types;

@@ -6,6 +6,7 @@
 //! them by a long jump, so they must not hold a value with a destructor. They do their work in guarded functions.
 
 mod authentication;
+mod decoding;
 mod executor_end;
 mod executor_run;
 mod executor_start;
@@ -30,5 +31,6 @@ pub fn install() {
     utility::install();
     object_access::install();
     transaction::install();
+    decoding::install();
     log_mask::install();
 }

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::{identity, older_views},
+    ddl::{identity, older_views, replication},
     deparse::time_travel,
     pg::{compat, planner},
     pushdown::{
@@ -39,6 +39,9 @@ unsafe extern "C-unwind" fn plan(
     // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
     unsafe {
         stay_last();
+        if crate::pg::replication::is_logical() && replication::may_list_tables(query) {
+            replication::omit_own_tables(query);
+        }
         if older_views::may_be_written(query) {
             older_views::convert_targets(query);
         }

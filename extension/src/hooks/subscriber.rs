@@ -1,4 +1,4 @@
-//! Adapts the settings of a subscription's worker to real tables.
+//! Adapts a subscription's worker to real tables, and keeps it away from the extension's own tables.
 
 use std::cell::Cell;
 
@@ -6,8 +6,8 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     catalog::real_tables,
-    delta, mesh,
-    pg::{catalog, config, inval, xact},
+    ddl, delta, mesh,
+    pg::{catalog, config, inval, replication, xact},
 };
 
 thread_local! {
@@ -23,6 +23,10 @@ pub fn prepare_worker() {
     let changes = Some(inval::changes());
     if PREPARED_AT.replace(changes) == changes || !catalog::has_schema("coldfront_cold") {
         return;
+    }
+    // The subscription may be older than the extension's guard of CREATE SUBSCRIPTION.
+    if let Some(name) = replication::own_subscription() {
+        ddl::replication::unsubscribe_own_tables(&name);
     }
     // PostgreSQL applies changes to a database that is read-only by default, but the change of a cold row runs SQL.
     config::override_setting(c"default_transaction_read_only", c"off");

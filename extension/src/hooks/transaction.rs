@@ -22,10 +22,12 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             settle_real_tables();
+            bulk::consumers::verify().or_raise();
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
             settle_real_tables();
+            bulk::consumers::verify().or_raise();
             commit::pre_prepare().and_then(|()| bulk::materialize_all()).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_COMMIT

@@ -64,7 +64,8 @@ pub unsafe fn insert_frozen(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
 }
 
 /// Deletes a row that moves to another storage of its table. A writer that still finds it gets a serialization failure,
-/// and pgoutput sends no DELETE, because the record has no old key. Returns false if the row was changed concurrently.
+/// and logical decoding skips the record. It also lacks the old key, so that pgoutput sends no DELETE even on a standby
+/// without this library. Returns false if the row was changed concurrently.
 ///
 /// # Safety
 /// The table is open, and `at` is a row of its heap storage that this transaction sees.
@@ -74,9 +75,20 @@ pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointer
         let identity = std::mem::replace(&mut (*(*table).rd_rel).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
         let _restore = Finally(|| (*(*table).rd_rel).relreplident = identity);
         let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
-        pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), true, &raw mut failure, true)
-            == pg_sys::TM_Result::TM_Ok
+        let delete = || pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), true, &raw mut failure, true);
+        super::replication::without_decoding(delete) == pg_sys::TM_Result::TM_Ok
     }
+}
+
+pub type Decode = unsafe extern "C-unwind" fn(*mut pg_sys::LogicalDecodingContext, *mut pg_sys::XLogRecordBuffer);
+
+/// Replaces the routine that decodes the WAL records of a built-in resource manager, and returns the former one.
+///
+/// # Safety
+/// The resource manager exists, and libraries are being preloaded.
+pub unsafe fn replace_decoder(manager: usize, decode: Decode) -> Option<Decode> {
+    // SAFETY: the table has an entry for each ID, and is writable because extensions register their managers in it.
+    unsafe { (*(&raw mut pg_sys::RmgrTable).cast::<pg_sys::RmgrData>().add(manager)).rm_decode.replace(decode) }
 }
 
 /// Inserts the copy of a row that [`delete_moved`] removes. Logical decoding does not see it.

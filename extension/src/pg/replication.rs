@@ -1,6 +1,100 @@
-//! The state of synchronous replication.
+//! The state of synchronous and logical replication.
+
+use std::ffi::CString;
 
 use pgrx::pg_sys;
+
+use super::{catalog, config, node};
+
+/// The origin that PostgreSQL reserves for changes that must not be replicated.
+pub const NOT_DECODED: pg_sys::RepOriginId = pg_sys::RepOriginId::MAX;
+/// `ReplicationSlotControlLock` in `storage/lwlocknames.h`.
+const SLOT_CONTROL_LOCK: usize = 37;
+
+/// Whether the WAL can be decoded.
+pub fn is_logical() -> bool {
+    // SAFETY: the setting is a plain variable of this process.
+    unsafe { pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_LOGICAL as i32 }
+}
+
+/// Runs `f`, whose changes of rows logical decoding does not report. It must not commit.
+pub fn without_decoding<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: the variable is static, and only says which origin the next WAL records get.
+    unsafe { config::with_value(&raw mut pg_sys::replorigin_session_origin, NOT_DECODED, f) }
+}
+
+/// Whether a slot may decode the tables of this database that have no publication, as all plugins but pgoutput do.
+///
+/// The slots of a standby show only in the `catalog_xmin` that it reports for its physical slot, whatever their plugins
+/// and databases are. A slot that has no plugin yet has not begun to look for running transactions.
+pub fn may_have_slot_for_all_tables() -> bool {
+    // SAFETY: the array has `max_replication_slots` entries, whose use cannot change under the lock. Names end with a zero.
+    unsafe {
+        if !is_logical() || pg_sys::max_replication_slots == 0 {
+            return false;
+        }
+        let lock = &raw mut (*pg_sys::MainLWLockArray.add(SLOT_CONTROL_LOCK)).lock;
+        let slots = (&raw const (*pg_sys::ReplicationSlotCtl).replication_slots).cast::<pg_sys::ReplicationSlot>();
+        pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
+        let used = (0..pg_sys::max_replication_slots as usize).map(|at| slots.add(at)).filter(|slot| (**slot).in_use);
+        let is_found = used.map(|slot| (&raw const (*slot).data).read_volatile()).any(|slot| {
+            let plugin = std::ffi::CStr::from_ptr(slot.plugin.data.as_ptr());
+            slot.invalidated == pg_sys::ReplicationSlotInvalidationCause::RS_INVAL_NONE
+                && match slot.database {
+                    pg_sys::InvalidOid => slot.catalog_xmin != pg_sys::InvalidTransactionId,
+                    database => database == pg_sys::MyDatabaseId && ![c"", c"pgoutput"].contains(&plugin),
+                }
+        });
+        pg_sys::LWLockRelease(lock);
+        is_found
+    }
+}
+
+/// Returns the publications that list a table or its schema.
+pub fn publications_naming(table: pg_sys::Oid) -> Vec<String> {
+    // SAFETY: the lookups run inside a transaction, and return lists of the OIDs of publications.
+    unsafe {
+        let schema = pg_sys::get_rel_namespace(table);
+        let lists = [pg_sys::GetRelationPublications(table), pg_sys::GetSchemaPublications(schema)];
+        let publications = lists.into_iter().flat_map(|list| node::oids(list));
+        publications.map(|publication| catalog::text(pg_sys::get_publication_name(publication, true))).collect()
+    }
+}
+
+/// Returns the name of the subscription that this process works for, once it has read it.
+pub fn own_subscription() -> Option<String> {
+    unsafe extern "C" {
+        /// `replication/worker_internal.h`; the structure begins with the subscription's OID.
+        static MySubscription: *const pg_sys::Oid;
+    }
+    // SAFETY: the pointer is null or valid, and the lookup runs inside a transaction.
+    unsafe { MySubscription.as_ref().map(|id| catalog::text(pg_sys::get_subscription_name(*id, true))) }
+}
+
+/// Removes a table from a subscription, together with the origin that its initial copy may have left.
+pub fn unsubscribe(subscription: pg_sys::Oid, table: pg_sys::Oid) {
+    unsafe extern "C-unwind" {
+        /// `catalog/pg_subscription_rel.h`; not part of the generated bindings.
+        fn RemoveSubscriptionRel(subscription: pg_sys::Oid, table: pg_sys::Oid);
+    }
+    let origin =
+        CString::new(format!("pg_{}_{}", subscription.to_u32(), table.to_u32())).expect("digits have no zero byte");
+    // SAFETY: a transaction is in progress, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        pg_sys::ffi::pg_guard_ffi_boundary(|| RemoveSubscriptionRel(subscription, table));
+        pg_sys::replorigin_drop_by_name(origin.as_ptr(), true, false);
+    }
+}
+
+/// Returns the name of the slot that the initial copy of a table creates on the publisher.
+pub fn slot_for_copy(subscription: pg_sys::Oid, table: pg_sys::Oid) -> String {
+    let mut name = [0; pg_sys::NAMEDATALEN as usize];
+    // SAFETY: the function writes a C string of at most the given size.
+    unsafe {
+        pg_sys::ReplicationSlotNameForTablesync(subscription, table, name.as_mut_ptr(), name.len());
+        catalog::text(name.as_ptr())
+    }
+}
 
 /// Returns the end of the WAL that this primary has flushed.
 pub fn flush_position() -> u64 {

@@ -12,7 +12,7 @@ use crate::{
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
-    pg::{catalog, compat, locks, privilege, xact},
+    pg::{catalog, locks, privilege, xact},
     txn,
 };
 
@@ -72,12 +72,12 @@ fn _rollback_table(
     if real_tables::is_real_table(view) {
         xact::see_last_command();
         xact::with_snapshot(|| ddl::real_constraints::check_keys(view));
-        // SAFETY: the table is open.
-        if catalog::with_relation(view, pg_sys::NoLock, |table| unsafe { compat::is_published(table) }) {
-            pgrx::warning!(
-                "coldfront: subscribers of {relation} do not receive the rollback, so they must copy it again"
-            );
-        }
+    }
+    if real_tables::of_foreign_table(entry.cold())
+        .inspect(|table| locks::relation_to_read(*table))
+        .is_some_and(delta::bulk::consumers::exist)
+    {
+        pgrx::warning!("coldfront: subscribers of {relation} do not receive the rollback, so they must copy it again");
     }
     JsonB(serde_json::json!(state))
 }

@@ -9,6 +9,7 @@ mod handler;
 mod heap_part;
 mod history;
 mod publication;
+mod replication;
 mod row_hash;
 mod row_tiers;
 mod secrets;

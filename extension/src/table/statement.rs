@@ -16,11 +16,11 @@ use crate::{
     convert::target::targets,
     delta::{
         self,
-        bulk::{self, Collector, Storage},
+        bulk::{self, Collector, Storage, consumers},
         drain,
     },
     error::{OrRaise, Result},
-    pg::{compat, node, xact},
+    pg::{node, xact},
     txn::row_sender::{ModifyKind, WritePlan},
 };
 
@@ -146,7 +146,7 @@ unsafe fn has_one_row(plan: *mut pg_sys::Plan) -> bool {
     unsafe { (*plan).type_ == Tag::T_Result && (*plan).lefttree.is_null() }
 }
 
-/// Whether nothing needs the rows of a change to be in the heap part.
+/// Whether no trigger, index or DDL needs the rows of a change to be in the heap part. [`consumers`] may need them too.
 ///
 /// # Safety
 /// The table is open.
@@ -160,7 +160,6 @@ pub(super) unsafe fn can_bypass_heap(table: Relation, kind: ModifyKind) -> bool 
         });
         !has_triggers
             && (kind == ModifyKind::Delete || pg_sys::RelationGetIndexList(table).is_null())
-            && !compat::is_published(table)
             && !table_changes::is_changing((*table).rd_id)
     }
 }
@@ -176,6 +175,9 @@ pub(super) unsafe fn collector(
     command: u32,
     is_large: bool,
 ) -> Result<Option<Rc<RefCell<Collector>>>> {
+    // SAFETY: the table is open.
+    let may_bypass =
+        || unsafe { can_bypass_heap(table, kind) } && consumers::permit_bypass(lake.table, lake.is_on_path_lake);
     RUNNING.with_borrow_mut(|all| {
         let Some(running) = all.last_mut().filter(|running| running.command == command) else {
             return Ok(None);
@@ -198,8 +200,7 @@ pub(super) unsafe fn collector(
         let route = &mut running.targets[at].route;
         match route {
             Route::Counting(direct @ 1.., _) if !is_large => *direct -= 1,
-            // SAFETY: the table is open.
-            Route::Counting(direct, missing) if unsafe { can_bypass_heap(table, kind) } => {
+            Route::Counting(direct, missing) if may_bypass() => {
                 // SAFETY: the table is open.
                 let columns = unsafe { targets(table, |_| true) }?;
                 let plan =

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     delta::{
-        bulk::Collector,
+        bulk::{Collector, consumers},
         stubs::{Lock, Stubs},
     },
     engine::row_set::RowSet,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Returns the number of rows that it has deleted, and removes from `all` those that it leaves to the executor, because
-/// another transaction has changed or locked them.
+/// another transaction has changed or locked them, or because logical decoding needs them.
 ///
 /// # Safety
 /// `table` is open, `lake` belongs to it, and nothing needs the values of the rows.
@@ -31,7 +31,8 @@ pub unsafe fn delete(
     all: &mut RowSet,
     estate: &pg_sys::EState,
 ) -> Result<u64> {
-    if all.is_empty() {
+    if all.is_empty() || !consumers::permit_bypass(lake.table, lake.is_on_path_lake) {
+        *all = RowSet::default();
         return Ok(0);
     }
     let (mut rows, mut left, command) = (all.clone(), RowSet::default(), estate.es_output_cid);

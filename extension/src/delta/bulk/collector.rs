@@ -6,7 +6,7 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    WRITES,
+    WRITES, consumers,
     row_locks::RowLocks,
     write::{self, BulkWrite, Phase},
 };
@@ -246,6 +246,7 @@ impl Collector {
     /// Completes the statement. Its rows are materialized unless they are staged.
     pub fn close(&self) -> Result<()> {
         let write = &self.write;
+        consumers::end_statement(write, &self.plan.relation)?;
         if write.rows.get() > 0 && write.is_pending() && !write.is_referenced.get() && !write.seal()? {
             write.materialize()?;
         }

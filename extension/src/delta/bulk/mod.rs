@@ -7,6 +7,7 @@
 
 mod collector;
 mod commit;
+pub mod consumers;
 pub mod row_locks;
 pub mod spool;
 mod view;
@@ -90,6 +91,7 @@ pub fn discard(delta: pg_sys::Oid) {
 
 /// Undoes what an aborted subtransaction and its children have done. With 0, it forgets everything. Cannot fail.
 pub fn forget_from(subxact: u32) {
+    consumers::forget_from(subxact);
     WRITES.with_borrow_mut(|writes| {
         writes.retain(|write| write.subxact < subxact);
         for write in writes.iter().filter(|write| write.settled.get().is_some_and(|by| by.subxact >= subxact)) {

@@ -245,7 +245,9 @@ impl BulkWrite {
             assert!(pg_sys::RelationGetIndexList(table).is_null(), "DDL settles the bulk writes of its table");
             let tuple = pg_sys::heap_form_tuple((*table).rd_att, (*row).tts_values, (*row).tts_isnull);
             written.bytes += u64::from((*tuple).t_len);
-            pg_sys::heap_insert(table, tuple, self.command, 0, std::ptr::null_mut());
+            // A publication that is newer than an UPDATE must not send its rows as insertions.
+            let options = if self.kind == ModifyKind::Update { pg_sys::HEAP_INSERT_NO_LOGICAL as i32 } else { 0 };
+            pg_sys::heap_insert(table, tuple, self.command, options, std::ptr::null_mut());
             (*tuple).t_self
         });
         if self.kind != ModifyKind::Insert {

@@ -1,0 +1,157 @@
+//! Keeps the extension's own tables, and rows that only move between storages, away from the output plugins of logical
+//! decoding.
+//!
+//! A publication of all tables cannot exclude any, and other plugins have no publications. PostgreSQL offers no hook here,
+//! so the routines that decode heap records are wrapped, and put a filter in front of the callbacks of the plugin.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    ptr::null_mut,
+};
+
+use pgrx::{
+    PgMemoryContexts, pg_guard,
+    pg_sys::{self, LogicalDecodingContext as Context, Relation, ReorderBufferChange, ReorderBufferTXN},
+};
+
+use crate::{
+    catalog::own_tables::{self, MESH_PUBLICATIONS},
+    pg::{catalog, internals, inval, node, replication},
+};
+
+const HEAP_MANAGERS: [usize; 2] = [pg_sys::RmgrIds::RM_HEAP_ID as usize, pg_sys::RmgrIds::RM_HEAP2_ID as usize];
+
+static mut PREVIOUS: [Option<internals::Decode>; 2] = [None; 2];
+
+thread_local! {
+    /// The context that has the filter. A process decodes one slot at a time.
+    static FILTERED: Cell<*mut Context> = const { Cell::new(null_mut()) };
+    /// The callbacks of that context's plugin.
+    static PLUGIN: Cell<pg_sys::OutputPluginCallbacks> = Cell::default();
+    /// Whether a table is hidden. Each entry is valid until any relation changes.
+    static HIDDEN: RefCell<HashMap<pg_sys::Oid, (u64, bool)>> = RefCell::default();
+}
+
+/// Is dropped with its context, whose address the next one may get.
+struct Attachment(*mut Context);
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        if FILTERED.get() == self.0 {
+            FILTERED.set(null_mut());
+        }
+    }
+}
+
+/// Every change passes through here before it can reach a plugin.
+unsafe extern "C-unwind" fn decode<const AT: usize>(context: *mut Context, record: *mut pg_sys::XLogRecordBuffer) {
+    // SAFETY: PostgreSQL passes valid arguments, and they are passed on unchanged.
+    unsafe {
+        // A context that only advances its slot has no plugin.
+        if FILTERED.get() != context && !(*context).fast_forward {
+            attach(context);
+        }
+        PREVIOUS[AT].expect("heap records can be decoded")(context, record);
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn attach(context: *mut Context) {
+    // SAFETY: the context is valid, and PostgreSQL reads a callback from it before each call.
+    unsafe {
+        PgMemoryContexts::For((*context).context).leak_and_drop_on_delete(Attachment(context));
+        FILTERED.set(context);
+        HIDDEN.take();
+        let callbacks = &mut (*context).callbacks;
+        PLUGIN.set(*callbacks);
+        callbacks.filter_by_origin_cb = Some(skips_origin);
+        if !serves_peer((*context).output_plugin_options) {
+            callbacks.change_cb = callbacks.change_cb.and(Some(change::<false>));
+            callbacks.stream_change_cb = callbacks.stream_change_cb.and(Some(change::<true>));
+            callbacks.truncate_cb = callbacks.truncate_cb.and(Some(truncate::<false>));
+            callbacks.stream_truncate_cb = callbacks.stream_truncate_cb.and(Some(truncate::<true>));
+        }
+    }
+}
+
+/// Whether the options are those of a peer in a mesh. pgoutput may have cut the list of names after the first.
+unsafe fn serves_peer(options: *mut pg_sys::List) -> bool {
+    // SAFETY: the list holds DefElem nodes, and pgoutput has accepted the value of this one as a string.
+    unsafe {
+        node::members::<pg_sys::DefElem>(options).into_iter().any(|option| {
+            catalog::text((*option).defname) == "publication_names"
+                && node::cast::<pg_sys::String, _>((*option).arg, pg_sys::NodeTag::T_String).is_some_and(|names| {
+                    let names = catalog::text((*names).sval);
+                    names.split([',', '"', ' ']).any(|name| MESH_PUBLICATIONS.contains(&name))
+                })
+        })
+    }
+}
+
+unsafe extern "C-unwind" fn skips_origin(context: *mut Context, origin: pg_sys::RepOriginId) -> bool {
+    // SAFETY: the arguments are passed on unchanged.
+    origin == replication::NOT_DECODED
+        || PLUGIN.get().filter_by_origin_cb.is_some_and(|skips| unsafe { skips(context, origin) })
+}
+
+unsafe extern "C-unwind" fn change<const IS_STREAMED: bool>(
+    context: *mut Context,
+    transaction: *mut ReorderBufferTXN,
+    table: Relation,
+    change: *mut ReorderBufferChange,
+) {
+    let next = if IS_STREAMED { PLUGIN.get().stream_change_cb } else { PLUGIN.get().change_cb };
+    // SAFETY: the table is open, and the arguments are passed on unchanged.
+    unsafe {
+        if let Some(next) = next.filter(|_| !is_hidden((*table).rd_id)) {
+            next(context, transaction, table, change);
+        }
+    }
+}
+
+unsafe extern "C-unwind" fn truncate<const IS_STREAMED: bool>(
+    context: *mut Context,
+    transaction: *mut ReorderBufferTXN,
+    count: i32,
+    tables: *mut Relation,
+    change: *mut ReorderBufferChange,
+) {
+    let next = if IS_STREAMED { PLUGIN.get().stream_truncate_cb } else { PLUGIN.get().truncate_cb };
+    // SAFETY: the array has `count` open tables. The caller closes all of them, so they are only reordered.
+    unsafe {
+        let mut shown = 0;
+        for at in 0..count as usize {
+            if !is_hidden((**tables.add(at)).rd_id) {
+                tables.add(shown).swap(tables.add(at));
+                shown += 1;
+            }
+        }
+        if let Some(next) = next.filter(|_| shown > 0) {
+            next(context, transaction, shown as i32, tables, change);
+        }
+    }
+}
+
+/// A table of the extension stays visible if a user has published it, or its schema, by name.
+#[pg_guard]
+extern "C-unwind" fn is_hidden(table: pg_sys::Oid) -> bool {
+    let changes = inval::changes();
+    if let Some((_, known)) = HIDDEN.with_borrow(|all| all.get(&table).copied()).filter(|(at, _)| *at == changes) {
+        return known;
+    }
+    let is_hidden = own_tables::is_own(table)
+        && replication::publications_naming(table).iter().all(|name| MESH_PUBLICATIONS.contains(&name.as_str()));
+    HIDDEN.with_borrow_mut(|all| all.insert(table, (changes, is_hidden)));
+    is_hidden
+}
+
+pub fn install() {
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    unsafe {
+        PREVIOUS = [
+            internals::replace_decoder(HEAP_MANAGERS[0], decode::<0>),
+            internals::replace_decoder(HEAP_MANAGERS[1], decode::<1>),
+        ];
+    }
+}

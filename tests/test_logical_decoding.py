@@ -1,0 +1,288 @@
+"""Replication slots, publications and the other consumers of writes get from a cold table what they get from a heap table."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from probe import Running, create, fails, waits_for
+from stack import wait_until
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "10"}
+COLUMNS = "id integer, ts date, v text"
+ROWS = "SELECT i, date '2020-01-01' + i, 'new' FROM generate_series({}, {}) AS i"
+PARTITIONED = f"""
+    CREATE TABLE t ({COLUMNS}) PARTITION BY RANGE (ts);
+    CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
+    CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO ('2100-01-01');
+    ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE t_old REPLICA IDENTITY FULL"""
+FORMS = ["wal", "lake", "view", "rows", "partitions"]
+# Stops at the 30th row while another session holds the lock.
+GATE = "CASE WHEN {} = 30 THEN pg_advisory_xact_lock_shared(1)::text ELSE '' END"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"decoding-{os.getpid()}", **SETTINGS) as server:
+        yield server
+
+
+@pytest.fixture
+def here(bare) -> Iterator[psycopg.Connection]:
+    with bare.connect() as db:
+        db.execute(f"CREATE TABLE heap ({COLUMNS}); ALTER TABLE heap REPLICA IDENTITY FULL")
+        yield db
+        db.execute("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+        db.execute("DROP PUBLICATION IF EXISTS p")
+        if db.execute("SELECT FROM pg_views WHERE viewname = 't'").rowcount:
+            db.execute("SELECT coldfront.drop_iceberg_table('public', 't', true)")
+        if db.execute("SELECT FROM coldfront.partition_config").rowcount:
+            db.execute("CALL coldfront.untier_table('t')")
+        db.execute("DROP TABLE IF EXISTS heap, t, copied CASCADE")
+
+
+def make(bare: Bare, db: psycopg.Connection, form: str, directory) -> None:
+    """Creates the table t, and gives it and the table heap 120 rows, which are cold in t."""
+    if form == "view":
+        create(db, "public", "t", COLUMNS)
+    elif form == "partitions":
+        db.execute(PARTITIONED)
+    else:
+        db.execute(f"CREATE TABLE t ({COLUMNS}) USING {'heap' if form == 'rows' else 'iceberg'}; ALTER TABLE t REPLICA IDENTITY FULL")
+    db.execute(f"INSERT INTO t {ROWS.format(1, 120)}; INSERT INTO heap {ROWS.format(1, 120)}")
+    if form in ("rows", "partitions"):
+        db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")
+        Archiver(bare, directory).run("public.t")
+    elif form == "lake":
+        db.execute("SELECT coldfront.set_write_path('public', 't', 'lake')")
+    elif form == "wal":
+        db.execute("SELECT coldfront.drain('t')")
+    assert db.execute("SELECT lake_rows FROM coldfront.table_size('t')").fetchone() == (120,)
+
+
+def slot(plugin: str = "test_decoding") -> str:
+    return f"SELECT pg_create_logical_replication_slot('s', '{plugin}')"
+
+
+def decoded(db: psycopg.Connection) -> list[str]:
+    """Consumes the slot, and returns the changes of all tables without their names."""
+    lines = db.execute("SELECT data FROM pg_logical_slot_get_changes('s', NULL, NULL) WHERE data LIKE 'table %'")
+    return sorted(line.split(": ", 1)[1] for (line,) in lines)
+
+
+def sent(db: psycopg.Connection) -> str:
+    """Consumes the slot, and returns one letter for each change of the publication p."""
+    changes = "pg_logical_slot_get_binary_changes('s', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+    return "".join(kind for (kind,) in db.execute(f"SELECT chr(get_byte(data, 0)) FROM {changes}") if kind in "IUD")
+
+
+def bypasses_heap(db: psycopg.Connection) -> bool:
+    db.execute(f"TRUNCATE t; INSERT INTO t {ROWS.format(1, 50)}")
+    return db.execute("SELECT pg_relation_size('t') = 0").fetchone()[0]
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_slot_gets_the_changes_of_a_heap_table_and_nothing_else(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    here.execute(f"COPY ({ROWS.format(201, 220)}) TO '{bare.run_dir}/rows.csv'")
+    here.execute(f"COPY (SELECT id + 200 AS id, ts, v FROM heap) TO '{bare.run_dir}/rows.parquet'")
+    here.execute(slot())
+    for statement in (
+        "UPDATE {} SET v = 'all'",
+        "INSERT INTO {} VALUES (0, '2020-01-01', 'one')",
+        "UPDATE {} SET v = 'one' WHERE id = 7",
+        "DELETE FROM {} WHERE id = 8",
+        f"INSERT INTO {{}} {ROWS.format(121, 150)}",
+        f"COPY {{}} FROM '{bare.run_dir}/rows.csv'",
+        f"COPY {{}} FROM '{bare.run_dir}/rows.parquet'",
+        "DELETE FROM {} WHERE id >= 0",
+    ):
+        here.execute(statement.format("heap"))
+        expected = decoded(here)
+        here.execute(statement.format("t"))
+        if form in ("wal", "rows"):
+            here.execute("SELECT coldfront.drain('t')")
+        assert decoded(here) == expected != [], statement
+
+
+def test_create_table_as_is_decoded(here):
+    here.execute(slot())
+    here.execute(f"CREATE TABLE copied (id, ts, v) USING iceberg AS {ROWS.format(1, 50)}")
+    found = decoded(here)
+    here.execute(f"INSERT INTO heap {ROWS.format(1, 50)}")
+    assert found == decoded(here)
+
+
+@pytest.mark.parametrize("form", ["rows", "partitions"])
+def test_moving_rows_between_the_tiers_is_not_decoded(bare, here, form, tmp_path):
+    here.execute(slot())
+    make(bare, here, form, tmp_path)
+    here.execute("CALL coldfront.untier_table('t')")
+    assert [change[:6] for change in decoded(here)] == ["INSERT"] * 240
+
+
+def test_a_deletion_without_a_replica_identity_is_still_decoded(here):
+    here.execute("CREATE TABLE t USING iceberg AS SELECT generate_series(1, 20) AS id")
+    here.execute(slot())
+    here.execute("DELETE FROM t WHERE id = 1")
+    assert decoded(here) == ["DELETE: (no-tuple-data)"]
+
+
+def test_only_a_slot_that_expects_the_table_slows_its_writes_down(bare, here):
+    here.execute(f"CREATE TABLE t ({COLUMNS}) USING iceberg; CREATE PUBLICATION p FOR TABLE heap")
+    here.execute(slot("pgoutput"))
+    here.execute("SELECT pg_create_physical_replication_slot('physical', true)")
+    with bare.connect(dbname="template1") as elsewhere:
+        elsewhere.execute("SELECT pg_create_logical_replication_slot('elsewhere', 'test_decoding', true)")
+        assert bypasses_heap(here)
+        elsewhere.execute("SELECT pg_drop_replication_slot('elsewhere')")
+    here.execute("SELECT pg_create_logical_replication_slot('all', 'test_decoding')")
+    assert not bypasses_heap(here)
+
+
+@pytest.mark.parametrize("form", ["wal", "lake"])
+def test_a_new_slot_waits_for_a_write_that_it_cannot_decode(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    with bare.connect() as writer, bare.connect() as reader:
+        writer.execute(f"BEGIN; INSERT INTO t {ROWS.format(121, 150)}")
+        creation = Running(reader, slot())
+        waits_for(here, creation.pid, "Lock")
+        writer.execute("COMMIT")
+        creation.works()
+    assert (decoded(here), here.execute("SELECT count(*) FROM t").fetchone()) == ([], (150,))
+
+
+def test_a_write_without_a_transaction_id_fails_if_a_slot_has_not_waited(stack, db):
+    create(db, db.execute("SELECT current_schema").fetchone()[0], "t", "id integer")
+    with stack.connect() as reader:
+        db.execute("BEGIN; INSERT INTO t VALUES (1)")
+        reader.execute("SELECT pg_create_logical_replication_slot('s', 'test_decoding', true)")
+        assert "would miss changes" in str(fails(db, "COMMIT", "40001"))
+        db.execute("INSERT INTO t VALUES (1)")
+        assert "INSERT: id[integer]:1" in decoded(reader)
+        reader.execute("SELECT pg_drop_replication_slot('s')")
+    db.execute("BEGIN; INSERT INTO t VALUES (2); SET LOCAL client_min_messages = error; CREATE PUBLICATION own FOR ALL TABLES; COMMIT")
+    db.execute("DROP PUBLICATION own")
+    assert db.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
+
+
+@contextlib.contextmanager
+def published_meanwhile(bare: Bare, db: psycopg.Connection, statement: str) -> Iterator[Running]:
+    db.execute("CREATE PUBLICATION p")
+    db.execute(slot("pgoutput"))
+    db.execute("SELECT pg_advisory_lock(1)")
+    with bare.connect() as writer:
+        write = Running(writer, statement)
+        waits_for(db, write.pid, "Lock")
+        db.execute("ALTER PUBLICATION p ADD TABLE t")
+        db.execute("SELECT pg_advisory_unlock(1)")
+        yield write
+
+
+@pytest.mark.parametrize("form", ["wal", "lake"])
+def test_an_insert_serves_a_publication_that_appears_while_it_runs(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    with published_meanwhile(bare, here, f"INSERT INTO t (id, v) SELECT i, {GATE.format('i')} FROM generate_series(1, 50) AS i") as write:
+        write.works()
+    assert (sent(here), here.execute("SELECT count(*) FROM t").fetchone()) == ("I" * 50, (170,))
+
+
+def test_an_update_fails_if_a_publication_appears_while_it_runs(bare, here, tmp_path):
+    make(bare, here, "wal", tmp_path)
+    with published_meanwhile(bare, here, f"UPDATE t SET v = {GATE.format('id')}") as write:
+        write.fails("40001")
+    assert (sent(here), here.execute("SELECT DISTINCT v FROM t").fetchall()) == ("", [("new",)])
+
+
+def test_a_transaction_notices_a_publication_between_its_statements(bare, here, tmp_path):
+    make(bare, here, "wal", tmp_path)
+    here.execute("CREATE PUBLICATION p")
+    here.execute(slot("pgoutput"))
+    with bare.connect() as writer:
+        writer.execute("BEGIN; UPDATE t SET v = 'before'")
+        here.execute("ALTER PUBLICATION p ADD TABLE t")
+        writer.execute("DELETE FROM t WHERE id > 100; COMMIT")
+    assert sent(here) == "D" * 20
+
+
+@pytest.mark.parametrize("form", ["wal", "view"])
+def test_a_rollback_warns_if_a_slot_misses_it(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    (snapshot,) = here.execute("SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current").fetchone()
+    warnings: list[str] = []
+    here.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    for before, expected in (("SELECT", 0), (slot(), 1)):
+        here.execute(before)
+        here.execute("DELETE FROM t WHERE id = 1")
+        here.execute("SELECT coldfront.rollback_table('t', %s)", [snapshot])
+        assert sum("do not receive the rollback" in warning for warning in warnings) == expected
+
+
+def test_a_slot_on_a_standby_gets_all_changes(bare, here):
+    here.execute(f"CREATE TABLE t ({COLUMNS}) USING iceberg")
+    standby = bare.pg.base_backup("standby", "-R", "-C", "-S", "standby", hot_standby_feedback="on", wal_receiver_status_interval="1s")
+    standby.start()
+    try:
+        with standby.connect() as there:
+            assert bypasses_heap(here)
+            creation = Running(there, slot())
+            wait_until("the slot", lambda: here.execute("SELECT pg_log_standby_snapshot()") and not creation.running)
+            creation.works()
+            wait_until("the feedback", lambda: here.execute("SELECT FROM pg_replication_slots WHERE catalog_xmin IS NOT NULL").rowcount)
+            here.execute(f"INSERT INTO t {ROWS.format(1, 50)}")
+            here.execute("SELECT coldfront.drain('t'); INSERT INTO heap VALUES (1)")
+            wait_until("the replay", lambda: there.execute("TABLE heap").rowcount)
+            assert [change[:6] for change in decoded(there)] == ["INSERT"] * 51
+            problems = "SELECT FROM coldfront.check() WHERE problem LIKE 'replication slot s on this standby%public.t,%'"
+            assert there.execute(problems).rowcount == 1
+            here.execute("CREATE PUBLICATION p FOR TABLE t")
+            wait_until("the publication to end the warning", lambda: there.execute(problems).rowcount == 0)
+    finally:
+        standby.kill()
+        wait_until("the slot to be free", lambda: not here.execute("SELECT FROM pg_replication_slots WHERE active").rowcount)
+
+
+@pytest.mark.parametrize("form", ["wal", "lake", "rows", "partitions"])
+def test_the_other_consumers_see_all_rows_of_a_large_statement(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    here.execute(f"COPY heap TO '{bare.run_dir}/rows.parquet'; CREATE TEMP TABLE seen (what text)")
+    here.execute("""CREATE FUNCTION pg_temp.note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        INSERT INTO seen SELECT concat_ws(' ', TG_OP, TG_ARGV[0], count(*), sum(id), min(v)) FROM changed; RETURN NULL; END$$""")
+    outcomes = []
+    for table in ("heap", "t"):
+        here.execute(f"CREATE TEMP VIEW low AS SELECT * FROM {table} WHERE id < 150 WITH CHECK OPTION")
+        fails(here, f"INSERT INTO low {ROWS.format(121, 150)}", "44000")
+        fails(here, "UPDATE low SET id = id + 30", "44000")
+        returned = [
+            sorted(here.execute(f"{statement} RETURNING id, v"))
+            for statement in (f"INSERT INTO low {ROWS.format(121, 149)}", "UPDATE low SET v = 'changed'", "DELETE FROM low WHERE id > 9")
+        ]
+        for event, side in (("INSERT", "NEW"), ("UPDATE", "OLD"), ("UPDATE", "NEW"), ("DELETE", "OLD")):
+            here.execute(f"CREATE TRIGGER {event}_{side} AFTER {event} ON {table} REFERENCING {side} TABLE changed EXECUTE FUNCTION pg_temp.note({side})")
+        for statement in (f"COPY {table} FROM '{bare.run_dir}/rows.parquet'", f"UPDATE {table} SET v = 'last'", f"DELETE FROM {table}"):
+            here.execute(statement)
+        outcomes.append((returned, sorted(here.execute("DELETE FROM seen RETURNING what"))))
+        here.execute("DROP VIEW low")
+    here.execute("DROP FUNCTION pg_temp.note CASCADE")
+    assert outcomes[0] == outcomes[1]
+
+
+@pytest.mark.parametrize("form", ["wal", "lake"])
+def test_foreign_keys_see_all_rows_of_a_large_statement(bare, here, form, tmp_path):
+    make(bare, here, form, tmp_path)
+    here.execute(f"COPY (SELECT id + 1 AS id, ts, v FROM heap) TO '{bare.run_dir}/rows.parquet'")
+    here.execute("ALTER TABLE heap ADD PRIMARY KEY (id); ALTER TABLE t ADD CONSTRAINT parent FOREIGN KEY (id) REFERENCES heap")
+    for statement in (f"INSERT INTO t {ROWS.format(1, 121)}", "UPDATE t SET id = id + 1", f"COPY t FROM '{bare.run_dir}/rows.parquet'"):
+        fails(here, statement, "23503")
+    here.execute("ALTER TABLE t DROP CONSTRAINT parent, ADD PRIMARY KEY (id)")
+    here.execute("ALTER TABLE heap ADD FOREIGN KEY (id) REFERENCES t ON DELETE CASCADE")
+    here.execute("DELETE FROM t")
+    assert here.execute("TABLE heap").fetchall() == []
