@@ -3,11 +3,11 @@
 //! Users cannot name that table, so privileges are checked on the view and the command is issued as a superuser. PostgreSQL
 //! switches to the table's owner before it runs any function.
 
-use pgrx::pg_sys;
+use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{dispatch::Plan, views::registered};
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, registry},
     pg::{catalog, compat, locks, node, privilege, xact},
 };
 
@@ -29,12 +29,11 @@ pub unsafe fn handle(plan: &mut Plan) {
             others.extend(real.as_ref().filter(|entry| may_analyze(entry.view())).map(|_| node::copy(item)));
             match registered((*item).relation).or(real) {
                 Some(entry) if entry.hot_table.is_none() && may_analyze(entry.view()) => {
-                    // DROP TABLE locks the view first too. SKIP_LOCKED would have to skip it instead of waiting.
-                    if !has_option((*original).options, "skip_locked") {
-                        locks::relation_to_read(entry.view());
+                    // The name stays only for the warning about a view that is skipped.
+                    (*item).oid = entry.view();
+                    if catalog::relation_kind(entry.view()) != b'v' {
+                        (*item).relation = std::ptr::null_mut();
                     }
-                    let (schema, name) = (node::c_string("coldfront_cold"), node::c_string(&entry.foreign_table));
-                    (*item).relation = pg_sys::makeRangeVar(schema, name, -1);
                     cold.push(item);
                 }
                 _ => others.push(item),
@@ -50,7 +49,6 @@ pub unsafe fn handle(plan: &mut Plan) {
             let is_shared = |option: &*mut pg_sys::DefElem| {
                 matches!(catalog::text((**option).defname).as_str(), "verbose" | "skip_locked")
             };
-            (*analyze).is_vacuumcmd = false;
             (*analyze).options = node::list(node::members((*analyze).options).into_iter().filter(is_shared));
         } else {
             plan.is_done = others.is_empty();
@@ -84,10 +82,53 @@ fn may_analyze(view: pg_sys::Oid) -> bool {
     owns_database || compat::may_maintain(view, user)
 }
 
+/// Analyzes the foreign tables of the relations that still exist, and that SKIP_LOCKED does not exclude.
+///
 /// # Safety
 /// [`handle`] built the statement.
 pub unsafe fn run(statement: *mut pg_sys::VacuumStmt) {
-    // SAFETY: an ANALYZE that is not at the top level stays in the current transaction, and needs an active snapshot.
-    let analyze = || unsafe { pg_sys::ExecVacuum(pg_sys::make_parsestate(std::ptr::null_mut()), statement, false) };
-    xact::with_snapshot(|| privilege::as_bootstrap_superuser(analyze));
+    // SAFETY: rels holds VacuumRelations. An ANALYZE that is not at the top level stays in the current transaction, and
+    // needs an active snapshot.
+    unsafe {
+        let is_vacuum = std::mem::take(&mut (*statement).is_vacuumcmd);
+        for item in node::members::<pg_sys::VacuumRelation>((*statement).rels) {
+            let relation = std::mem::replace(&mut (*item).oid, pg_sys::InvalidOid);
+            match lock(relation, has_option((*statement).options, "skip_locked")) {
+                Ok(foreign_table) => {
+                    let (schema, name) = (node::c_string("coldfront_cold"), node::c_string(&foreign_table));
+                    (*item).relation = pg_sys::makeRangeVar(schema, name, -1);
+                    (*statement).rels = node::list([item]);
+                    let state = pg_sys::make_parsestate(std::ptr::null_mut());
+                    let analyze = || pg_sys::ExecVacuum(state, statement, false);
+                    xact::with_snapshot(|| privilege::as_bootstrap_superuser(analyze));
+                }
+                // PostgreSQL has warned about the relations that it has tried itself.
+                Err(_) if is_vacuum || (*item).relation.is_null() => {}
+                Err((code, reason)) => {
+                    let name = catalog::text((*(*item).relation).relname);
+                    pgrx::ereport!(WARNING, code, format!("skipping analyze of \"{name}\" --- {reason}"));
+                }
+            }
+        }
+    }
+}
+
+/// Locks the parts of a table, and returns the name of its foreign table, or the reason to skip it.
+fn lock(relation: pg_sys::Oid, skips_locked: bool) -> Result<String, (PgSqlErrorCode, &'static str)> {
+    let lock = |part| {
+        // SAFETY: any OID can be locked, and the entry is looked up afterward.
+        let try_lock = || unsafe { pg_sys::ConditionalLockRelationOid(part, pg_sys::ShareUpdateExclusiveLock as i32) };
+        match skips_locked {
+            true if try_lock() => {}
+            true => return Err((PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE, "lock not available")),
+            false => locks::relation_to_read(part),
+        }
+        Ok(())
+    };
+    // DROP TABLE and ALTER TABLE lock this relation first too.
+    lock(relation)?;
+    let entry = xact::with_snapshot(|| registry::find(relation).or_else(|| real_tables::entry(relation)))
+        .ok_or((PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE, "relation no longer exists"))?;
+    real_tables::of_foreign_table(entry.cold()).into_iter().chain([entry.cold()]).try_for_each(lock)?;
+    Ok(entry.foreign_table)
 }
