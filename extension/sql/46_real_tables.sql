@@ -136,6 +136,9 @@ DECLARE
     v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
     v_shape    text := format('pg_temp.%I', 'coldfront_' || p_table::oid);
     v_replaced name[];
+    v_retyped  text[];
+    v_lost     text[];
+    v_layout   jsonb;
     v_differs  boolean;
 BEGIN
     PERFORM coldfront._check_real_columns(p_table), coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
@@ -153,24 +156,21 @@ BEGIN
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;
-    PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(v_ref, v_cold), coldfront._claim_iceberg_lock(v_ref);
-    IF NOT p_is_obsolete OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table)) THEN
-        -- The stubs name rows by their positions, which filling a column changes. A token may also wait for a drain of this delta.
-        PERFORM coldfront._drain(v_cold);
-    END IF;
-    -- An older snapshot would miss the stubs, which on the path "lake" never outlast a transaction, and the values of new columns.
-    PERFORM coldfront._note_cutover(v_ref, pg_current_xact_id()::xid::text::bigint)
-      WHERE coldfront._write_path(v_entry.foreign_table) = 'wal' OR (p_is_obsolete AND v_differs)
-         OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = p_table AND attname = ANY (p_added) AND atthasmissing);
-    PERFORM coldfront._drop_delta(v_entry.foreign_table, false), coldfront._forget_drains(v_ref);
+    -- An older snapshot would miss the values of new columns.
+    PERFORM coldfront._drop_stubs(v_entry, p_drains => NOT p_is_obsolete,
+        p_ends_snapshots => (p_is_obsolete AND v_differs) OR EXISTS (
+            SELECT FROM pg_attribute WHERE attrelid = p_table AND attname = ANY (p_added) AND atthasmissing));
     IF p_is_obsolete THEN
         PERFORM coldfront._write_lake_table(v_ref, '["truncate"]');
     END IF;
     IF v_differs THEN
         -- The CASCADE of a type has dropped these columns from the foreign table too.
+        v_lost := ARRAY(SELECT unnest(p_dropped) EXCEPT SELECT name::text FROM coldfront._columns(v_cold));
+        v_retyped := ARRAY(SELECT unnest(v_replaced::text[]) EXCEPT SELECT unnest(p_added));
+        v_layout := coldfront._suspend_layout(v_entry, v_retyped, p_dropped, v_lost);
         PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
                 coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
-           FROM unnest(p_dropped) AS d WHERE d NOT IN (SELECT name::text FROM coldfront._columns(v_cold));
+           FROM unnest(v_lost) AS d;
         -- These columns are dropped under another name, and added again.
         PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name) FROM unnest(v_replaced) AS c WHERE c IS NOT NULL;
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
@@ -178,6 +178,7 @@ BEGIN
                FROM coldfront._stored_columns(p_table)));
         PERFORM coldfront._mirror_lake(v_ref, coldfront._view_of(v_entry)::text, v_shape::regclass, v_cold);
         EXECUTE format('DROP TABLE %s', v_shape);
+        PERFORM coldfront._resume_layout(p_table, v_layout, v_retyped) WHERE v_layout IS NOT NULL;
         PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     END IF;
     RETURN true;

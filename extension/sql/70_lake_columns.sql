@@ -72,6 +72,24 @@ BEGIN
 END
 $$;
 
+-- Drops the delta of a real table, after which its foreign table can be written directly. The stubs name rows by their
+-- positions, which such writes change. With p_ends_snapshots, older snapshots can no longer read the table.
+CREATE OR REPLACE FUNCTION coldfront._drop_stubs(p coldfront.tiered_views, p_drains boolean, p_ends_snapshots boolean)
+    RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold regclass := format('coldfront_cold.%I', p.foreign_table);
+BEGIN
+    PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(p.iceberg_table, v_cold),
+            coldfront._claim_iceberg_lock(p.iceberg_table);
+    -- A token may wait for a drain of this delta.
+    PERFORM coldfront._drain(v_cold) WHERE p_drains OR coldfront._owes_mark(coldfront._delta(p.foreign_table));
+    -- An older snapshot would miss the stubs, which on the path "lake" never outlast a transaction.
+    PERFORM coldfront._note_cutover(p.iceberg_table, pg_current_xact_id()::xid::text::bigint)
+      WHERE p_ends_snapshots OR coldfront._write_path(p.foreign_table) = 'wal';
+    PERFORM coldfront._drop_delta(p.foreign_table, false), coldfront._forget_drains(p.iceberg_table);
+END
+$$;
+
 -- Gives the Iceberg table and the foreign table the columns and types of p_model.
 CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_model regclass, p_cold regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -140,7 +158,10 @@ CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETUR
                       regexp_match(p_from, '^character varying(?:\((\d+)\))?$') AS v, regexp_match(p_to, '^character varying(?:\((\d+)\))?$') AS w)
     SELECT (p_from, p_to) IN (('smallint', 'integer'), ('smallint', 'bigint'), ('integer', 'bigint'), ('real', 'double precision'),
                               ('text', 'character varying'))
-        OR coalesce(n[1] < m[1] AND n[2] = m[2], false)
+        -- A numeric that does not fit a decimal is stored as a string.
+        OR CASE WHEN n[1] < m[1] AND n[2] = m[2]
+                THEN (coldfront._iceberg_storage_type(p_from) ^@ 'DECIMAL')
+                     = (coldfront._iceberg_storage_type(p_to) ^@ 'DECIMAL') ELSE false END
         OR v IS NOT NULL AND (p_to = 'text' OR w IS NOT NULL AND (w[1] IS NULL OR coalesce(v[1]::integer < w[1]::integer, false)))
       FROM t;
 $$;

@@ -11,11 +11,95 @@ BEGIN
         -- This rejects the terms that CREATE TABLE rejects.
         PERFORM coldfront._partition_clause(p_partition_by, array_agg(name::text), array_agg(type::text))
            FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+        IF (SELECT coldfront._partition_checks(p_partition_by, array_agg(name::text), array_agg(type::text)) <> '{}'
+              FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) THEN
+            RAISE EXCEPTION 'coldfront: cannot partition existing table %.% by truncate of an integer',
+                p_schema, p_table USING ERRCODE = '0A000', HINT = 'Use bucket(n, column), or give the term to CREATE TABLE.';
+        END IF;
         v_actions := v_actions || jsonb_build_object('partition_by', p_partition_by);
     END IF;
     IF p_sort_by IS NOT NULL THEN
         v_actions := v_actions || jsonb_build_object('sort_by', p_sort_by);
     END IF;
     PERFORM coldfront._write_lake_table(v_entry.iceberg_table, v_actions);
+END
+$$;
+
+-- Returns the terms of a partition spec or sort order that name one of the columns or, without p_matches, none of them.
+-- The engine always quotes the column of a term.
+CREATE OR REPLACE FUNCTION coldfront._layout_terms(p_terms jsonb, p_columns text[], p_matches boolean) RETURNS text[]
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT term FROM jsonb_array_elements_text(p_terms) WITH ORDINALITY AS t (term, n)
+                  WHERE p_matches = EXISTS (SELECT FROM unnest(p_columns) AS c
+                                             WHERE coldfront._engine_ident(c) = substring(term FROM '".*"'))
+                  ORDER BY n);
+$$;
+
+-- Iceberg cannot drop a column that its layout names, and a column changes its type by being dropped and added. This
+-- function takes the terms of such columns out of the layout. It returns the layout for _resume_layout(), or NULL if
+-- there are none. p_lost lists the columns that CASCADE has dropped, whose terms go with them.
+CREATE OR REPLACE FUNCTION coldfront._suspend_layout(p coldfront.tiered_views, p_retyped text[], p_dropped text[],
+                                                     p_lost text[])
+    RETURNS jsonb LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_option record;
+    v_term   text;
+    v_layout jsonb;
+BEGIN
+    IF p_retyped || p_dropped = '{}' THEN
+        RETURN NULL;
+    END IF;
+    FOR v_option IN SELECT key, to_jsonb(coldfront._layout_terms(value, p_lost, false)) AS kept
+                      FROM jsonb_each(coldfront._dumped_layout(p.foreign_table))
+                     WHERE coldfront._layout_terms(value, p_retyped || p_dropped, true) <> '{}' LOOP
+        v_term := (coldfront._layout_terms(v_option.kept, p_dropped, true))[1];
+        IF v_term IS NOT NULL THEN
+            RAISE EXCEPTION 'coldfront: cannot drop column % of % because % names it', substring(v_term FROM '".*"'),
+                coldfront._view_of(p), v_option.key
+                USING ERRCODE = '0A000', HINT = format('Change or reset the option %s first.', v_option.key);
+        END IF;
+        PERFORM coldfront._write_lake_table(p.iceberg_table,
+                                            jsonb_build_array(jsonb_build_object(v_option.key, '[]'::jsonb)));
+        v_layout := coalesce(v_layout, '{}') || jsonb_build_object(v_option.key, v_option.kept);
+    END LOOP;
+    RETURN v_layout;
+END
+$$;
+
+-- Restores a layout. The heap part has all rows if p_retyped is not empty.
+CREATE OR REPLACE FUNCTION coldfront._resume_layout(p_table regclass, p_layout jsonb, p_retyped text[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref     text := (coldfront._entry_of(p_table)).iceberg_table;
+    v_terms   text[] := coldfront._layout_terms(p_layout -> 'partition_by', p_retyped, true);
+    v_columns record;
+    v_column  record;
+    v_check   text;
+BEGIN
+    -- A list or a struct has no order in Iceberg, so such a key is stored as text, as in CREATE TABLE.
+    FOR v_column IN SELECT name, declared, gen_random_uuid()::text AS aside FROM coldfront._stored_columns(p_table)
+                     WHERE name = ANY (p_retyped) AND coldfront._nested_type(declared) IS NOT NULL
+                       AND EXISTS (SELECT FROM jsonb_each(p_layout)
+                                    WHERE coldfront._layout_terms(value, ARRAY[name::text], true) <> '{}') LOOP
+        PERFORM coldfront._rename_lake_column(v_ref, v_column.name, v_column.aside);
+        PERFORM coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s %s', v_ref, action))
+           FROM coldfront._lake_definition(ARRAY[v_column.name::text], ARRAY[v_column.declared],
+                                           ARRAY[coldfront._engine_ident(v_column.name)]) AS as_text,
+                unnest(ARRAY['ADD COLUMN ' || as_text, 'DROP COLUMN ' || coldfront._engine_ident(v_column.aside)])
+                    AS action;
+    END LOOP;
+    SELECT array_agg(name::text) AS names, array_agg(type) AS types INTO v_columns
+      FROM coldfront._stored_columns(p_table);
+    BEGIN
+        PERFORM coldfront._partition_clause(v_terms, v_columns.names, v_columns.types);
+        PERFORM coldfront._write_lake_table(v_ref, jsonb_agg(jsonb_build_object(key, value))) FROM jsonb_each(p_layout);
+    EXCEPTION WHEN invalid_parameter_value OR feature_not_supported THEN
+        RAISE EXCEPTION 'coldfront: cannot keep the layout of % with the new column types', p_table
+            USING ERRCODE = '0A000', DETAIL = regexp_replace(SQLERRM, '^coldfront: ', ''),
+                  HINT = 'Change or reset partition_by and sort_by, before or in the same statement.';
+    END;
+    FOREACH v_check IN ARRAY coldfront._partition_checks(v_terms, v_columns.names, v_columns.types) LOOP
+        EXECUTE format('ALTER TABLE %s ADD CHECK (%s)', p_table, v_check);
+    END LOOP;
 END
 $$;

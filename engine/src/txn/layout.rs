@@ -22,11 +22,8 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
         let kind = term.transform.as_deref().unwrap_or("identity");
         let transform = term.argument.map_or(kind.to_owned(), |argument| format!("{kind}[{argument}]"));
         let transform = transform.parse::<Transform>().map_err(|cause| invalid(table, cause))?;
-        // DuckDB prunes uuid buckets incorrectly. Truncated integers need the CHECK constraint that CREATE TABLE adds.
-        if let (Transform::Bucket(_), Some(PrimitiveType::Uuid))
-        | (Transform::Truncate(_), Some(PrimitiveType::Int | PrimitiveType::Long)) =
-            (transform, source.field_type.as_primitive_type())
-        {
+        // DuckDB prunes uuid buckets incorrectly.
+        if let (Transform::Bucket(_), Some(PrimitiveType::Uuid)) = (transform, source.field_type.as_primitive_type()) {
             let message = format!("cannot partition existing table {table} by {text} of type {}", source.field_type);
             return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
         }

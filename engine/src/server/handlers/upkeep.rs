@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use coldfront_core::frame::{Failure, Frame, Kind};
+use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 use coldfront_core::ident::TableRef;
 use coldfront_core::upkeep::Upkeep;
 use coldfront_lake::LakeError;
@@ -55,7 +55,12 @@ pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
         Upkeep::Owner { uuid } => files()?.owner(&uuid).map(Value::from),
         Upkeep::SetOwner { uuid, owner } => files()?.set_owner(&uuid, &owner).map(Value::from),
         Upkeep::ShortenNames => files()?.shorten_names().map(Value::from),
-        Upkeep::Layout { table, metadata } => Ok(inspect::layout(&*inspect::load(lake, &table, metadata.as_deref())?)),
+        Upkeep::Layout { table, metadata } => {
+            // The session's transaction may have created or changed the table.
+            let (name, writes) = (table_id(&table)?.0, worker.scopes.existing(Scope::Write));
+            let own = writes.map(|own| own.lake.table_at(&name, own.lake.savepoint())).transpose()?.flatten();
+            Ok(inspect::layout(&*own.map_or_else(|| inspect::load(lake, &table, metadata.as_deref()), Ok)?))
+        }
         Upkeep::Verify { table, metadata, limit_ms } => {
             Ok(inspect::faults(lake, &inspect::load(lake, &table, metadata.as_deref())?, limit_ms)?)
         }
