@@ -155,7 +155,6 @@ def test_a_type_in_use_keeps_its_attributes(db):
     db.execute("CREATE TABLE fixed (w whole) USING iceberg")
     for change in ["part ADD ATTRIBUTE b int", "part DROP ATTRIBUTE a", "part RENAME ATTRIBUTE a TO b", "part ALTER ATTRIBUTE a TYPE text"]:
         fails(db, f"ALTER TYPE {change}", "0A000")
-    fails(db, "ALTER TYPE shade RENAME VALUE 'a' TO 'b'", "0A000")
     fails(db, "DROP TYPE shade CASCADE", "0A000")
     db.execute("""DROP TABLE fixed; ALTER TYPE part ADD ATTRIBUTE "A" int; CREATE TYPE nothing AS ()""")
     for kind in ["part", "nothing", "given"]:

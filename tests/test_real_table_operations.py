@@ -143,7 +143,6 @@ def test_the_tables_of_a_dropped_schema_can_be_restored(db):
         CREATE TABLE p (id integer) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF p DEFAULT USING iceberg""")
     fails(db, f"SET LOCAL ROLE {schema}; DROP SCHEMA {schema} CASCADE", "42501")
     fails(db, f"DROP SCHEMA {schema}", "2BP01")
-    fails(db, f"ALTER TABLE t OWNER TO {schema}; DROP OWNED BY {schema}", "0A000", "2BP01")
     db.execute(f"ALTER SCHEMA {schema} OWNER TO {schema}; SET LOCAL ROLE {schema}; DROP SCHEMA IF EXISTS missing, {schema} CASCADE")
     assert db.execute("SELECT FROM coldfront.tiered_views WHERE schema_name = %s", [schema]).fetchall() == []
     db.execute(f"CREATE SCHEMA {schema}; SELECT coldfront.undrop_table('{schema}', 't')")

@@ -127,17 +127,13 @@ def test_a_namespace_that_was_missing_can_be_made(stack, db, made, look):
     db.execute("SELECT coldfront.drop_iceberg_table(%s, 'u', true)", [later])
 
 
-def test_a_value_of_an_enum_keeps_its_name_while_files_have_it(db, made):
+def test_a_value_of_an_enum_is_renamed_in_the_files(db, made):
     db.execute("CREATE TYPE mood AS ENUM ('sad', 'happy'); CREATE TABLE moods (id int, m mood, many mood[]) USING iceberg")
-    db.execute("INSERT INTO moods VALUES (1, 'happy', '{sad,happy}')")
-    with pytest.raises(psycopg.errors.FeatureNotSupported, match="moods") as refused:
-        db.execute("ALTER TYPE mood RENAME VALUE 'happy' TO 'glad'")
-    assert "ADD VALUE" in refused.value.diag.message_hint
-    db.execute("ALTER TYPE mood ADD VALUE 'glad'")
-    db.execute("UPDATE moods SET m = 'glad', many = NULL")
-    assert db.execute("SELECT id FROM moods WHERE m = 'glad'").fetchall() == [(1,)]
+    db.execute("INSERT INTO moods VALUES (1, 'happy', '{sad,happy}'); SELECT coldfront.drain('moods')")
+    db.execute("ALTER TYPE mood RENAME VALUE 'happy' TO 'glad'")
+    assert db.execute("SELECT id, many::text FROM moods WHERE m = 'glad'").fetchall() == [(1, "{sad,glad}")]
     db.execute("DROP TABLE moods")
-    db.execute("ALTER TYPE mood RENAME VALUE 'happy' TO 'merry'")
+    db.execute("ALTER TYPE mood RENAME VALUE 'glad' TO 'merry'")
 
 
 def test_windows_over_all_rows_of_a_new_table(db, made):

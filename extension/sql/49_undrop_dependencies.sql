@@ -63,7 +63,10 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
                            WHERE u.class = 'pg_type'::regclass AND contypid = u.object) AS part (class, object)
           JOIN pg_depend AS d ON (d.classid, d.objid) = (part.class, part.object)
           LEFT JOIN pg_type AS t ON (t.tableoid, t.oid) = (d.refclassid, d.refobjid)
-         WHERE d.refclassid = ANY ('{pg_type,pg_proc,pg_operator}'::regclass[]))
+         WHERE d.refclassid = ANY ('{pg_type,pg_proc,pg_operator}'::regclass[])
+           -- A typed table is restored as an ordinary one.
+           AND NOT EXISTS (SELECT FROM pg_class AS c
+                            WHERE (c.tableoid, c.oid, 0, c.reloftype) = (d.classid, d.objid, d.objsubid, d.refobjid)))
     SELECT coalesce(jsonb_agg(to_jsonb(a) || to_jsonb(d) || jsonb_build_object('is_evaluated', u.is_evaluated)), '[]')
       FROM (SELECT class, object, bool_or(is_evaluated) AS is_evaluated FROM used GROUP BY 1, 2) AS u,
            coldfront._describe_dependency(u.class, u.object) AS d, pg_identify_object_as_address(u.class, u.object, 0) AS a

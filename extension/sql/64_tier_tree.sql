@@ -218,21 +218,6 @@ BEGIN
 END
 $$;
 
--- Checks and releases the foreign keys that refer to a partition with real tables, if DETACH cannot because there are several.
-CREATE OR REPLACE FUNCTION coldfront._before_detach(p_partition regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF (SELECT count(*) FROM pg_constraint WHERE confrelid = p_partition AND conparentid <> 0) < 2 THEN
-        RETURN;
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        RAISE EXCEPTION 'coldfront: detaching % requires isolation level READ COMMITTED', p_partition
-            USING ERRCODE = '25001', DETAIL = 'More than one foreign key refers to the partition.';
-    END IF;
-    EXECUTE format('LOCK ONLY %s, %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_partition), p_partition);
-    PERFORM coldfront._refuse_referenced_rows(p_partition), coldfront._release_references(p_partition);
-END
-$$;
-
 -- Rejects the removal of a list partition of a hot table, or of its rows, while it has cold rows, which would stay.
 CREATE OR REPLACE FUNCTION coldfront._refuse_cold_branch(p_branch regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$

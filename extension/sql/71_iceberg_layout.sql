@@ -14,7 +14,8 @@ BEGIN
         IF (SELECT coldfront._partition_checks(p_partition_by, array_agg(name::text), array_agg(type::text)) <> '{}'
               FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) THEN
             RAISE EXCEPTION 'coldfront: cannot partition existing table %.% by truncate of an integer',
-                p_schema, p_table USING ERRCODE = '0A000', HINT = 'Use bucket(n, column), or give the term to CREATE TABLE.';
+                p_schema, p_table
+                USING ERRCODE = '0A000', HINT = 'Use bucket(n, column), or give the term to CREATE TABLE.';
         END IF;
         v_actions := v_actions || jsonb_build_object('partition_by', p_partition_by);
     END IF;

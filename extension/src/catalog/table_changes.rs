@@ -26,6 +26,8 @@ pub enum Change {
     /// All rows are being copied to new storage, which will replace the file with this number.
     Rewritten(pg_sys::Oid),
     Truncated,
+    /// The statement is about to drop this composite type, or this real table, which has no Iceberg table any more.
+    Dropped,
     /// The statement works on the heap part alone.
     Detached,
     /// The statement rewrites only the heap part, because the lake can widen its columns in place.

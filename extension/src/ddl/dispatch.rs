@@ -181,8 +181,6 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
             guard::refuse_drop_of_tier(node.cast());
             using_iceberg::before_drop(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_AlterEnumStmt) {
-            types::refuse_renamed_value(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
             plan.domain = types::AlteredDomain::new(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {

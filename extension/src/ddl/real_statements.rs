@@ -6,8 +6,9 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
 use super::{
+    detach,
     dispatch::Plan,
-    dump,
+    drops, dump, enum_labels,
     layout::Layout,
     older_views,
     real_tables::{call, count_heap_part, require_shared_rows},
@@ -21,7 +22,7 @@ use crate::{
     delta::{self, bulk},
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, compat, config, locks, node, partition, privilege, xact},
+    pg::{catalog, compat, config, locks, node, privilege, xact},
     table,
 };
 
@@ -92,6 +93,7 @@ pub unsafe fn handle(plan: &mut Plan) {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
         let statement = (*plan.statement).utilityStmt;
+        drops::prepare(statement);
         match (*statement).type_ {
             Tag::T_AlterTableStmt if convert_view(&*statement.cast()) => {
                 (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
@@ -103,7 +105,7 @@ pub unsafe fn handle(plan: &mut Plan) {
                     if (*command).subtype == At::AT_AttachPartition {
                         settle_bulk_writes((*(*command).def.cast::<pg_sys::PartitionCmd>()).name);
                     } else if (*command).subtype == At::AT_DetachPartition {
-                        before_detach(&*(*command).def.cast::<pg_sys::PartitionCmd>());
+                        detach::prepare(alter.relation, &*(*command).def.cast::<pg_sys::PartitionCmd>());
                     }
                 }
                 before_alter(plan);
@@ -120,6 +122,7 @@ pub unsafe fn handle(plan: &mut Plan) {
                     edit::<pg_sys::IndexStmt>(plan).concurrent = false;
                 }
             }
+            Tag::T_AlterEnumStmt => enum_labels::prepare(&*statement.cast()),
             Tag::T_CreateTrigStmt => refuse_repack(&*statement.cast()),
             Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(&*statement.cast()),
             Tag::T_TruncateStmt if dump::is_restoring() => skip_truncate_of_restore(plan),
@@ -163,21 +166,6 @@ fn real_parts(table: pg_sys::Oid, lock: u32) -> impl Iterator<Item = pg_sys::Oid
     catalog::with_descendants(table, lock).into_iter().filter(|part| real_tables::is_real_table(*part))
 }
 
-/// DETACH checks the foreign keys that refer to a partition after it has removed the link to the parent, and relies on that
-/// change staying invisible. A scan of a real table makes it visible, so several keys have to be checked beforehand.
-unsafe fn before_detach(detach: &pg_sys::PartitionCmd) {
-    // SAFETY: the name is a RangeVar.
-    let table = unsafe { catalog::resolve(detach.name) };
-    let is_owned = |table| privilege::owns_relation(table, privilege::current_user());
-    if !detach.concurrent
-        && matches!(catalog::relation_kind(table), b'r' | b'p')
-        && partition::parent(table).is_some_and(is_owned)
-        && real_parts(table, pg_sys::NoLock).next().is_some()
-    {
-        xact::with_snapshot(|| call::<()>(table, "SELECT coldfront._before_detach($1::pg_catalog.regclass)", &[]));
-    }
-}
-
 /// A pending bulk write has neither index entries nor new columns.
 unsafe fn settle_bulk_writes(range: *mut pg_sys::RangeVar) {
     // SAFETY: `range` is a RangeVar.
@@ -211,6 +199,14 @@ unsafe fn before_alter(plan: &mut Plan) {
         }
         let (mut layout, mut has_options) = (Layout::default(), false);
         layout.take_from_alter(alter);
+        // The former terms must not stand in the way of the statement's changes of columns.
+        if commands.iter().any(|command| [At::AT_AlterColumnType, At::AT_DropColumn].contains(&(**command).subtype))
+            && let Some(entry) = real_tables::entry(table)
+        {
+            let [partition_by, sort_by] =
+                [&layout.partition_by, &layout.sort_by].map(|new| new.as_ref().map(|_| Vec::new()));
+            Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
+        }
         for command in commands {
             match (*command).subtype {
                 At::AT_AddColumn => compat::store_generated((*command).def.cast()),
@@ -399,41 +395,6 @@ unsafe fn skip_truncate_of_restore(plan: &mut Plan) {
             && is_being_restored(table)
         {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-        }
-    }
-}
-
-/// Applies [`before_drop`] to the tables that DROP SCHEMA … CASCADE is about to drop.
-pub fn before_drop_of_schema(name: &std::ffi::CStr) {
-    // SAFETY: the lookup accepts any name.
-    let schema = unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) };
-    if schema != pg_sys::InvalidOid && registry::exists() {
-        let tables =
-            xact::with_snapshot(|| call::<Vec<_>>(schema, include_str!("../../sql/query/schema_tables.sql"), &[]));
-        tables.into_iter().flatten().for_each(before_drop);
-    }
-}
-
-/// Removes the Iceberg tables of the real tables among a relation and its partitions. DROP TABLE then drops the rest.
-pub fn before_drop(relation: pg_sys::Oid) {
-    // The guard rejects the drop of a base table.
-    if real_tables::is_base_table(relation)
-        || (!real_tables::is_real_table(relation) && catalog::relation_kind(relation) != b'p')
-    {
-        return;
-    }
-    let tables = |lock: u32| {
-        let all = match catalog::relation_kind(relation) {
-            b'p' => catalog::with_descendants(relation, lock),
-            _ => vec![relation],
-        };
-        all.into_iter().filter(|table| real_tables::is_real_table(*table))
-    };
-    if tables(pg_sys::NoLock).next().is_some() {
-        privilege::require_owner(relation);
-        locks::relation_xact(relation);
-        for table in tables(pg_sys::AccessExclusiveLock) {
-            call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]);
         }
     }
 }

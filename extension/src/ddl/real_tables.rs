@@ -136,6 +136,7 @@ pub(super) fn is_new(table: pg_sys::Oid) -> bool {
 }
 
 fn settle_table(table: pg_sys::Oid) {
+    super::drops::verify(table);
     let changes = table_changes::of(table);
     let is_real = real_tables::is_real_table(table);
     let created = changes.iter().rev().find_map(|change| match change {

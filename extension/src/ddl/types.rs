@@ -6,20 +6,26 @@ use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_guard, pg_sys, spi};
 
 use crate::{
-    catalog::registry,
+    catalog::{
+        registry,
+        table_changes::{self, Change},
+    },
     delta::stale_snapshot,
     error::{Error, OrRaise},
     pg::{catalog, interrupts, node, privilege, xact},
+    txn::joint,
 };
 
 /// Number of values fetched at a time during validation.
 const FETCH_ROWS: i64 = 1_000;
 
+const COLUMNS_OF_TYPE: &str = include_str!("../../sql/query/column_of_type.sql");
+
 /// A column of a cold table that holds values of a type.
-struct Column {
-    entry: registry::Entry,
-    name: String,
-    is_nested: bool,
+pub(super) struct Column {
+    pub entry: registry::Entry,
+    pub name: String,
+    pub is_nested: bool,
 }
 
 /// The OID and the serialized expression of a domain's constraint; NOT NULL has no expression.
@@ -31,31 +37,6 @@ pub struct AlteredDomain {
     before: Vec<Constraint>,
 }
 
-/// Refuses ALTER TYPE … RENAME VALUE of an enum that cold tables use, because their files keep the old name.
-///
-/// # Safety
-/// `statement` is an AlterEnumStmt.
-pub unsafe fn refuse_renamed_value(statement: *mut pg_sys::AlterEnumStmt) {
-    // SAFETY: typeName is a list of names.
-    let type_oid = unsafe {
-        if (*statement).oldVal.is_null() || !registry::exists() {
-            return;
-        }
-        named_type((*statement).typeName)
-    };
-    if let Some(Column { entry, name, .. }) = columns_of(type_oid).first() {
-        let table = entry.relation();
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!(
-                "coldfront: cannot rename the enum value, because column {table}.{name} stores its label in Iceberg"
-            ),
-            "Add the new name with ALTER TYPE … ADD VALUE, and UPDATE the rows.",
-        )
-        .raise();
-    }
-}
-
 /// Refuses to add, drop or change an attribute of a composite type that cold tables use, because their structs would
 /// no longer match it. `relation` is any relation whose columns are being changed.
 #[pg_guard]
@@ -63,6 +44,8 @@ pub extern "C-unwind" fn column_changed(relation: pg_sys::Oid) {
     if !xact::can_use_engine()
         || catalog::relation_kind(relation) != pg_sys::RELKIND_COMPOSITE_TYPE
         || !registry::exists()
+        // The columns of a type that is being dropped go with it.
+        || table_changes::of(relation).contains(&Change::Dropped)
     {
         return;
     }
@@ -172,7 +155,7 @@ fn all_pass(query: &str, check: Option<&str>) -> bool {
     })
 }
 
-unsafe fn named_type(names: *mut pg_sys::List) -> pg_sys::Oid {
+pub(super) unsafe fn named_type(names: *mut pg_sys::List) -> pg_sys::Oid {
     // SAFETY: the list holds String nodes; PostgreSQL raises an error for an unknown type.
     unsafe { pg_sys::typenameTypeId(null_mut(), pg_sys::makeTypeNameFromNameList(names)) }
 }
@@ -182,11 +165,24 @@ fn constraints_of(domain: pg_sys::Oid) -> Vec<Constraint> {
 }
 
 fn columns_of(type_oid: pg_sys::Oid) -> Vec<Column> {
-    let found = select(include_str!("../../sql/query/column_of_type.sql"), type_oid, |row| {
-        Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?))
-    });
+    let found = select(COLUMNS_OF_TYPE, type_oid, |row| Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?)));
     let column = |((table, name), is_nested)| Some(Column { entry: registry::find(table)?, name, is_nested });
     found.into_iter().filter_map(column).collect()
+}
+
+/// Returns the cold columns that hold a type. Fails with 40001 if the transaction's snapshot misses some.
+pub(super) fn current_columns_of(type_oid: pg_sys::Oid) -> Vec<Column> {
+    if xact::uses_transaction_snapshot() {
+        let columns = COLUMNS_OF_TYPE.replace("$1", &format!("{}::pg_catalog.oid", type_oid.to_u32()));
+        let query = format!("SELECT ARRAY(SELECT c FROM ({columns}\n) AS c)::pg_catalog.text");
+        let is_current =
+            || xact::latest_value(&query).into_iter().eq(select(&query, type_oid, |row| row.get::<String>(1)));
+        xact::see_last_command();
+        if !privilege::as_bootstrap_superuser(is_current) {
+            joint::serialization_failure("The tables that use the type have changed.").raise();
+        }
+    }
+    columns_of(type_oid)
 }
 
 /// The rows of a catalog query about one object, including what the current statement has changed.

@@ -153,22 +153,16 @@ unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_c
 /// # Safety
 /// The plan's statement is a PlannedStmt with a DropStmt.
 pub unsafe fn before_drop(plan: &mut Plan) {
-    // SAFETY: `objects` has strings for schemas and lists of names for tables. The tree is only changed in a copy.
+    // SAFETY: `objects` has lists of names for tables. The tree is only changed in a copy.
     unsafe {
         let original = (*plan.statement).utilityStmt.cast::<pg_sys::DropStmt>();
         let cascade = (*original).behavior == pg_sys::DropBehavior::DROP_CASCADE;
-        if (*original).removeType == pg_sys::ObjectType::OBJECT_SCHEMA && cascade {
-            for name in node::members::<pg_sys::String>((*original).objects) {
-                real_statements::before_drop_of_schema(std::ffi::CStr::from_ptr((*name).sval));
-            }
-        }
         if (*original).removeType != pg_sys::ObjectType::OBJECT_TABLE {
             return;
         }
         let (mut entries, mut others) = (Vec::new(), Vec::new());
         for name in node::members::<pg_sys::List>((*original).objects) {
             let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            real_statements::before_drop(relation);
             let entry = (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation)).flatten();
             if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
                 older_views::refuse_tiered(entry);

@@ -1,0 +1,214 @@
+//! Statements that drop real tables, whether they name them or reach them through dependencies.
+//!
+//! A table can be drained and its definition saved only while everything that it uses still exists, so the tables are found
+//! before PostgreSQL deletes anything. A wrong prediction raises an error: the guard refuses the drop of a table that was
+//! missed, and [`verify`] rejects a statement that has left a table without its Iceberg table.
+
+use coldfront_core::{quote, sqlstate};
+use pgrx::{
+    Spi,
+    pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType as Kind},
+};
+
+use super::{
+    dependencies::{self, Object},
+    real_tables::call,
+};
+use crate::{
+    catalog::{
+        real_tables, registry,
+        table_changes::{self, Change},
+    },
+    error::{Error, OrRaise},
+    pg::{catalog, config, locks, node, partition, privilege, xact},
+};
+
+/// Prepares the real tables that a statement is about to drop.
+///
+/// # Safety
+/// `statement` is a utility statement.
+pub unsafe fn prepare(statement: *mut pg_sys::Node) {
+    // SAFETY: `statement` is a utility statement.
+    let Some((roots, cascades)) = (unsafe { targets(statement) }) else { return };
+    let mut objects = lock_dropped(&roots, cascades);
+    // Without the extension, nothing could restore the tables or remove their files, so the guard refuses.
+    if registry::oid().is_none_or(|registry| objects.contains(&Object::relation(registry))) {
+        return;
+    }
+    if drop_columns_of_views(&objects) {
+        objects = lock_dropped(&roots, cascades);
+    }
+    let relations: Vec<_> = objects.into_iter().filter_map(Object::as_relation).collect();
+    // The guard also refuses the drop of a base table, and that of a cold partition without its tiered table.
+    let is_whole = |table| match real_tables::is_cold_partition(table) {
+        true => partition::parent(table).is_some_and(|parent| relations.contains(&parent)),
+        false => !real_tables::is_base_table(table),
+    };
+    for &relation in &relations {
+        if real_tables::is_real_table(relation) && is_whole(relation) {
+            unbind(relation);
+        } else if catalog::relation_kind(relation) != pg_sys::RELKIND_COMPOSITE_TYPE {
+            continue;
+        }
+        table_changes::note(relation, Change::Dropped);
+    }
+}
+
+/// Raises an error if a table that was prepared for its drop still exists.
+pub fn verify(table: pg_sys::Oid) {
+    if table_changes::of(table).contains(&Change::Dropped) {
+        let message = format!("coldfront: cannot tell whether the statement drops {}", catalog::qualified_name(table));
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Drop the dependent objects first.").raise();
+    }
+}
+
+/// Returns the objects that a statement names, and whether it cascades. Returns `None` for other statements, and for those
+/// that PostgreSQL is going to refuse for lack of privileges.
+unsafe fn targets(statement: *mut pg_sys::Node) -> Option<(Vec<Object>, bool)> {
+    // SAFETY: each cast follows a check of the tag, which also determines the members of each list.
+    unsafe {
+        let tags = [Tag::T_DropStmt, Tag::T_DropOwnedStmt, Tag::T_AlterTableStmt];
+        if !tags.contains(&(*statement).type_) || pg_sys::XactReadOnly || !registry::exists() {
+            return None;
+        }
+        if let Some(drop) = node::cast::<pg_sys::DropStmt, _>(statement, Tag::T_DropStmt) {
+            let (kind, cascades) = ((*drop).removeType, (*drop).behavior == DROP_CASCADE);
+            (cascades || [Kind::OBJECT_TABLE, Kind::OBJECT_EXTENSION].contains(&kind)).then_some(())?;
+            let named: Option<Vec<_>> =
+                node::members((*drop).objects).into_iter().map(|name| find(kind, name)).collect();
+            return Some((named?.into_iter().flatten().collect(), cascades));
+        }
+        if let Some(drop) = node::cast::<pg_sys::DropOwnedStmt, _>(statement, Tag::T_DropOwnedStmt) {
+            let roles = node::members::<pg_sys::RoleSpec>((*drop).roles).into_iter();
+            let roles: Vec<_> = roles.map(|role| pg_sys::get_rolespec_oid(role, false)).collect();
+            roles.iter().all(|role| pg_sys::has_privs_of_role(privilege::current_user(), *role)).then_some(())?;
+            let owned = roles.into_iter().flat_map(dependencies::owned_by);
+            return Some((owned.collect(), (*drop).behavior == DROP_CASCADE));
+        }
+        let alter = &*statement.cast::<pg_sys::AlterTableStmt>();
+        let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds).into_iter().map(|command| &*command);
+        let mut drops = commands
+            .filter(|command| {
+                (command.subtype, command.behavior) == (pg_sys::AlterTableType::AT_DropColumn, DROP_CASCADE)
+            })
+            .peekable();
+        let table = drops.peek().map(|_| catalog::resolve(alter.relation))?;
+        (catalog::relation_kind(table) != 0 && !real_tables::is_base_table(table)).then_some(())?;
+        privilege::owns_relation(table, privilege::current_user()).then(|| locks::relation_xact(table))?;
+        let columns = drops.filter_map(|command| catalog::column_number(table, std::ffi::CStr::from_ptr(command.name)));
+        Some((
+            columns.filter(|column| *column > 0).map(|column| Object { column, ..Object::relation(table) }).collect(),
+            true,
+        ))
+    }
+}
+
+/// Looks up an object of a DROP. Returns `None` if the user may not drop it, and `Some(None)` if it does not exist.
+unsafe fn find(kind: Kind::Type, name: *mut pg_sys::Node) -> Option<Option<Object>> {
+    let user = privilege::current_user();
+    // SAFETY: `name` has the form that the kind of object requires, and a relation that the lookup has opened is closed.
+    unsafe {
+        let owns_schema = |schema| {
+            schema != pg_sys::InvalidOid && pg_sys::object_ownercheck(pg_sys::NamespaceRelationId, schema, user)
+        };
+        let kinds: &[u8] = match kind {
+            Kind::OBJECT_TABLE => b"rp",
+            Kind::OBJECT_VIEW => b"v",
+            Kind::OBJECT_MATVIEW => b"m",
+            Kind::OBJECT_FOREIGN_TABLE => b"f",
+            Kind::OBJECT_SEQUENCE => b"S",
+            Kind::OBJECT_INDEX => b"iI",
+            _ => b"",
+        };
+        if !kinds.is_empty() {
+            let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name.cast()));
+            if !kinds.contains(&catalog::relation_kind(relation)) {
+                return Some(None);
+            }
+            let may_drop = privilege::owns_relation(relation, user) || owns_schema(pg_sys::get_rel_namespace(relation));
+            return may_drop.then_some(Some(Object::relation(relation)));
+        }
+        let (mut relation, lock) = (std::ptr::null_mut(), pg_sys::AccessExclusiveLock as i32);
+        let address = pg_sys::get_object_address(kind, name, &raw mut relation, lock, true);
+        if address.objectId == pg_sys::InvalidOid {
+            return Some(None);
+        }
+        if !owns_schema(pg_sys::get_object_namespace(&raw const address)) {
+            pg_sys::check_object_ownership(user, kind, address, name, relation);
+        }
+        if !relation.is_null() {
+            pg_sys::relation_close(relation, pg_sys::NoLock as i32);
+        }
+        Some(Some(Object { class: address.classId, id: address.objectId, column: 0 }))
+    }
+}
+
+/// Returns the objects that a drop reaches, with the tables locked, or none if no real table is affected.
+fn lock_dropped(roots: &[Object], cascades: bool) -> Vec<Object> {
+    let mut locked = std::collections::HashSet::new();
+    // Until a table is locked, it can gain and lose partitions and children.
+    loop {
+        let objects = dependencies::dropped_with(roots, cascades);
+        let relations =
+            objects.iter().filter(|object| object.class == pg_sys::RelationRelationId).map(|object| object.id);
+        if !relations.clone().any(real_tables::is_real_table) {
+            return Vec::new();
+        }
+        let mut new: Vec<_> =
+            relations.filter(|id| b"rp".contains(&catalog::relation_kind(*id)) && locked.insert(*id)).collect();
+        if new.is_empty() {
+            return objects;
+        }
+        // Statements lock a view before its base table, a parent before its partitions, and a table before its delta.
+        new.sort_by_cached_key(|table| match catalog::schema_and_name(*table).0.as_str() {
+            "coldfront_delta" => usize::MAX,
+            _ => std::iter::successors(Some(*table), |table| partition::parent(*table)).count(),
+        });
+        for table in new {
+            view_of(table).into_iter().chain([table]).for_each(locks::relation_xact);
+        }
+    }
+}
+
+fn view_of(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    let (schema, name) = real_tables::is_base_table(table).then(|| real_tables::view_name(table))??;
+    Some(catalog::relation_oid(&schema, &name).into())
+}
+
+/// PostgreSQL would drop a view together with a column of its base table, so such columns are dropped beforehand.
+fn drop_columns_of_views(objects: &[Object]) -> bool {
+    let columns = objects.iter().filter(|object| object.column != 0 && !objects.contains(&Object::relation(object.id)));
+    let columns: Vec<_> = columns
+        .filter_map(|object| Some((view_of(object.id)?, object)))
+        .map(|(view, object)| (catalog::schema_and_name(view), catalog::column_name(object.id, object.column)))
+        .collect();
+    for ((schema, view), column) in &columns {
+        pgrx::notice!("drop cascades to column {column} of table {schema}.{view}");
+        let [schema, view, column] = [schema, view, column].map(|name| quote::ident(name));
+        let drop = || Spi::run(&format!("ALTER TABLE {schema}.{view} DROP COLUMN IF EXISTS {column} CASCADE"));
+        xact::with_snapshot(|| privilege::with_safe_search_path(|| privilege::as_bootstrap_superuser(drop)))
+            .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not alter table {view}: {e}")))
+            .or_raise();
+    }
+    xact::see_last_command();
+    !columns.is_empty()
+}
+
+/// Removes a table's Iceberg table, foreign table and delta, so that PostgreSQL can drop the rest.
+fn unbind(table: pg_sys::Oid) {
+    let run =
+        || xact::with_snapshot(|| call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]));
+    // SAFETY: the lookup accepts any OID, and only the backend's single thread accesses the two variables.
+    unsafe {
+        // The parts of a table that an extension's script has created are members too, which only such a script may drop.
+        match real_tables::foreign_table(table)
+            .map(|cold| pg_sys::getExtensionOfObject(pg_sys::RelationRelationId, cold))
+        {
+            None | Some(pg_sys::InvalidOid) => run(),
+            Some(extension) => config::with_value(&raw mut pg_sys::CurrentExtensionObject, extension, || {
+                config::with_value(&raw mut pg_sys::creating_extension, true, run)
+            }),
+        };
+    }
+    xact::see_last_command();
+}

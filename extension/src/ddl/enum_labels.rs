@@ -1,0 +1,144 @@
+//! ALTER TYPE … RENAME VALUE of an enum that cold columns use. PostgreSQL stores a value as an OID, but the lake stores its
+//! label, so the cold rows that have it are read under the old label and written under the new one.
+//!
+//! The writes go directly to the lake, so no trigger, constraint or subscriber notices them. See `sql/70_enum_labels.sql`.
+
+use std::ffi::CStr;
+
+use coldfront_core::sqlstate;
+use pgrx::pg_sys;
+
+use super::{
+    real_tables::{call, count_heap_part, is_new},
+    types,
+};
+use crate::{
+    catalog::{
+        extension_version, real_tables, registry,
+        table_changes::{self, Change},
+    },
+    delta::stale_snapshot,
+    engine::session,
+    error::{Error, OrRaise},
+    mesh,
+    pg::{catalog, locks, privilege, xact},
+    txn,
+};
+
+/// A real table, and its columns that hold the enum.
+struct Table {
+    oid: pg_sys::Oid,
+    entry: registry::Entry,
+    plain_columns: Vec<String>,
+    nested_columns: Vec<String>,
+}
+
+/// Rewrites the cold rows for a statement that is about to run.
+///
+/// # Safety
+/// `statement` is an AlterEnumStmt.
+pub unsafe fn prepare(statement: &pg_sys::AlterEnumStmt) {
+    // SAFETY: the statement has a list of names, and both labels if it renames one. The lookups accept any OID.
+    let (enumeration, old, new) = unsafe {
+        if statement.oldVal.is_null() || pg_sys::XactReadOnly || !registry::exists() {
+            return;
+        }
+        let enumeration = types::named_type(statement.typeName);
+        let is_owner = pg_sys::object_ownercheck(pg_sys::TypeRelationId, enumeration, privilege::current_user());
+        if !is_owner || pg_sys::get_typtype(enumeration) as u8 != b'e' {
+            return;
+        }
+        (enumeration, CStr::from_ptr(statement.oldVal), CStr::from_ptr(statement.newVal))
+    };
+    let tables = lock_tables(enumeration);
+    if tables.is_empty() {
+        return;
+    }
+    let rename = |from: &CStr, to: &CStr| {
+        // SAFETY: the type is an enum, and the function validates both labels.
+        unsafe { pg_sys::RenameEnumLabel(enumeration, from.as_ptr(), to.as_ptr()) };
+        xact::see_last_command();
+    };
+    // This reports a missing or duplicate label before the lake changes.
+    rename(old, new);
+    rename(new, old);
+    // SAFETY: the label is a C string.
+    let label = unsafe { catalog::text(old.as_ptr()) };
+    tables.iter().for_each(|table| xact::with_snapshot(|| table.take_rows(&label)));
+    rename(old, new);
+    tables.iter().for_each(|table| xact::with_snapshot(|| table.return_rows()));
+    // PostgreSQL makes the lasting change, with its event triggers and hooks.
+    rename(new, old);
+}
+
+/// Locks and returns the tables that use an enum. Their columns can change until they are locked.
+fn lock_tables(enumeration: pg_sys::Oid) -> Vec<Table> {
+    let mut locked = Vec::new();
+    loop {
+        let tables = xact::with_snapshot(|| tables_using(enumeration));
+        let Some(table) = tables.iter().find(|table| !locked.contains(&table.oid)) else { return tables };
+        let (entry, lake_table) = (&table.entry, registry::parse_table_ref(&table.entry.iceberg_table));
+        [entry.view(), table.oid, entry.cold()].into_iter().for_each(locks::relation_xact);
+        locks::rows_xact(&entry.iceberg_table, true);
+        txn::lock_to_change(&lake_table, &entry.relation()).or_raise();
+        locked.push(table.oid);
+    }
+}
+
+fn tables_using(enumeration: pg_sys::Oid) -> Vec<Table> {
+    let mut tables = Vec::<Table>::new();
+    for types::Column { entry, name, is_nested } in types::current_columns_of(enumeration) {
+        extension_version::check().or_raise();
+        // The other servers of a mesh have types of their own, which would keep the old label.
+        let Some(oid) = real_tables::of_foreign_table(entry.cold()).filter(|_| !mesh::is_member()) else {
+            Error::refused(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                format!(
+                    "coldfront: cannot rename the enum value, because column {}.{name} stores its label in a read-only or \
+                     shared Iceberg table",
+                    entry.relation()
+                ),
+                "Add the new name with ALTER TYPE … ADD VALUE, and UPDATE the rows.",
+            )
+            .raise();
+        };
+        if tables.last().is_none_or(|table| table.oid != oid) {
+            tables.push(Table { oid, entry, plain_columns: Vec::new(), nested_columns: Vec::new() });
+        }
+        let table = tables.last_mut().expect("the columns of a table are adjacent");
+        if is_nested { &mut table.nested_columns } else { &mut table.plain_columns }.push(name);
+    }
+    tables
+}
+
+impl Table {
+    fn take_rows(&self, label: &str) {
+        for relation in [self.oid, self.entry.cold()] {
+            // SAFETY: the relation is locked. Deferred triggers need no cold row, so only an open cursor is refused.
+            catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
+                if (*opened).rd_refcnt > 1 {
+                    pg_sys::CheckTableNotInUse(opened, c"rename an enum value of".as_ptr());
+                }
+            });
+        }
+        stale_snapshot::refuse_stale_lake(self.entry.cold()).or_raise();
+        // Drains leave the heap part of a changing table alone, and its rows need no change.
+        table_changes::note(self.oid, Change::Other);
+        let arguments = [self.plain_columns.clone().into(), self.nested_columns.clone().into(), label.into()];
+        call::<()>(self.oid, "SELECT coldfront._take_labeled_rows($1::pg_catalog.regclass, $2, $3, $4)", &arguments);
+    }
+
+    fn return_rows(&self) {
+        call::<()>(self.oid, "SELECT coldfront._return_labeled_rows($1::pg_catalog.regclass)", &[]);
+        count_heap_part(self.oid);
+        if !is_new(self.oid) {
+            let lake_table = registry::parse_table_ref(&self.entry.iceberg_table);
+            let has_changed = session::with(|s| s.txn.changes_of(&lake_table) > 0);
+            call::<()>(
+                self.oid,
+                "SELECT coldfront._outdate_labels($1::pg_catalog.regclass, $2)",
+                &[has_changed.into()],
+            );
+        }
+    }
+}
