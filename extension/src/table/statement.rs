@@ -117,7 +117,9 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
             return;
         }
         let mut writers = node::members::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
-        writers.extend(node::cast((*description).planstate, Tag::T_ModifyTableState));
+        // The top node is in that list too unless it sets the command tag, which the action of a rule may not.
+        writers
+            .extend(node::cast((*description).planstate, Tag::T_ModifyTableState).filter(|top| !writers.contains(top)));
         let size = match writers.iter().all(|writer| has_one_row((*(**writer).ps.lefttree).plan)) {
             _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
             true => Size::OneRow,
