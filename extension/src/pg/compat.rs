@@ -407,3 +407,6 @@ pub struct CopyFromStart {
     /// One for each attribute of the relation. Those of dropped attributes are not initialized.
     pub input_functions: *mut pg_sys::FmgrInfo,
 }
+
+/// Whether the executor begins a bitmap scan of a table while it starts, instead of when it needs the first row.
+pub const BEGINS_BITMAP_SCANS_AT_START: bool = cfg!(feature = "pg16");

@@ -16,6 +16,7 @@ use crate::{
     delta::bulk::View,
     error::{Error, OrRaise},
     fdw::Nested,
+    pg::compat,
     scan::verification,
 };
 
@@ -83,7 +84,7 @@ pub unsafe extern "C-unwind" fn begin(
     unsafe {
         let begin = || pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
         let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
-        let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0;
+        let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0 && !compat::BEGINS_BITMAP_SCANS_AT_START;
         if is_by_blocks || (is_by_bitmap && !verification::is_permitted((*table).rd_id, snapshot)) {
             verification::refuse((*table).rd_id);
         }
