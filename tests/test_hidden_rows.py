@@ -177,11 +177,16 @@ def test_policies(bare, db, form, is_first):
         restrict(db, own_tables(form))
     move_to_lake(bare, db, form)
     if not is_first:
+        db.execute(f"PREPARE direct AS TABLE {foreign_table(db)}")
+        assert count_as(db, "auditor", "EXECUTE direct") >= 30
         restrict(db, own_tables(form))
+        fails(db, "SET ROLE auditor; EXECUTE direct", DENIED)
     grant_everything(db, "tenant")
     for role in ("auditor", "tenant"):
         assert exposed(db, role) == set()
         assert count_as(db, role) == count_as(db, role, "DELETE FROM t") == 20
+    # A reference to the whole row keeps the statement from being redirected to the table.
+    fails(db, f"SET ROLE auditor; DELETE FROM {foreign_table(db)} AS f WHERE f IS NOT NULL", DENIED, "0A000")
     fails(db, f'SET ROLE auditor; TABLE coldfront_delta."{schema_of(db)}.t"', DENIED)
     fails(db, f"SET ROLE auditor; SELECT coldfront._row_batches('{schema_of(db)}.t')", DENIED)
 
@@ -256,6 +261,19 @@ def test_errors_show_no_hidden_values(bare, db, form):
         assert "hidden" not in describe(fails(db, f"SET ROLE clerk; UPDATE t SET id = {change} WHERE id = 1", state))
     restrict(db, own_tables(form))
     assert count_as(db, "auditor", "SELECT FROM t WHERE CASE WHEN secret = 'open' THEN 1 ELSE secret::int END = 1") == 20
+
+
+def test_a_failed_pass_shows_monitors_no_key(bare, db):
+    define(db, "partitions")
+    db.execute("UPDATE t SET secret = 'hidden'; ALTER TABLE t ADD UNIQUE (id, ts, secret)")
+    db.execute("CREATE TABLE child AS SELECT id, ts, secret FROM t; ALTER TABLE child ADD FOREIGN KEY (id, ts, secret) REFERENCES t (id, ts, secret)")
+    move_to_lake(bare, db, "partitions")
+    db.execute("CALL coldfront.tier_table('t', retention_period => '1 year')")
+    assert "hidden" in Archiver(bare, bare.dir).run(f"{schema_of(db)}.t", code=1).stderr
+    db.execute("SET ROLE pg_monitor")
+    for view in ("stat_relations", "tiering_progress"):
+        (trouble,) = db.execute(f"SELECT trouble FROM coldfront.{view} WHERE schema_name = current_schema").fetchone()
+        assert "violates foreign key" in trouble and "hidden" not in trouble
 
 
 def test_app_access_covers_a_table_instead_of_its_partitions(bare, db):
@@ -336,4 +354,9 @@ def test_updates_and_restores_protect_the_tables_of_an_older_release(bare):
         assert_protected(db, schemas)
         assert db.execute("SELECT has_table_privilege('tenant', '_t', 'SELECT'), has_table_privilege('clerk', '_t', 'SELECT')").fetchone() == (True, False)
     with restore(bare, older_dump, "older_copy") as db:
+        assert_protected(db, schemas)
+    archive, where = str(bare.pg.data / "older.dump"), ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
+    bare.pg.tool("pg_dump", *where, "--format=custom", "--file", archive, "--include-foreign-data=coldfront", "older")
+    with new_database(bare, "parallel_copy") as db:
+        bare.pg.tool("pg_restore", *where, "--jobs=3", "--exit-on-error", "-d", "parallel_copy", archive)
         assert_protected(db, schemas)

@@ -23,6 +23,7 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
             db.execute("CREATE TABLE t (id bigint) USING iceberg; INSERT INTO t SELECT generate_series(1, 1000)")
             db.execute("SELECT coldfront.drain('t')")
             db.execute("INSERT INTO t VALUES (5000)")
+            db.execute("CREATE ROLE auditor IN ROLE pg_read_all_data; ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
             db.execute("CREATE TABLE keyed (gone text, id integer PRIMARY KEY) USING iceberg")
             db.execute("CREATE TABLE child (id integer REFERENCES keyed); INSERT INTO keyed (id) VALUES (1), (2), (3); INSERT INTO child VALUES (1)")
             db.execute("ALTER TABLE keyed DROP gone; SELECT coldfront.drain('keyed'); UPDATE keyed SET id = 4 WHERE id = 2")
@@ -56,5 +57,10 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
                 db.execute("UPDATE t SET id = id + 1")
                 assert db.execute("SELECT coldfront.drain('t')").fetchone()[0] > 0
                 assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 506501)
+                statistics = "SELECT FROM pg_stats WHERE tablename = 'public.t' AND attname = 'id'"
+                db.execute("ANALYZE t")
+                assert db.execute(statistics).rowcount == 1
+                db.execute("SET ROLE auditor")
+                assert db.execute(statistics).rowcount == 0
         finally:
             new.kill()

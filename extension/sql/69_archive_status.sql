@@ -28,7 +28,9 @@ CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_e
         ON CONFLICT (schema_name, table_name) DO UPDATE SET finished_at = EXCLUDED.finished_at;
     DELETE FROM coldfront.archive_failure WHERE schema_name = p_schema AND table_name = p_table;
     INSERT INTO coldfront.archive_failure (schema_name, table_name, error)
-    SELECT c.schema_name, c.table_name, p_error FROM coldfront.partition_config AS c
+    -- Monitoring roles read this. The detail of a violated constraint has the values of a row, so only the log keeps it.
+    SELECT c.schema_name, c.table_name, regexp_replace(p_error, ' \(.*(?= \[23\w{3}\])', '')
+      FROM coldfront.partition_config AS c
      WHERE c.schema_name = p_schema AND c.table_name = p_table AND p_error IS NOT NULL
     ON CONFLICT (schema_name, table_name) DO UPDATE SET failed_at = EXCLUDED.failed_at, error = EXCLUDED.error;
 $$;
