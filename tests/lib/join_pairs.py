@@ -45,7 +45,7 @@ LATER = (
     "UPDATE {t} AS t SET v = t.v + j.v FROM {j}_barrier AS j WHERE j.id = t.k",
     "UPDATE {t} AS t SET v = t.v + j.v FROM {j}_nested AS j WHERE j.id = t.k",
     "UPDATE {t} AS t SET v = t.v + j.v FROM (SELECT id, sum(v) AS v FROM {j} GROUP BY id) AS j WHERE j.id = t.k",
-    "UPDATE {t} AS t SET v = t.v + j.v FROM (SELECT id, v FROM {j} WHERE id < 4 UNION ALL SELECT id, -v FROM {j} WHERE id > 4) AS j WHERE j.id = t.k",
+    "UPDATE {t} AS t SET v = t.v + j.v FROM (SELECT id, v FROM {j} WHERE id < 4 UNION SELECT id, -v FROM {j} WHERE id > 4) AS j WHERE j.id = t.k",
     "UPDATE {t} AS t SET v = t.v + j.v FROM (SELECT id, v FROM {j} ORDER BY id LIMIT 4) AS j WHERE j.id = t.k",
     "WITH j AS MATERIALIZED (TABLE {j}) UPDATE {t} AS t SET v = t.v + j.v FROM j WHERE j.id = t.k",
     "WITH w AS (UPDATE {t} AS t SET v = t.v + j.v FROM {j} AS j WHERE j.id = t.k RETURNING t.*) SELECT * FROM w JOIN {j} USING (id)",
