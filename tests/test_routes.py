@@ -50,6 +50,14 @@ def test_writes_that_set_no_command_tag(db, kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+def test_instead_of_triggers(db, kind):
+    view = """CREATE VIEW w AS SELECT * FROM t WHERE id <> 9;
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END';
+        CREATE TRIGGER keep INSTEAD OF UPDATE OR DELETE ON w FOR EACH ROW EXECUTE FUNCTION keep()"""
+    assert_like_heap(db, kind, view, "UPDATE w SET v = 'new' RETURNING *", "DELETE FROM w USING u WHERE u.id = w.id + 1 RETURNING *")
+
+
+@pytest.mark.parametrize("kind", KINDS)
 def test_commands_that_copy_rows(db, kind):
     assert_like_heap(db, kind, "CREATE TABLE copied AS TABLE t", "TABLE copied", "SELECT * INTO TEMP again FROM t", "TABLE again")
     assert_like_heap(db, kind, "CREATE MATERIALIZED VIEW m AS TABLE t", "DELETE FROM t WHERE id % 2 = 0", "REFRESH MATERIALIZED VIEW m", "TABLE m")

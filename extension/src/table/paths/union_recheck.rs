@@ -58,11 +58,11 @@ pub fn may_be_needed(root: &pg_sys::PlannerInfo, entry: &pg_sys::RangeTblEntry) 
     entry.rtekind == pg_sys::RTEKind::RTE_SUBQUERY && entry.inh && !root.rowMarks.is_null()
 }
 
-/// Returns the position and the expression of the whole row among the outputs of a relation.
-unsafe fn whole_row(rel: *mut pg_sys::RelOptInfo) -> Option<(usize, *mut pg_sys::Var)> {
+/// Returns the position and the expression of the whole row among the outputs of a path.
+unsafe fn whole_row(target: *mut pg_sys::PathTarget) -> Option<(usize, *mut pg_sys::Var)> {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        node::members::<pg_sys::Node>((*(*rel).reltarget).exprs).into_iter().enumerate().find_map(|(at, output)| {
+        node::members::<pg_sys::Node>((*target).exprs).into_iter().enumerate().find_map(|(at, output)| {
             Some((at, node::cast::<pg_sys::Var, _>(output, Tag::T_Var).filter(|var| (**var).varattno == 0)?))
         })
     }
@@ -76,7 +76,7 @@ pub unsafe extern "C-unwind" fn cover_paths(rel: *mut pg_sys::RelOptInfo, entry:
         // A union inside another has no row mark of its own.
         if (*rel).reloptkind != pg_sys::RelOptKind::RELOPT_BASEREL
             || pg_sys::is_dummy_rel(rel)
-            || whole_row(rel).is_none()
+            || whole_row((*rel).reltarget).is_none()
             || !pushdown::reads_cold((*entry).subquery)
         {
             return;
@@ -102,9 +102,11 @@ unsafe extern "C-unwind" fn plan(
     _clauses: *mut pg_sys::List,
     children: *mut pg_sys::List,
 ) -> *mut pg_sys::Plan {
-    // SAFETY: the planner passes valid nodes, and has given the child exactly the outputs of the relation.
+    // SAFETY: the planner passes valid nodes, and has given the child exactly the outputs of its path.
     unsafe {
-        let (position, row) = whole_row(rel).expect("the path was made for a relation with this output");
+        // If the query has no other relation, the planner has replaced the outputs of this one with those of the query.
+        let child = node::members::<pg_sys::Path>((*path).custom_paths)[0];
+        let (position, row) = whole_row((*child).pathtarget).expect("the path was made for a child with this output");
         let union = (**(*root).simple_rte_array.add((*rel).relid as usize)).subquery;
         let outputs = node::members::<pg_sys::TargetEntry>((*union).targetList);
         let columns = outputs.into_iter().filter(|output| !(**output).resjunk);
