@@ -135,3 +135,22 @@ def test_xmax_tells_an_update_from_an_insertion(sessions):
     upsert = "INSERT INTO t VALUES (1, 1), (9, 1) ON CONFLICT (id) DO UPDATE SET v = t.v + 1 RETURNING id, xmax = 0"
     assert a.execute(upsert).fetchall() == [(1, False), (9, True)]
     assert a.execute(upsert).fetchall() == [(1, False), (9, False)]
+
+
+@pytest.mark.parametrize("sessions", ["heap", "wal", "wal with key", "lake"], indirect=True)
+def test_returning_shows_the_xmax_of_each_version(sessions):
+    a, _, _ = sessions
+    own = "pg_current_xact_id()::xid"
+    assert a.execute(f"DELETE FROM t WHERE id = 1 RETURNING xmax = {own}").fetchall() == [(True,)]
+    assert a.execute(f"UPDATE t SET v = 1 WHERE id = 2 RETURNING xmax = 0, old.xmax = {own}").fetchall() == [(True, True)]
+    with a.transaction():
+        a.execute("SELECT FROM t WHERE id = 3 FOR UPDATE")
+        assert a.execute(f"UPDATE t SET v = 1 WHERE id = 3 RETURNING xmax = {own}").fetchall() == [(True,)]
+
+
+def test_a_query_shows_who_locks_or_changes_a_row(sessions):
+    a, b, _ = sessions
+    a.execute("BEGIN; SELECT FROM t WHERE id = 1 FOR SHARE; UPDATE t SET v = 1 WHERE id = 2; DELETE FROM t WHERE id = 3")
+    (holder,) = a.execute("SELECT pg_current_xact_id()::xid::text").fetchone()
+    assert b.execute("SELECT id, xmax::text FROM t WHERE xmax <> 0 ORDER BY id").fetchall() == [(n, holder) for n in (1, 2, 3)]
+    assert b.execute("SELECT xmax::text FROM t WHERE id = 1").fetchall() == [(holder,)]

@@ -23,11 +23,13 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             super::subscriber::prepare_worker();
             settle_real_tables();
             bulk::consumers::verify().or_raise();
+            table::serializable::before_commit();
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
             settle_real_tables();
             bulk::consumers::verify().or_raise();
+            table::serializable::before_commit();
             commit::pre_prepare().and_then(|()| bulk::materialize_all()).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_COMMIT

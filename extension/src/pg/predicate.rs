@@ -13,6 +13,7 @@ unsafe extern "C-unwind" {
     fn PredicateLockPageSplit(relation: Relation, from: BlockNumber, to: BlockNumber);
     fn TransferPredicateLocksToHeapRelation(relation: Relation);
     fn CheckForSerializableConflictIn(relation: Relation, at: pg_sys::ItemPointer, block: BlockNumber);
+    fn CheckForSerializableConflictOut(relation: Relation, writer: pg_sys::TransactionId, snapshot: Snapshot);
 }
 
 /// Whether PostgreSQL tracks the reads with a snapshot.
@@ -82,6 +83,23 @@ impl Locks {
     pub fn widen(&self) {
         // SAFETY: the relation is valid.
         self.call(|relation| unsafe { TransferPredicateLocksToHeapRelation(relation) });
+    }
+
+    /// Records a conflict with every writer that a snapshot does not see.
+    ///
+    /// # Safety
+    /// The snapshot is a valid MVCC snapshot.
+    pub unsafe fn miss_all_writers(&self, snapshot: Snapshot) {
+        // SAFETY: the arguments are valid, and a subtransaction's ID finds no transaction.
+        unsafe {
+            let running = xact::running(snapshot);
+            let later = running.from.into_iter().flat_map(|from| from..pg_sys::ReadNextFullTransactionId().value);
+            for writer in running.earlier.into_iter().chain(later).map(|id| pg_sys::TransactionId::from(id as u32)) {
+                if pg_sys::TransactionIdIsNormal(writer) {
+                    self.call(|relation| CheckForSerializableConflictOut(relation, writer, snapshot));
+                }
+            }
+        }
     }
 }
 

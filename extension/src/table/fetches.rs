@@ -11,7 +11,7 @@ use super::{
     cold_row::{is_visible, set_xmax},
     lake::Lake,
     method::heap,
-    old_rows, tid,
+    old_rows, statement, tid,
 };
 use crate::{delta::stubs::Stubs, error::OrRaise};
 
@@ -47,7 +47,10 @@ pub(super) unsafe extern "C-unwind" fn fetch_cold(
             old_rows::fetch((*table).rd_id, id, slot).or_raise();
             // This is how the executor gets the old version for RETURNING and for triggers.
             if is_any && old_rows::to_change((*table).rd_id, *at).is_ok() {
-                set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
+                let may_lack_id = !statement::returns_system_columns();
+                let own =
+                    if may_lack_id { pg_sys::GetCurrentTransactionIdIfAny } else { pg_sys::GetCurrentTransactionId };
+                set_xmax(slot, own());
             }
         }
         is_found

@@ -12,7 +12,7 @@ use pgrx::{
 
 use super::{cold_row::in_temporary_context, lake::Lake, sequential};
 use crate::{
-    delta::{dependencies, row_identity},
+    delta::{dependencies, row_identity, shmem},
     error::OrRaise,
     pg::{
         io,
@@ -77,6 +77,25 @@ pub unsafe extern "C-unwind" fn begin_scan(
 pub fn before_write(lake: &Lake) {
     if xact::is_serializable() && lake.cutoff.is_some() {
         joint::refuse_missed_cutover(&lake.cold.table).or_raise();
+    }
+}
+
+/// An archive pass that shrinks a hot tier moves rows within it, and widens the locks that exist by then. A transaction that
+/// has read the former places later must do so itself, and cannot tell who has changed the copies.
+pub fn before_commit() {
+    let tables = HOT_TIERS.take();
+    // SAFETY: a transaction that has read at this level keeps its snapshot. Each table is open while its locks are used.
+    unsafe {
+        if tables.is_empty() || !shmem::may_miss_packing(&*pg_sys::GetTransactionSnapshot()) {
+            return;
+        }
+        let (snapshot, lock) = (pg_sys::GetTransactionSnapshot(), pg_sys::AccessShareLock as i32);
+        for table in tables.into_iter().filter_map(|id| pg_sys::try_relation_open(id.into(), lock).as_mut()) {
+            let locks = Locks::of(table);
+            locks.read_all(snapshot);
+            locks.miss_all_writers(snapshot);
+            pg_sys::relation_close(table, pg_sys::NoLock as i32);
+        }
     }
 }
 

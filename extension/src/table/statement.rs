@@ -20,6 +20,7 @@ use crate::{
         drain,
     },
     error::{OrRaise, Result},
+    gucs,
     pg::{node, xact},
     txn::row_sender::{ModifyKind, WritePlan},
 };
@@ -64,6 +65,11 @@ thread_local! {
 
 pub fn is_running() -> bool {
     RUNNING.with_borrow(|running| !running.is_empty())
+}
+
+/// Whether the innermost statement returns system columns of the rows that it writes.
+pub(super) fn returns_system_columns() -> bool {
+    RUNNING.with_borrow(|running| running.last().is_some_and(|it| matches!(it.size, Size::Uncollected)))
 }
 
 /// Begins to track COPY FROM.
@@ -186,8 +192,10 @@ pub(super) unsafe fn collector(
         };
         let known = running.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
         let at = known.unwrap_or_else(|| {
-            let route = match (running.size, bulk::threshold()) {
+            let route = match (running.size, gucs::bulk_rows()) {
                 (Size::Uncollected, _) => Route::Direct,
+                // Conflicts are detected through the heap part and the stubs.
+                _ if xact::is_serializable() => Route::Direct,
                 _ if lake.keeps_hot_rows && kind != ModifyKind::Delete => Route::Direct,
                 // Rows that are written directly would need a second snapshot.
                 _ if lake.is_on_path_lake => Route::Counting(0, 1),

@@ -9,7 +9,7 @@ use pgrx::{Spi, datum::DatumWithOid, spi};
 
 use crate::{
     error::{Error, Result},
-    pg::{privilege, xact},
+    pg::{config, privilege, xact},
 };
 
 /// Updates the metadata location of each table, provided that it is still the one that the engine started from. The
@@ -30,7 +30,8 @@ pub fn publish(moved: &[Moved]) -> Result<()> {
         let mut arguments: Vec<DatumWithOid<'_>> =
             [CATALOG_ALIAS, &table.namespace, &table.name].into_iter().map(Into::into).collect();
         arguments.extend(locations.iter().map(|location| DatumWithOid::from(location.as_deref())));
-        if run(change, &arguments)? == 0 {
+        // At SERIALIZABLE, a sequential scan would make the writers of all tables conflict.
+        if config::with_setting(c"enable_seqscan", c"off", || run(change, &arguments))? == 0 {
             return Err(conflict(table));
         }
         if *purge {

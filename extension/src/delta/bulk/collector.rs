@@ -14,7 +14,6 @@ use crate::{
     catalog::lake,
     engine::{row_batches::RowBatches, row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
-    gucs,
     pg::{locks, privilege, subxact, xact},
     txn::{
         self,
@@ -37,12 +36,6 @@ pub struct Storage {
     /// The statement has the table to itself and ends with a drain, so it gains nothing by going on without the lake. It also
     /// avoids getting a transaction ID, so that the catalog alone can decide its commit.
     pub is_on_path_lake: bool,
-}
-
-/// Returns the number of rows from which a statement is large, unless it cannot use a bulk write.
-pub fn threshold() -> Option<u64> {
-    // At SERIALIZABLE, the catalog rows that COMMIT reads and writes would make two loaders conflict.
-    gucs::bulk_rows().filter(|_| !xact::is_serializable())
 }
 
 /// Returns the number of rows that a statement writes before it begins to collect them.

@@ -17,7 +17,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::pg_sys;
 
-pub use collector::{Collector, Storage, direct_rows, threshold};
+pub use collector::{Collector, Storage, direct_rows};
 pub use commit::{before_drain, commit, materialize_all, settle};
 pub use view::View;
 use write::BulkWrite;
