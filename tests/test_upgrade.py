@@ -120,7 +120,7 @@ def test_an_update_asks_the_lake_which_tables_it_has(stack, database, release):
 
 
 def test_an_updated_server_publishes_only_columns_that_its_peers_have(database):
-    db = database(RELEASES[-1])
+    db = database("0.2.0")
     db.execute("CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks WITH (publish = 'insert')")
     published = "SELECT attnames FROM pg_publication_tables WHERE pubname = 'coldfront_news' AND tablename = 'claim_acks'"
     before = db.execute(published).fetchall()
