@@ -148,11 +148,11 @@ def test_only_a_slot_that_expects_the_table_slows_its_writes_down(bare, here):
     assert not bypasses_heap(here)
 
 
-@pytest.mark.parametrize("form", ["wal", "lake"])
-def test_a_new_slot_waits_for_a_write_that_it_cannot_decode(bare, here, form, tmp_path):
+@pytest.mark.parametrize(("form", "first"), [("wal", "SELECT"), ("lake", "DELETE FROM heap")])
+def test_a_new_slot_waits_for_a_write_that_it_cannot_decode(bare, here, form, first, tmp_path):
     make(bare, here, form, tmp_path)
     with bare.connect() as writer, bare.connect() as reader:
-        writer.execute(f"BEGIN; INSERT INTO t {ROWS.format(121, 150)}")
+        writer.execute(f"BEGIN; {first}; INSERT INTO t {ROWS.format(121, 150)}")
         creation = Running(reader, slot())
         waits_for(here, creation.pid, "Lock")
         writer.execute("COMMIT")
@@ -160,18 +160,18 @@ def test_a_new_slot_waits_for_a_write_that_it_cannot_decode(bare, here, form, tm
     assert (decoded(here), here.execute("SELECT count(*) FROM t").fetchone()) == ([], (150,))
 
 
-def test_a_write_without_a_transaction_id_fails_if_a_slot_has_not_waited(stack, db):
-    create(db, db.execute("SELECT current_schema").fetchone()[0], "t", "id integer")
-    with stack.connect() as reader:
-        db.execute("BEGIN; INSERT INTO t VALUES (1)")
+def test_a_write_without_a_transaction_id_fails_if_a_slot_has_not_waited(bare, here):
+    create(here, "public", "t", "id integer")
+    with bare.connect() as reader:
+        here.execute("BEGIN; INSERT INTO t VALUES (1)")
         reader.execute("SELECT pg_create_logical_replication_slot('s', 'test_decoding', true)")
-        assert "would miss changes" in str(fails(db, "COMMIT", "40001"))
-        db.execute("INSERT INTO t VALUES (1)")
-        assert "INSERT: id[integer]:1" in decoded(reader)
+        assert "would miss changes" in str(fails(here, "COMMIT", "40001"))
+        here.execute("INSERT INTO t VALUES (1)")
+        assert decoded(reader) == ["INSERT: id[integer]:1"]
         reader.execute("SELECT pg_drop_replication_slot('s')")
-    db.execute("BEGIN; INSERT INTO t VALUES (2); SET LOCAL client_min_messages = error; CREATE PUBLICATION own FOR ALL TABLES; COMMIT")
-    db.execute("DROP PUBLICATION own")
-    assert db.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
+    here.execute("BEGIN; INSERT INTO t VALUES (2); SET LOCAL client_min_messages = error; CREATE PUBLICATION own FOR ALL TABLES; COMMIT")
+    here.execute("DROP PUBLICATION own")
+    assert here.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
 
 
 @contextlib.contextmanager

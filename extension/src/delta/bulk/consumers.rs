@@ -55,10 +55,6 @@ pub(super) fn end_statement(write: &BulkWrite, relation: &str) -> Result<()> {
     if !replication::is_logical() || write.rows.get() == 0 {
         return Ok(());
     }
-    // Only a REST catalog can commit without an ID.
-    if embedded::is_used() {
-        xact::current_id();
-    }
     let table = write.heap_part;
     let is_needed = if write.is_on_path_lake { exist(table) } else { is_published(table) };
     if is_needed {
@@ -79,6 +75,10 @@ pub(super) fn end_statement(write: &BulkWrite, relation: &str) -> Result<()> {
 pub fn verify() -> Result<()> {
     let writes: Vec<_> =
         UNAWAITED.with_borrow(|all| all.iter().map(|write| (write.table, write.relation.clone())).collect());
+    // Only a REST catalog can commit without an ID. Taking it first makes later slots wait.
+    if !writes.is_empty() && embedded::is_used() {
+        xact::current_id();
+    }
     match writes.into_iter().find(|(table, _)| catalog::relation_kind(*table) != 0 && exist(*table)) {
         Some((_, relation)) => Err(missed(&relation)),
         None => Ok(()),
