@@ -118,6 +118,12 @@ def test_a_cascade_drops_columns_and_then_the_table(bare, db, tmp_path, form):
         assert value(db, "SELECT count(*) FROM coldfront.dropped_tables WHERE schema_name = current_schema") == 1
 
 
+def test_a_cascade_drops_the_last_column(db):
+    db.execute(f"CREATE DOMAIN d AS int; CREATE TABLE t (id d) USING iceberg; {FILL}")
+    db.execute("DROP DOMAIN d CASCADE; SELECT coldfront.drain('t')")
+    assert db.execute("TABLE t").fetchall() == [()] * 3
+
+
 def test_a_cascade_finds_the_children_that_appear_while_it_waits(bare, db):
     name = value(db, "SELECT current_schema")
     db.execute("CREATE TABLE p (id int); CREATE TABLE first () INHERITS (p) USING iceberg")

@@ -71,6 +71,14 @@ def test_keys_and_partitions_follow_a_label(db):
     assert value(db, "SELECT n FROM new WHERE m = 'good'") == 2
 
 
+def test_rows_that_policies_hide_follow_a_label(db):
+    name = value(db, "SELECT current_schema")
+    db.execute(f"""SET ROLE {name}; {TYPES}; CREATE TABLE t USING iceberg AS SELECT 'ok'::mood AS m;
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; RESET ROLE; SELECT coldfront.drain('t')""")
+    db.execute(f"SET LOCAL ROLE {name}; {RENAME('ok', 'fine')}")
+    assert value(db, "TABLE t") == "fine"
+
+
 def test_a_refused_rename_changes_nothing(db):
     name = value(db, "SELECT current_schema")
     db.execute(f"{TYPES}; CREATE TABLE t USING iceberg AS SELECT 'ok'::mood AS m; SELECT coldfront.drain('t')")

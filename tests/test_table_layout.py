@@ -53,6 +53,14 @@ def test_invalid_options_change_nothing(t):
     assert layout(t) == ([], [])
 
 
+def test_other_engines_read_a_layout_whose_column_has_changed_its_type(t):
+    t.create(partition="id")
+    t.db.execute("ALTER TABLE t SET (sort_by = 'id'); INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+    t.db.execute("ALTER TABLE t ALTER id TYPE text")
+    assert layout(t) == ([(3, "identity")], ["3 ASC NULLS LAST"])
+    assert t.iceberg().scan("id = '2'").to_arrow()["v"].to_pylist() == ["b"]
+
+
 @pytest.mark.parametrize("option", ["partition_by", "sort_by"])
 def test_dropping_a_column_of_the_layout(t, option):
     t.create("id int, v text, k int")

@@ -168,9 +168,6 @@ BEGIN
         v_lost := ARRAY(SELECT unnest(p_dropped) EXCEPT SELECT name::text FROM coldfront._columns(v_cold));
         v_retyped := ARRAY(SELECT unnest(v_replaced::text[]) EXCEPT SELECT unnest(p_added));
         v_layout := coldfront._suspend_layout(v_entry, v_retyped, p_dropped, v_lost);
-        PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
-                coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
-           FROM unnest(v_lost) AS d;
         -- These columns are dropped under another name, and added again.
         PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name) FROM unnest(v_replaced) AS c WHERE c IS NOT NULL;
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
@@ -178,6 +175,10 @@ BEGIN
                FROM coldfront._stored_columns(p_table)));
         PERFORM coldfront._mirror_lake(v_ref, coldfront._view_of(v_entry)::text, v_shape::regclass, v_cold);
         EXECUTE format('DROP TABLE %s', v_shape);
+        -- The engine does not drop the last column, so the filler column must come first.
+        PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
+                coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
+           FROM unnest(v_lost) AS d;
         PERFORM coldfront._resume_layout(p_table, v_layout, v_retyped) WHERE v_layout IS NOT NULL;
         PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     END IF;

@@ -125,7 +125,8 @@ impl Table {
         // Drains leave the heap part of a changing table alone, and its rows need no change.
         table_changes::note(self.oid, Change::Other);
         let arguments = [self.plain_columns.clone().into(), self.nested_columns.clone().into(), label.into()];
-        call::<()>(self.oid, "SELECT coldfront._take_labeled_rows($1::pg_catalog.regclass, $2, $3, $4)", &arguments);
+        let query = "SELECT coldfront._take_labeled_rows($1::pg_catalog.regclass, $2, $3, $4)";
+        privilege::without_forced_row_security(|| call::<()>(self.oid, query, &arguments));
     }
 
     fn return_rows(&self) {
