@@ -54,6 +54,7 @@ pub struct Scan {
     metadata: Arc<TableMetadata>,
     snapshot: Arc<Snapshot>,
     pub tombstones: Tombstones,
+    pub ignores_delete_files: bool,
     /// Files that the session has written, and that no snapshot has yet.
     staged: Vec<Arc<DataFile>>,
     /// If this is set, the scan only looks for such files, and returns no rows.
@@ -114,6 +115,7 @@ impl Scan {
             metadata,
             snapshot,
             tombstones: Tombstones::new(),
+            ignores_delete_files: false,
             staged: Vec::new(),
             whole_files: None,
             probe: None,

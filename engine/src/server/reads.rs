@@ -59,6 +59,7 @@ impl Transaction {
         let query = scan::rewrite(sql, |used| {
             let mut scan = self.scan(request, inputs, used)?;
             scan.probe = probe.filter(|(table, _)| **table == used.table).map(|(_, probe)| probe.clone());
+            scan.ignores_delete_files = delivery == Delivery::WithDeleted;
             Ok(scan)
         })?;
         let rows = self.call(request, |connection| match delivery {

@@ -4,7 +4,7 @@ use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use coldfront_core::{
-    frame::{Kind, Query, Scope},
+    frame::{Delivery, Kind, Query, Scope},
     write::is_query,
 };
 
@@ -27,13 +27,18 @@ pub fn collect<T>(
         out.extend(convert(batch)?);
         Ok(out.len() < limit)
     };
-    let is_known = read_batches(sql, scope, true, text_rows::are_known, &mut take)?;
+    let is_known = read_batches(sql, scope, true, Delivery::Streamed, text_rows::are_known, &mut take)?;
     Ok(is_known.then_some(out))
 }
 
 /// Runs a query on the engine's own scans, and passes each batch to `take` until it returns false.
 pub fn scan(sql: &str, scope: Scope, take: &mut dyn FnMut(&RecordBatch) -> Result<bool>) -> Result<()> {
-    read_batches(sql, scope, false, |_| true, take).map(drop)
+    read_batches(sql, scope, false, Delivery::Streamed, |_| true, take).map(drop)
+}
+
+/// Like [`scan`], but the query also sees the rows that delete files have removed.
+pub fn scan_with_deleted(sql: &str, scope: Scope, take: &mut dyn FnMut(&RecordBatch) -> Result<bool>) -> Result<()> {
+    read_batches(sql, scope, false, Delivery::WithDeleted, |_| true, take).map(drop)
 }
 
 /// Runs a statement and passes each batch to `take` until it returns false. Returns false if `accepts` rejects a
@@ -42,6 +47,7 @@ fn read_batches(
     sql: &str,
     scope: Scope,
     is_raw: bool,
+    delivery: Delivery,
     accepts: impl Fn(&arrow_schema::Schema) -> bool,
     take: &mut dyn FnMut(&RecordBatch) -> Result<bool>,
 ) -> Result<bool> {
@@ -69,7 +75,7 @@ fn read_batches(
             is_raw,
             tracked: Vec::new(),
             uncommitted: Vec::new(),
-            delivery: Default::default(),
+            delivery,
             is_spooled: false,
             release,
         };

@@ -2,6 +2,9 @@
 //!
 //! A key is absent if its first column is above the greatest value, or if a Bloom filter lacks it. The filter is built once
 //! the queries that it would have saved have cost as much. Both may cover keys that no longer exist, so they only grow.
+//!
+//! The filter reads each data file once, and a rollback can undo the deletion of any row. It therefore has the keys of
+//! deleted rows too. The greatest value needs no such care, because it is looked for in all files after each change.
 
 use std::{
     cell::{Cell, RefCell},
@@ -67,7 +70,7 @@ impl LakeState {
         };
         COMMITTED.set((lake.foreign_table, completed, committed));
         let own = Some(lake.own_changes()).filter(|changes| *changes > 0).map(|changes| (changes, ROLLBACKS.get()));
-        Ok(Self(hash_of((committed, own, lake.cutoff, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
+        Ok(Self(hash_of((committed, own, lake.upper_bound, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
     }
 }
 
@@ -78,7 +81,7 @@ struct Summary {
     /// The greatest value of the first column: its literal in the engine, and its bytes.
     greatest: Option<(String, [u64; 2])>,
     filter: Option<KeyFilter>,
-    /// The files whose keys the filter has.
+    /// The files whose keys the filter has, including those of deleted rows.
     files: HashSet<String>,
     /// The keys of the copy that other processes can load.
     shared_keys: Option<u64>,
@@ -89,7 +92,8 @@ struct Summary {
     last_absent: Option<Vec<u8>>,
 }
 
-/// Returns the rows that `probe` finds, unless the key is known to be absent. `image` returns the key's bytes.
+/// Returns the rows that `probe` finds, unless the key is known to be absent. `image` returns the key's bytes, or
+/// `None` if the result of the probe depends on more than the state of the lake.
 ///
 /// # Safety
 /// The key's relations are open, and its values have the types of its columns.
@@ -97,7 +101,7 @@ pub unsafe fn unless_absent(
     lake: &Lake,
     key: &Key,
     state: LakeState,
-    image: impl Fn() -> Vec<u8>,
+    image: impl Fn() -> Option<Vec<u8>>,
     probe: impl FnOnce() -> Result<Vec<u64>>,
 ) -> Result<Vec<u64>> {
     // SAFETY: the index is open.
@@ -116,14 +120,14 @@ pub unsafe fn unless_absent(
             summary.refresh(lake, key)?;
             (summary.state, summary.last_absent) = (Some(state), None);
         }
-        match summary.lacks(key) || summary.last_absent.as_ref().is_some_and(|absent| *absent == image()) {
+        match summary.lacks(key) || (summary.last_absent.is_some() && summary.last_absent == image()) {
             true => Vec::new(),
             false => {
                 let began = xact::now();
                 let found = in_temporary_context(probe)?;
                 if found.is_empty() {
                     summary.missed_us += xact::now().abs_diff(began);
-                    summary.last_absent = Some(image());
+                    summary.last_absent = image();
                     summary.count_miss(lake, key)?;
                 }
                 found
@@ -134,15 +138,25 @@ pub unsafe fn unless_absent(
     Ok(found)
 }
 
+#[derive(Clone, Copy)]
+enum Rows {
+    Live,
+    WithDeleted,
+}
+
 /// Runs engine SQL on the newest state of the table.
-fn scan(lake: &Lake, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
+fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
     let scope = if lake.own_changes() > 0 { Scope::Write } else { Scope::Read(0) };
     let mut take = |batch: &RecordBatch| {
         interrupts::serve();
         in_temporary_context(|| take(batch)).map(|()| true)
     };
+    let read = match rows {
+        Rows::Live => query::scan,
+        Rows::WithDeleted => query::scan_with_deleted,
+    };
     // SAFETY: the snapshot is registered during the query.
-    let run = |snapshot| unsafe { xact::with_active(snapshot, || query::scan(sql, scope, &mut take)) };
+    let run = |snapshot| unsafe { xact::with_active(snapshot, || read(sql, scope, &mut take)) };
     xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
 }
 
@@ -232,7 +246,7 @@ impl Summary {
                 let condition = self.greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
                 let rows = format!("SELECT {name} FROM {} WHERE {condition} ORDER BY 1 DESC LIMIT 1", lake.cold.table);
                 let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({rows})", fdw::select_list(&columns[..1], false));
-                scan(lake, &sql, |found| {
+                scan(lake, Rows::Live, &sql, |found| {
                     let (converted, literals) =
                         (batch::convert(&columns[..1], false, found)?, found.column(1).as_string::<i32>());
                     if let Some(value) = (converted.rows > 0).then(|| converted.value(0, 0)).flatten() {
@@ -280,7 +294,7 @@ impl Summary {
         let table = &lake.cold.table;
         loop {
             let mut files = HashMap::new();
-            scan(lake, &format!("SELECT filename, count(*) FROM {table} GROUP BY 1"), |found| {
+            scan(lake, Rows::WithDeleted, &format!("SELECT filename, count(*) FROM {table} GROUP BY 1"), |found| {
                 let (names, counts) = (found.column(0).as_string::<i32>(), found.column(1).as_primitive::<Int64Type>());
                 files.extend(
                     names.iter().flatten().map(str::to_owned).zip(counts.values().iter().map(|count| *count as u64)),
@@ -297,7 +311,7 @@ impl Summary {
             let (names, mut rows): (Vec<_>, _) = (files.keys().map(|name| quote::literal(name)).collect(), 0);
             let sql =
                 format!("{} FROM {table} WHERE filename IN ({})", fdw::select_list(&columns, false), names.join(", "));
-            scan(lake, &sql, |found| {
+            scan(lake, Rows::WithDeleted, &sql, |found| {
                 let found = batch::convert(&columns, false, found)?;
                 (0..found.rows).for_each(|row| filter.insert(hash(&|at| found.value(at, row))));
                 rows += found.rows as u64;
@@ -305,8 +319,7 @@ impl Summary {
             })?;
             // A commit between the two queries may have moved keys to other files.
             if rows == files.values().sum::<u64>() {
-                // A rollback would bring back the rows that this transaction has deleted from these files.
-                self.files.extend(files.into_keys().filter(|_| lake.own_changes() == 0));
+                self.files.extend(files.into_keys());
                 if self.shared_keys.is_none_or(|shared| filter.keys() > shared + shared / 8) {
                     self.shared_keys = Some(filter.keys());
                     // SAFETY: the index is open.

@@ -1,5 +1,7 @@
 //! Enforces a unique index, which covers the heap part only, for cold rows too, by probing the lake for each new key.
 
+pub mod conditions;
+
 use std::{cell::Cell, ffi::c_char, ptr::null_mut};
 
 use pgrx::{
@@ -7,6 +9,7 @@ use pgrx::{
     pg_sys::{self, Datum, IndexUniqueCheck, ItemPointer, ItemPointerData, Relation},
 };
 
+use self::conditions::Comparison;
 use super::{
     cold_row::{in_temporary_context, is_visible},
     cold_scan::{ColdScan, Request},
@@ -23,7 +26,7 @@ use crate::{
     engine::rowid,
     error::{OrRaise, Result},
     fdw::Nested,
-    pg::{compat, io, node, xact},
+    pg::{compat, io, xact},
 };
 
 thread_local! {
@@ -50,6 +53,11 @@ pub fn forget_unchanged() {
     UNCHANGED.set(None);
 }
 
+/// A scan ignores conditions on columns that are being changed, which would turn every row into a duplicate.
+pub fn refuse_changing_columns(lake: &Lake) -> Result<()> {
+    if table_changes::of(lake.table).iter().any(Change::affects_columns) { Err(lake.changing()) } else { Ok(()) }
+}
+
 /// The values of an index's key columns, or of the first few.
 pub struct Key {
     pub table: Relation,
@@ -64,19 +72,6 @@ impl Key {
         unsafe { (*(*self.index).rd_index).indkey.values.as_slice(self.values.len()) }
     }
 
-    /// Returns the column or the expression of each key column.
-    unsafe fn operands(&self) -> Vec<*mut pg_sys::Node> {
-        // SAFETY: the index is open, and has an expression for each key column that is not a column of the table.
-        unsafe {
-            let mut expressions = node::members(pg_sys::RelationGetIndexExpressions(self.index)).into_iter();
-            let operand = |number: &i16| match number {
-                0 => expressions.next().expect("the index has the expression"),
-                _ => node::column(1, (*self.table).rd_id, *number).cast(),
-            };
-            self.attributes().iter().map(operand).collect()
-        }
-    }
-
     /// Whether the key consists of columns that are compared like their types.
     unsafe fn is_plain(&self) -> bool {
         // SAFETY: both relations are open, and entries of the type cache are never freed.
@@ -87,19 +82,17 @@ impl Key {
         })
     }
 
-    /// Returns the cold rows of the newest state that have this key, including those with tombstones.
+    /// Returns the cold rows of the newest state that have this key. They may have tombstones.
     pub unsafe fn probe(&self, lake: &Lake, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
         // SAFETY: both relations are open, and the values have the types of the key columns.
         unsafe {
-            // A condition that the scan ignored would turn every row into a duplicate.
-            if table_changes::of(lake.table).iter().any(Change::affects_columns) {
-                return Err(lake.changing());
-            }
+            refuse_changing_columns(lake)?;
+            // A row may have been deleted because the index could not take it.
+            // Otherwise the tombstones are not worth reading.
+            let with_deleted = || !in_temporary_context(|| conditions::are_fallible(self.index));
             let image = || {
-                image_of(
-                    self.table,
-                    self.attributes().iter().map(|a| i32::from(*a) - 1).zip(self.values.iter().copied()),
-                )
+                let attributes = self.attributes().iter().map(|number| i32::from(*number) - 1);
+                with_deleted().then(|| image_of(self.table, attributes.zip(self.values.iter().copied())))
             };
             let probe = || {
                 let (slot, conditions) = (pg_sys::table_slot_create(self.table, null_mut()), self.conditions());
@@ -111,7 +104,7 @@ impl Key {
                         parameters: null_mut(),
                         snapshot,
                         ignores_isolation: true,
-                        nested: Nested { is_for_write, with_deleted: true, ..Nested::default() },
+                        nested: Nested { is_for_write, with_deleted: with_deleted(), ..Nested::default() },
                     };
                     let (mut scan, mut found) =
                         (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), Vec::new());
@@ -135,40 +128,10 @@ impl Key {
     }
 
     pub unsafe fn conditions(&self) -> Vec<*mut pg_sys::Node> {
-        // SAFETY: the index has an operator family, an input type and a collation for each key column.
-        unsafe {
-            let condition = |(at, (var, value)): (usize, (*mut pg_sys::Node, &Option<Datum>))| -> *mut pg_sys::Node {
-                let column = &*pg_sys::lookup_type_cache(pg_sys::exprType(var), 0);
-                let Some(value) = *value else {
-                    let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
-                    (*test).arg = var.cast();
-                    return test.cast();
-                };
-                let (family, input) = (*(*self.index).rd_opfamily.add(at), *(*self.index).rd_opcintype.add(at));
-                let collation = *(*self.index).rd_indcollation.add(at);
-                let equals = pg_sys::get_opfamily_member(family, input, input, pg_sys::BTEqualStrategyNumber as i16);
-                let is_polymorphic = pg_sys::get_typtype(input) as u8 == pg_sys::TYPTYPE_PSEUDO;
-                let ty = if is_polymorphic { pg_sys::getBaseType(column.type_id) } else { input };
-                let left = match ty == column.type_id {
-                    true => var.cast(),
-                    false => pg_sys::makeRelabelType(
-                        var.cast(),
-                        ty,
-                        -1,
-                        collation,
-                        pg_sys::CoercionForm::COERCE_IMPLICIT_CAST,
-                    )
-                    .cast(),
-                };
-                let value =
-                    if column.typlen == -1 { pg_sys::pg_detoast_datum(value.cast_mut_ptr()).into() } else { value };
-                let right = pg_sys::makeConst(ty, -1, collation, column.typlen.into(), value, false, column.typbyval);
-                pg_sys::make_opclause(equals, pg_sys::BOOLOID, false, left, right.cast(), pg_sys::InvalidOid, collation)
-                    .cast()
-            };
-            let equalities = self.operands().into_iter().zip(&self.values).enumerate().map(condition);
-            equalities.chain(node::members(pg_sys::RelationGetIndexPredicate(self.index))).collect()
-        }
+        let strategy = pg_sys::BTEqualStrategyNumber as u16;
+        let equalities = self.values.iter().enumerate().map(|(at, value)| Comparison { at, strategy, value: *value });
+        // SAFETY: the index is open, and the values have the types of its key columns.
+        unsafe { conditions::of(self.index, equalities) }
     }
 }
 
@@ -232,7 +195,9 @@ pub unsafe extern "C-unwind" fn insert(
             && (*(*index).rd_index).indimmediate
             && (*info).ii_Predicate.is_null()
             && (*info).ii_Expressions.is_null();
-        let probes = check != IndexUniqueCheck::UNIQUE_CHECK_NO && real_tables::is_real(table) && !keeps_key;
+        // PostgreSQL checks a key WITHOUT OVERLAPS like an exclusion constraint, by a search after the insertion.
+        let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !(*(*index).rd_index).indisexclusion;
+        let probes = is_checked_here && real_tables::is_real(table) && !keeps_key;
         let is_tentative = check == IndexUniqueCheck::UNIQUE_CHECK_PARTIAL;
         let probe = |is_repeat| {
             let is_unique = !probes || is_free(table, index, values, nulls, is_tentative, is_repeat);

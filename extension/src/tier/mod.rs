@@ -18,6 +18,7 @@ mod values;
 mod view;
 
 pub use key_order::may_read_in_turn;
+pub use quals::and_then;
 pub use reads::{is_split, reads_only_hot_rows, sides, table_of_cold_tier};
 pub use route::is_view;
 pub use view::{Side, Tiered, tables_beneath};

@@ -214,6 +214,9 @@ pub enum Delivery {
     /// It reads no data file, and returns the files whose statistics prove that the query selects all of their rows,
     /// each as its name and a serialized Roaring bitmap of its live rows. The query must only filter one table.
     WholeFiles,
+    /// It responds as for `Streamed`, but ignores the delete files. Such a query sees the same rows of a data file in
+    /// every snapshot that has the file.
+    WithDeleted,
 }
 
 /// Why PostgreSQL executed a query that was planned for pushdown.
