@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use super::{
-    real_statements,
+    dump, real_statements,
     real_tables::{call, is_new},
 };
 use crate::{
@@ -23,11 +23,11 @@ pub(super) fn indexes(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { node::oids(pg_sys::RelationGetIndexList(opened)) })
 }
 
-/// Validates all keys of a table whose cold rows were replaced.
+/// Validates all indexes and foreign keys of a table whose cold rows were replaced.
 pub fn check_keys(table: pg_sys::Oid) {
     indexes(table)
         .into_iter()
-        .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate unique index"));
+        .for_each(|index| check_index(table, index, "coldfront: the restored rows would violate"));
     table::validation::check_foreign_keys(table).or_raise();
 }
 
@@ -39,7 +39,7 @@ pub fn has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
 
 /// The build of an index has seen the heap part only.
 pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
-    let Some(query) = call::<String>(index, CHECK_INDEX, &[]) else { return };
+    let query = call::<String>(index, CHECK_INDEX, &[]);
     let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
     else {
         return;
@@ -49,13 +49,28 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
     if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
         return;
     }
+    let is_exclusion = catalog::with_relation(table, pg_sys::NoLock, |table| {
+        // SAFETY: both relations are open.
+        catalog::with_relation(index, pg_sys::AccessShareLock, |index| unsafe {
+            // An earlier release may have accepted the index of a dump.
+            if !dump::is_restoring() {
+                table::validation::index_rows::check(table, index).or_raise();
+            }
+            (*(*index).rd_index).indisexclusion
+        })
+    });
+    let Some(query) = query else { return };
     // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
     locks::rows_xact(&cold.to_string(), true);
     if let Some(key) = find_violation(table, &query) {
+        let (sqlstate, kind, fault) = match is_exclusion {
+            true => ("23P01", "exclusion constraint", "conflicts with another key"),
+            false => ("23505", "unique index", "is duplicated"),
+        };
         Error::Refused {
-            sqlstate: "23505",
-            message: format!("{problem} \"{}\"", catalog::schema_and_name(index).1),
-            detail: Some(format!("Key {key} is duplicated.")),
+            sqlstate,
+            message: format!("{problem} {kind} \"{}\"", catalog::schema_and_name(index).1),
+            detail: Some(format!("Key {key} {fault}.")),
             hint: None,
         }
         .raise();

@@ -95,12 +95,12 @@ pub extern "C-unwind" fn settle(position: usize) {
         // SAFETY: the lookup accepts any OID.
         let table = unsafe { pg_sys::IndexGetRelation(index, true) };
         if widened.contains(&table) {
-            // Distinct keys stay distinct, but a predicate can have other results for the wider type.
-            let query =
-                "SELECT indpred IS NOT NULL FROM pg_catalog.pg_index WHERE indexrelid OPERATOR(pg_catalog.=) $1";
+            // Distinct keys stay distinct, but an expression or a predicate can have other results for the wider type.
+            let query = "SELECT indpred IS NOT NULL OR indexprs IS NOT NULL FROM pg_catalog.pg_index \
+                 WHERE indexrelid OPERATOR(pg_catalog.=) $1";
             xact::with_snapshot(|| {
                 if call(index, query, &[]) == Some(true) {
-                    check_index(table, index, "could not create unique index");
+                    check_index(table, index, "could not create");
                 }
             });
         } else if real_tables::is_real_table(table) {
@@ -108,7 +108,7 @@ pub extern "C-unwind" fn settle(position: usize) {
             xact::with_snapshot(|| {
                 if !(gucs::tables::unchecked_keys() && !dump::is_restoring() && uncheck()) {
                     require_shared_rows(table, index);
-                    check_index(table, index, "could not create unique index");
+                    check_index(table, index, "could not create");
                     // A restore may have no access to the lake.
                     if !dump::is_restoring() && real_tables::foreign_table(table).is_some() {
                         call::<()>(

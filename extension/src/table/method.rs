@@ -4,12 +4,13 @@ use std::ffi::c_void;
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{fetches, index_routine, inserts, row_locks, sequential, serializable, writes};
+use super::{fetches, index_routine, inserts, row_locks, sequential, serializable, validation::index_rows, writes};
 use crate::{
     catalog::{
         real_tables,
         table_changes::{self, Change},
     },
+    error::OrRaise,
     pg::{catalog, internals},
 };
 
@@ -139,6 +140,7 @@ unsafe extern "C-unwind" fn build_index(
 ) -> f64 {
     // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
+        index_rows::before_build(index, info);
         let build = || {
             heap!(index_build_range_scan(
                 table,
@@ -168,6 +170,7 @@ unsafe extern "C-unwind" fn validate_index(
 ) {
     // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
+        index_rows::before_last_scan(table, index).or_raise();
         let validate = || heap!(index_validate_scan(table, index, info, snapshot, state));
         internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(validate));
     }

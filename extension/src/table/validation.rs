@@ -1,22 +1,27 @@
 //! Validates the keys of a real table against rows that did not pass through the executor.
 
+pub mod index_rows;
+
+use std::ptr::null_mut;
+
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
+use super::cold_row::in_temporary_context;
 use crate::{
     error::{Error, Result},
-    pg::{catalog, node},
+    pg::{catalog, interrupts, node, xact},
 };
 
 /// Raises PostgreSQL's error if the rows violate a foreign key from or to the table or one of its parents.
 pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
     let keys = Spi::connect(|client| {
         let rows = client.select(include_str!("../../sql/query/foreign_keys.sql"), None, &[table.into()])?;
-        rows.map(|row| Ok((row.get(1)?, row.get::<String>(2)?, row.get(3)?, row.get(4)?)))
+        rows.map(|row| Ok((row.get(1)?, row.get::<String>(2)?, row.get(3)?, row.get(4)?, row.get(5)?)))
             .collect::<pgrx::spi::Result<Vec<_>>>()
     });
     for key in keys.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))? {
-        let (Some(tgconstraint), Some(name), Some(child), Some(parent)) = key else { continue };
+        let (Some(tgconstraint), Some(name), Some(child), Some(parent), Some(has_period)) = key else { continue };
         let lock = pg_sys::ShareRowExclusiveLock;
         let is_checked = catalog::with_relation(child, lock, |child| {
             catalog::with_relation(parent, lock, |parent| {
@@ -24,7 +29,10 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
                 unsafe {
                     let (tgname, tgconstrrelid) = (node::c_string(&name), (*parent).rd_id);
                     let mut trigger = pg_sys::Trigger { tgname, tgconstraint, tgconstrrelid, ..Default::default() };
-                    pg_sys::RI_Initial_Check(&raw mut trigger, child, parent)
+                    if has_period {
+                        check_each_row(&raw mut trigger, child);
+                    }
+                    has_period || pg_sys::RI_Initial_Check(&raw mut trigger, child, parent)
                 }
             })
         });
@@ -38,4 +46,30 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Runs the trigger that checks a foreign key for each row of a table. The query of `RI_Initial_Check` would accept a
+/// period that the referenced rows cover only in part.
+unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: pg_sys::Relation) {
+    // SAFETY: the table is open, the snapshot is registered, and the call has the context of an AFTER INSERT trigger.
+    xact::with_newest_snapshot(|snapshot| unsafe {
+        let slot = pg_sys::table_slot_create(table, null_mut());
+        let scan = pg_sys::table_beginscan(table, snapshot, 0, null_mut());
+        while pg_sys::table_scan_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
+            interrupts::serve();
+            let mut event = pg_sys::TriggerData {
+                type_: pg_sys::NodeTag::T_TriggerData,
+                tg_event: pg_sys::TRIGGER_EVENT_INSERT | pg_sys::TRIGGER_EVENT_ROW,
+                tg_relation: table,
+                tg_trigtuple: pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut()),
+                tg_trigslot: slot,
+                tg_trigger: trigger,
+                ..Default::default()
+            };
+            let mut call = pg_sys::FunctionCallInfoBaseData { context: (&raw mut event).cast(), ..Default::default() };
+            in_temporary_context(|| pg_sys::RI_FKey_check_ins(&raw mut call));
+        }
+        pg_sys::table_endscan(scan);
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+    });
 }

@@ -1,0 +1,85 @@
+-- Validates the keys of real tables, whose indexes cover only the heap part. The queries that these functions return
+-- evaluate the owner's expressions, so the caller runs them as the owner.
+
+-- Returns each key column of an index: its text, and an expression that compares as the column does in the index.
+CREATE OR REPLACE FUNCTION coldfront._key_columns(p_index pg_index) RETURNS TABLE (n integer, name text, item text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT attnum, name,
+           concat('(', name, ')',
+                  -- An operator class can belong to another type, such as bpchar_ops for a varchar.
+                  CASE WHEN t.typtype <> 'p' AND t.oid <> atttypid THEN '::' || format_type(t.oid, -1) END,
+                  ' COLLATE ' || nullif(p_index.indcollation[attnum - 1], 0)::regcollation)
+      FROM pg_attribute JOIN pg_opclass AS o ON o.oid = p_index.indclass[attnum - 1]
+      JOIN pg_type AS t ON t.oid = opcintype, pg_get_indexdef(p_index.indexrelid, attnum, false) AS name
+     WHERE attrelid = p_index.indexrelid AND attnum <= p_index.indnkeyatts;
+$$;
+
+-- Returns the query that names one key that violates a unique index or an exclusion constraint or, with p_lists_rows,
+-- the TIDs of all rows with such a key.
+CREATE OR REPLACE FUNCTION coldfront._duplicates_query(p_index regclass, p_lists_rows boolean) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 SET datestyle = 'ISO' AS $$
+DECLARE
+    v_index     pg_index := (SELECT i FROM pg_index AS i WHERE indexrelid = p_index);
+    v_operators oid[] := (SELECT conexclop FROM pg_constraint WHERE conindid = p_index AND contype IN ('p', 'u', 'x'));
+    v_key       record;
+    v_rows      text;
+BEGIN
+    IF ((v_index.indisunique OR v_index.indisexclusion) AND v_index.indisready) IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+    SELECT format('(%s)=', string_agg(name, ', ' ORDER BY n)) AS names, string_agg(item, ', ' ORDER BY n) AS items,
+           string_agg('k' || n, ', ' ORDER BY n) AS aliases, string_agg('a.k' || n, ', ' ORDER BY n) AS own,
+           coalesce(string_agg(format('num_nulls(%s) = 0', name), ' AND ')
+                        FILTER (WHERE NOT v_index.indnullsnotdistinct), 'true') AS has_no_null,
+           string_agg(format('a.k%s OPERATOR(%s.%s) b.k%1$s', n, oprnamespace::regnamespace, oprname), ' AND ') AS meet
+      INTO v_key FROM coldfront._key_columns(v_index) LEFT JOIN pg_operator AS o ON o.oid = v_operators[n];
+    -- The planner reorders the operands of WHERE, and could evaluate an expression for a row outside the index.
+    v_rows := format('ONLY %s WHERE %s', v_index.indrelid::regclass, coalesce(
+        'CASE WHEN ' || pg_get_expr(v_index.indpred, v_index.indrelid) || ' THEN ' || v_key.has_no_null || ' END',
+        v_key.has_no_null));
+    IF v_index.indisexclusion THEN
+        RETURN format('(WITH k (n, %s) AS MATERIALIZED (SELECT %s, %s FROM %s) '
+                      'SELECT %s FROM k AS a JOIN k AS b ON a.n <> b.n AND %s %s)',
+                      v_key.aliases, CASE WHEN p_lists_rows THEN 'ctid' ELSE 'row_number() OVER ()' END, v_key.items,
+                      v_rows, CASE WHEN p_lists_rows THEN 'a.n'
+                                   ELSE format('%L || ROW(%s)::text', v_key.names, v_key.own) END,
+                      v_key.meet, CASE WHEN NOT p_lists_rows THEN 'LIMIT 1' END);
+    END IF;
+    RETURN format(CASE WHEN p_lists_rows THEN 'SELECT unnest(array_agg(ctid)) FROM %3$s GROUP BY %2$s HAVING %4$s'
+                       ELSE 'SELECT %L || ROW(%s)::text FROM %s GROUP BY %2$s HAVING %4$s LIMIT 1' END,
+                  v_key.names, v_key.items, v_rows, 'count(*) > 1');
+END
+$$;
+
+-- Rejects an index that cannot be enforced on cold rows. For a unique index or an exclusion constraint, returns the
+-- query that finds a violation.
+CREATE OR REPLACE FUNCTION coldfront._check_index(p_index regclass) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_index   pg_index := (SELECT i FROM pg_index AS i WHERE indexrelid = p_index);
+    v_has_row boolean := concat(v_index.indpred, v_index.indexprs) ~ ':varattno (0|-\d+) ';
+    v_what    text;
+BEGIN
+    v_what := CASE
+        WHEN v_index.indisexclusion AND (coldfront._entry_of(v_index.indrelid)).is_iceberg_only IS NOT FALSE
+            THEN 'an exclusion constraint'
+        WHEN v_index.indisexclusion
+            THEN CASE WHEN v_has_row THEN 'an exclusion constraint that refers to the whole row' END
+        WHEN NOT v_index.indisunique THEN NULL
+        WHEN v_has_row THEN 'a unique index that refers to the whole row'
+        WHEN EXISTS (
+            SELECT FROM pg_opclass AS o JOIN pg_am AS m ON m.oid = o.opcmethod
+             WHERE o.oid = ANY (v_index.indclass) AND NOT (m.amname = 'btree' AND EXISTS (
+                 SELECT FROM pg_amop AS own JOIN pg_amop AS usual USING (amopopr, amopstrategy, amopmethod)
+                   JOIN pg_opclass AS d ON d.opcfamily = usual.amopfamily AND d.opcdefault
+                  WHERE (own.amopfamily, own.amoplefttype, own.amoprighttype, amopstrategy)
+                      = (o.opcfamily, o.opcintype, o.opcintype, 3))))
+            THEN 'a unique index whose operator class has an equality of its own' END;
+    IF v_what IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg',
+            v_index.indrelid::regclass, v_what
+            USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
+    END IF;
+    RETURN coldfront._duplicates_query(p_index, false);
+END
+$$;

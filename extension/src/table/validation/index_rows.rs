@@ -1,0 +1,293 @@
+//! Computes the entries that a new index would have for the cold rows, and discards them. The index does not cover
+//! those rows, but must accept each of them when an UPDATE or a rewrite brings it back to the heap part.
+
+use std::{cell::Cell, ffi::c_void, ptr::null_mut};
+
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, CommandTag::CMDTAG_REINDEX, Datum, IndexTuple, Relation, ffi::pg_guard_ffi_boundary},
+};
+
+use crate::{
+    catalog::table_changes::{self, Change},
+    error::{Error, Result},
+    fdw::Nested,
+    pg::{catalog, interrupts, node, privilege, xact},
+    table::{
+        cold_scan::{ColdScan, Request},
+        key_summary::LakeState,
+        lake::Lake,
+    },
+};
+
+const PAGE_BYTES: usize = pg_sys::BLCKSZ as usize;
+/// `BTMaxItemSize` of `access/nbtree.h`.
+const BTREE_ROW_MAX_BYTES: usize = (PAGE_BYTES - 56) / 3 / 8 * 8 - 8;
+/// `GiSTPageSize` of `access/gist_private.h`, less the row's line pointer.
+const GIST_ROW_MAX_BYTES: usize = PAGE_BYTES - 44;
+/// Values of this total size fit in a row of any index, with all headers and padding.
+const VALUES_SAFE_BYTES: i32 = pg_sys::BLCKSZ as i32 / 4;
+/// Room for a `GinState`, which takes about 10 kB.
+const GIN_STATE_BYTES: usize = 32 << 10;
+const KEYS_MAX: usize = pg_sys::INDEX_MAX_KEYS as usize;
+
+/// `access/gin_private.h` and `access/gist_private.h` are not part of the generated bindings.
+mod raw {
+    use super::{Datum, IndexTuple, Relation, c_void};
+
+    unsafe extern "C-unwind" {
+        pub fn initGinState(state: *mut c_void, index: Relation);
+        pub fn ginExtractEntries(
+            state: *mut c_void,
+            column: u16,
+            value: Datum,
+            is_null: bool,
+            count: *mut i32,
+            categories: *mut *mut i8,
+        ) -> *mut Datum;
+        pub fn GinFormTuple(
+            state: *mut c_void,
+            column: u16,
+            key: Datum,
+            category: i8,
+            data: *mut c_void,
+            bytes: usize,
+            items: i32,
+            raises: bool,
+        ) -> IndexTuple;
+        pub fn initGISTstate(index: Relation) -> *mut c_void;
+        pub fn gistFormTuple(
+            state: *mut c_void,
+            index: Relation,
+            values: *const Datum,
+            nulls: *const bool,
+            is_leaf: bool,
+        ) -> IndexTuple;
+    }
+}
+
+thread_local! {
+    /// The last index that was checked, and the state of the lake before that.
+    static CHECKED: Cell<Option<(pg_sys::Oid, LakeState)>> = const { Cell::new(None) };
+}
+
+/// The access method of an index, with its state.
+#[derive(Clone, Copy)]
+enum Method {
+    Btree,
+    Gin(*mut c_void),
+    Gist(*mut c_void),
+    Other,
+}
+
+impl Method {
+    unsafe fn of(index: Relation) -> Self {
+        // SAFETY: the index is open and has the access method of each call. The boundary turns an ERROR into a panic.
+        unsafe {
+            match (*(*index).rd_rel).relam {
+                pg_sys::BTREE_AM_OID => Self::Btree,
+                pg_sys::GIST_AM_OID => Self::Gist(pg_guard_ffi_boundary(|| raw::initGISTstate(index))),
+                pg_sys::GIN_AM_OID => {
+                    let state = pg_sys::palloc0(GIN_STATE_BYTES);
+                    pg_guard_ffi_boundary(|| raw::initGinState(state, index));
+                    Self::Gin(state)
+                }
+                _ => Self::Other,
+            }
+        }
+    }
+
+    /// Forms the index rows for the values of one row of the table.
+    unsafe fn form(self, index: Relation, values: &[Datum], nulls: &[bool]) -> Result<()> {
+        // SAFETY: there is a value for each column of the index. The boundary turns an ERROR into an unwinding panic.
+        let (row, maximum) = unsafe {
+            let (first_value, first_null) = (values.as_ptr(), nulls.as_ptr());
+            match self {
+                Self::Btree => {
+                    (pg_sys::index_form_tuple((*index).rd_att, first_value, first_null), BTREE_ROW_MAX_BYTES)
+                }
+                Self::Gist(state) => (
+                    pg_guard_ffi_boundary(|| raw::gistFormTuple(state, index, first_value, first_null, true)),
+                    GIST_ROW_MAX_BYTES,
+                ),
+                Self::Gin(state) => {
+                    for (column, (value, is_null)) in (1..).zip(values.iter().zip(nulls)) {
+                        pg_guard_ffi_boundary(|| {
+                            let (mut count, mut categories) = (0, null_mut());
+                            let keys = raw::ginExtractEntries(
+                                state,
+                                column,
+                                *value,
+                                *is_null,
+                                &raw mut count,
+                                &raw mut categories,
+                            );
+                            for at in 0..count as usize {
+                                raw::GinFormTuple(
+                                    state,
+                                    column,
+                                    *keys.add(at),
+                                    *categories.add(at),
+                                    null_mut(),
+                                    0,
+                                    0,
+                                    true,
+                                );
+                            }
+                        });
+                    }
+                    return Ok(());
+                }
+                Self::Other => return Ok(()),
+            }
+        };
+        // SAFETY: the row has just been formed, and the index is open.
+        let (bytes, id) = unsafe { (usize::from((*row).t_info) & pg_sys::INDEX_SIZE_MASK as usize, (*index).rd_id) };
+        if bytes <= maximum {
+            return Ok(());
+        }
+        let name = catalog::schema_and_name(id).1;
+        let message = format!("index row size {bytes} exceeds maximum {maximum} for index \"{name}\"");
+        Err(Error::refused("54000", message, "A cold row has this value. Index a hash of the value instead."))
+    }
+}
+
+/// Returns the conditions for the rows that may be too large for an index on plain columns, or `None` if no row is.
+unsafe fn large_rows(table: Relation, columns: &[i16]) -> Option<Vec<*mut pg_sys::Node>> {
+    // SAFETY: the table is open and has the columns, and the functions get arguments of their types.
+    unsafe {
+        let share = VALUES_SAFE_BYTES / columns.len() as i32;
+        let mut tests = Vec::new();
+        for number in columns {
+            let column = node::column(1, (*table).rd_id, *number);
+            let mut typmod = (*column).vartypmod;
+            let ty = pg_sys::getBaseTypeAndTypmod((*column).vartype, &raw mut typmod);
+            let fixed = i32::from(pg_sys::get_typlen(ty));
+            if (0..=share).contains(&if fixed > 0 { fixed } else { pg_sys::type_maximum_size(ty, typmod) }) {
+                continue;
+            }
+            if ![pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(&ty) {
+                return Some(Vec::new());
+            }
+            let form = pg_sys::CoercionForm::COERCE_IMPLICIT_CAST;
+            let text = pg_sys::makeRelabelType(column.cast(), pg_sys::TEXTOID, -1, (*column).varcollid, form);
+            let length = node::call(pg_sys::F_OCTET_LENGTH_TEXT, pg_sys::INT4OID, &[text.cast()]);
+            let none = pg_sys::InvalidOid;
+            let limit = pg_sys::makeConst(pg_sys::INT4OID, -1, none, 4, share.into(), false, true);
+            let less = pg_sys::Int4LessOperator.into();
+            tests.push(pg_sys::make_opclause(less, pg_sys::BOOLOID, false, limit.cast(), length.cast(), none, none));
+        }
+        (!tests.is_empty()).then(|| vec![pg_sys::make_orclause(node::list(tests)).cast()])
+    }
+}
+
+/// Raises the error that the build of an index would raise if the cold rows were in the heap part.
+///
+/// # Safety
+/// Both relations are open, and the table is a real table.
+pub unsafe fn check(table: Relation, index: Relation) -> Result<()> {
+    // SAFETY: the relations are open, and the executor's state outlives everything that is allocated in it.
+    unsafe {
+        // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows.
+        let is_copy = !(*(*index).rd_index).indisready && is_running(CMDTAG_REINDEX);
+        let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
+        CHECKED.set(Some(((*index).rd_id, LakeState::of(&lake)?)));
+        privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
+            privilege::with_safe_search_path(|| {
+                let estate = pg_sys::CreateExecutorState();
+                let outcome = PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
+                    xact::with_newest_snapshot(|snapshot| scan((table, &lake), index, estate, snapshot))
+                });
+                pg_sys::FreeExecutorState(estate);
+                outcome
+            })
+        })
+    }
+}
+
+unsafe fn scan(
+    (table, lake): (Relation, &Lake),
+    index: Relation,
+    estate: *mut pg_sys::EState,
+    snapshot: pg_sys::Snapshot,
+) -> Result<()> {
+    // SAFETY: the relations are open, the snapshot is registered, and the slot has every column that the index reads.
+    unsafe {
+        let (info, method) = (pg_sys::BuildIndexInfo(index), Method::of(index));
+        let count = (*info).ii_NumIndexAttrs as usize;
+        let columns = (&(*info).ii_IndexAttrNumbers)[..count].to_vec();
+        let conditions = match method {
+            _ if !((*info).ii_Expressions.is_null() && (*info).ii_Predicate.is_null()) => Some(Vec::new()),
+            Method::Other => None,
+            _ => large_rows(table, &columns),
+        };
+        let Some(conditions) = conditions else { return Ok(()) };
+        let mut used = null_mut();
+        for expressions in [(*info).ii_Expressions, (*info).ii_Predicate] {
+            pg_sys::pull_varattnos(expressions.cast(), 1, &raw mut used);
+        }
+        let is_used =
+            |number: i16| pg_sys::bms_is_member(i32::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
+        let request = Request {
+            descriptor: (*table).rd_att,
+            needs: &|number| columns.contains(&number) || is_used(number) || is_used(0),
+            conditions: &conditions,
+            parameters: null_mut(),
+            snapshot,
+            ignores_isolation: true,
+            nested: Nested::default(),
+        };
+        let slot = pg_sys::table_slot_create(table, null_mut());
+        let (context, predicate) =
+            (pg_sys::MakePerTupleExprContext(estate), pg_sys::ExecPrepareQual((*info).ii_Predicate, estate));
+        (*context).ecxt_scantuple = slot;
+        let (mut values, mut nulls) = ([Datum::null(); KEYS_MAX], [false; KEYS_MAX]);
+        let mut rows = ColdScan::open(lake, &request, (*estate).es_query_cxt);
+        while rows.next(slot)?.is_some() {
+            interrupts::serve();
+            pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
+            if pg_sys::ExecQual(predicate, context) {
+                pg_sys::FormIndexDatum(info, slot, estate, values.as_mut_ptr(), nulls.as_mut_ptr());
+                PgMemoryContexts::For((*context).ecxt_per_tuple_memory)
+                    .switch_to(|_| method.form(index, &values[..count], &nulls[..count]))?;
+            }
+        }
+        rows.close();
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+        Ok(())
+    }
+}
+
+fn is_running(command: pg_sys::CommandTag::Type) -> bool {
+    // SAFETY: the portal of a running statement is valid.
+    unsafe { pg_sys::ActivePortal.as_ref() }.is_some_and(|portal| portal.commandTag == command)
+}
+
+/// Has an invalid index checked like a new one if REINDEX is about to make it valid.
+///
+/// # Safety
+/// PostgreSQL is building the open index.
+pub unsafe fn before_build(index: Relation, info: *mut pg_sys::IndexInfo) {
+    // SAFETY: both arguments are valid.
+    unsafe {
+        if !(*(*index).rd_index).indisvalid && !(*info).ii_Concurrent && is_running(CMDTAG_REINDEX) {
+            table_changes::note((*index).rd_id, Change::IndexCreated);
+        }
+    }
+}
+
+/// CREATE INDEX CONCURRENTLY is checked in its first transaction. Until writers maintain the index, further rows can
+/// reach the lake, so its last scan repeats the check if the lake has changed.
+///
+/// # Safety
+/// As for [`check`].
+pub unsafe fn before_last_scan(table: Relation, index: Relation) -> Result<()> {
+    // SAFETY: both relations are open.
+    unsafe {
+        let Some((_, state)) = CHECKED.take().filter(|(checked, _)| *checked == (*index).rd_id) else { return Ok(()) };
+        match Lake::of(table)? {
+            Some(lake) if LakeState::of(&lake)? != state => check(table, index),
+            _ => Ok(()),
+        }
+    }
+}
