@@ -295,7 +295,7 @@ unsafe extern "C-unwind" fn plan(
         fallback::omit_columns(query, |column| {
             pg_sys::bms_is_member(i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber, read)
         });
-        let query = fallback::restrict(query, (*out).scan.plan.qual, (*rel).relid as i32);
+        let query = fallback::restrict(root, query, (*out).scan.plan.qual, (*rel).relid as i32);
         (*out).custom_private = pg_sys::lappend(plan::pack(&planned), query.cast());
         (*out).custom_scan_tlist = columns(function, (*rel).relid as i32);
         (*out).methods = &raw const SCAN.0;

@@ -6,7 +6,7 @@
 
 use coldfront_core::{frame::FallbackCause, sqlstate};
 use pgrx::{
-    PgMemoryContexts,
+    PgMemoryContexts, pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
@@ -15,7 +15,7 @@ use crate::{
     deparse::{inspect::own_nodes, local_rows},
     error::Error,
     pg::{
-        expressions::comes_from_nodes,
+        expressions::{self, comes_from_nodes},
         node::{self, Step},
     },
     scan::{shared, verification},
@@ -66,7 +66,17 @@ pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut 
                 .any(|list| !pg_sys::get_sortgroupref_clause_noerr((**entry).ressortgroupref, *list).is_null())
         });
         let entry = |column| pg_sys::makeTargetEntry(column, 0, std::ptr::null_mut(), false);
-        let entries: Vec<_> = node::members(columns).into_iter().map(entry).chain(keys).collect();
+        let mut entries: Vec<_> = node::members(columns).into_iter().map(entry).collect();
+        for key in keys {
+            // The planner moves a condition below a window or DISTINCT ON only if its column is the key itself.
+            let is_key = |column: &&*mut pg_sys::TargetEntry| {
+                (***column).ressortgroupref == 0 && pg_sys::equal((***column).expr.cast(), (*key).expr.cast())
+            };
+            match entries.iter().find(is_key) {
+                Some(column) => (**column).ressortgroupref = (*key).ressortgroupref,
+                None => entries.push(key),
+            }
+        }
         for (at, entry) in entries.iter().enumerate() {
             (**entry).resno = at as i16 + 1;
             (**entry).resjunk = at >= pushed.origins.len();
@@ -94,10 +104,10 @@ unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> 
 /// # Safety
 /// `query` was made by [`query`].
 pub unsafe fn omit_columns(query: *mut pg_sys::Query, is_read: impl Fn(i16) -> bool) {
-    // SAFETY: no clause refers to the entries that are not junk.
+    // SAFETY: no clause refers to an entry without a reference number.
     unsafe {
         for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
-            if !(*entry).resjunk && !is_read((*entry).resno) {
+            if (*entry).ressortgroupref == 0 && !is_read((*entry).resno) {
                 let value = (*entry).expr.cast();
                 let (ty, typmod) = (pg_sys::exprType(value), pg_sys::exprTypmod(value));
                 (*entry).expr = pg_sys::makeNullConst(ty, typmod, pg_sys::exprCollation(value)).cast();
@@ -111,18 +121,28 @@ pub unsafe fn omit_columns(query: *mut pg_sys::Query, is_read: impl Fn(i16) -> b
 ///
 /// # Safety
 /// `query` was made by [`query`], and `clauses` are the scan's conditions.
-pub unsafe fn restrict(query: *mut pg_sys::Query, clauses: *mut pg_sys::List, relid: i32) -> *mut pg_sys::Query {
+pub unsafe fn restrict(
+    root: *mut pg_sys::PlannerInfo,
+    query: *mut pg_sys::Query,
+    clauses: *mut pg_sys::List,
+    relid: i32,
+) -> *mut pg_sys::Query {
     // SAFETY: each cast follows a check of the tag, and only copies of the clauses are changed.
     unsafe {
+        // The InitPlans of the statement itself run once, so a rescan cannot change their results.
+        let top = std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref()).last();
+        let init_plans = top.into_iter().flat_map(|top| node::members::<pg_sys::SubPlan>(top.init_plans));
+        let fixed: Vec<_> = init_plans.flat_map(|plan| node::integers((*plan).setParam)).collect();
         let needs_plan = &mut |found: *mut pg_sys::Node, _| match (*found).type_ {
             Tag::T_Var if (*found.cast::<pg_sys::Var>()).varno != relid => Step::Found,
+            Tag::T_Param if comes_from_nodes(found) && !fixed.contains(&(*found.cast::<pg_sys::Param>()).paramid) => {
+                Step::Found
+            }
             Tag::T_SubPlan | Tag::T_AlternativeSubPlan | Tag::T_PlaceHolderVar => Step::Found,
             _ => Step::Into,
         };
         let is_portable = |clause: &*mut pg_sys::Node| {
-            !(node::walk(*clause, needs_plan)
-                || comes_from_nodes(*clause)
-                || pg_sys::contain_volatile_functions(*clause))
+            !(node::walk(*clause, needs_plan) || pg_sys::contain_volatile_functions(*clause))
         };
         let clauses = node::copy(node::list(node::members(clauses).into_iter().filter(is_portable)));
         if clauses.is_null() {
@@ -139,6 +159,24 @@ pub unsafe fn restrict(query: *mut pg_sys::Query, clauses: *mut pg_sys::List, re
         (*outer).targetList = node::list(columns.map(column));
         (*(*outer).jointree).quals = pg_sys::make_ands_explicit(clauses).cast();
         outer
+    }
+}
+
+/// Replaces the results of InitPlans, which only the outer executor has, by constants.
+#[pg_guard]
+unsafe extern "C-unwind" fn with_results(found: *mut pg_sys::Node, estate: *mut std::ffi::c_void) -> *mut pg_sys::Node {
+    // SAFETY: the context is the running executor, whose plan has the parameters and keeps their values until it ends.
+    unsafe {
+        let Some(parameter) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param).filter(|_| comes_from_nodes(found))
+        else {
+            return pg_sys::expression_tree_mutator_impl(found, Some(with_results), estate);
+        };
+        let context = pg_sys::CreateExprContext(estate.cast());
+        let (value, is_null) = expressions::evaluate(pg_sys::ExecInitExpr(found.cast(), std::ptr::null_mut()), context);
+        let constant =
+            pg_sys::makeNullConst((*parameter).paramtype, (*parameter).paramtypmod, (*parameter).paramcollid);
+        ((*constant).constvalue, (*constant).constisnull) = (value, is_null);
+        constant.cast()
     }
 }
 
@@ -169,7 +207,9 @@ impl Fallback {
                 let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
                 // Without a cause, the values of the parameters let the planner remove the cold tier.
                 let known = if pushed.is_custom || cause.is_none() { params } else { std::ptr::null_mut() };
-                let plan = super::plan_fallback(node::copy(query), text, known, cause, pushed.is_fallible);
+                let query = node::copy(query);
+                (*(*query).jointree).quals = with_results((*(*query).jointree).quals, estate.cast());
+                let plan = super::plan_fallback(query, text, known, cause, pushed.is_fallible);
                 for privileges in node::members::<pg_sys::RTEPermissionInfo>((*plan).permInfos) {
                     if (*privileges).checkAsUser == pg_sys::InvalidOid {
                         (*privileges).checkAsUser = user;
