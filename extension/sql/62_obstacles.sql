@@ -74,10 +74,11 @@ BEGIN
     SELECT '0A000', format('DEFAULT partition %s accepts rows whose column %I is NULL, which belong to no tier', l.leaf, v_key),
            format('Run ALTER TABLE %s ALTER %I SET NOT NULL.', v_name, v_key)
       FROM coldfront._leaves(p_root) AS l, coldfront._columns(p_root) AS c WHERE l.is_default AND c.name = v_key AND NOT c.not_null;
-    RETURN QUERY
-    SELECT '0A000', format('foreign key %I of %s references %s and cannot be enforced for archived rows: it is defined on a single partition',
-                           conname, conrelid::regclass, confrelid::regclass), format('Drop it, or define it for %s.', v_name)
-      FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND ARRAY[conrelid, confrelid] && array_remove(v_tree, v_table::oid) ORDER BY conname;
+    RETURN QUERY SELECT * FROM coldfront._own_foreign_keys(array_remove(v_tree, v_table::oid), v_name);
+    -- Once the table is tiered, these stop archiving only when their partition is due. See _check_archivable.
+    IF NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE (schema_name, table_name) = (p_schema, p_table)) THEN
+        RETURN QUERY SELECT * FROM coldfront._own_rules(v_tree, v_name);
+    END IF;
     RETURN QUERY
     SELECT '0A000', format('constraint %I exists only on %s, but would be assumed to hold for archived rows', name, v_cold), format('Drop it, or define it for %s.', v_name)
       FROM (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND coninhcount = 0 AND contype <> 't'
@@ -93,10 +94,8 @@ BEGIN
     RETURN QUERY
     SELECT '0A000', format('forced row security of partition %s would hide rows from the archiver', oid::regclass), format('Run ALTER TABLE %s NO FORCE ROW LEVEL SECURITY.', oid::regclass)
       FROM pg_class WHERE oid = ANY (v_tree) AND oid <> v_table AND relrowsecurity AND relforcerowsecurity;
-    RETURN QUERY
-    SELECT '0A000', format('trigger %I of %s would not fire for archived rows', tgname, tgrelid::regclass), format('Drop it, or create it on %s.', v_name)
-      FROM pg_trigger WHERE tgrelid = ANY (v_tree) AND tgrelid NOT IN (v_table, coalesce(v_cold, v_table)) AND tgparentid = 0
-       AND NOT tgisinternal AND tgname NOT LIKE 'coldfront\_capture\_%';
+    RETURN QUERY SELECT * FROM coldfront._own_triggers(
+        array_remove(array_remove(v_tree, v_table::oid), v_cold::oid), v_name);
     RETURN QUERY
     SELECT '0A000', format('subscription %I writes to %s and would be unable to modify archived rows', s.subname, r.srrelid::regclass),
            format('Replicate into %s, for example with publish_via_partition_root.', v_name)

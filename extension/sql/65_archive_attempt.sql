@@ -121,6 +121,7 @@ BEGIN
     SELECT cutoff INTO STRICT v_lower FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._refuse_rows_left_behind(v_root, p_upper, format('%I.%I', p_schema, p_table));
     v_leaves := coldfront._leaves_between(v_root, v_key.key_type, v_lower, p_upper);
+    PERFORM coldfront._check_archivable(p_schema, p_table, v_leaves);
     FOR v_old IN SELECT * FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' LOOP
         IF (v_old.lower_bound, v_old.upper_bound, v_old.leaves, v_old.columns_hash) = (v_lower, p_upper, v_leaves, v_hash) THEN
             UPDATE coldfront.archive_attempt SET phase = 'watching' WHERE attempt_id = v_old.attempt_id;

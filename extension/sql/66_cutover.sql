@@ -43,6 +43,7 @@ BEGIN
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
     PERFORM coldfront._refuse_rows_left_behind(v.root, (v.a).upper_bound, format('%I.%I', (v.a).schema_name, (v.a).table_name));
+    PERFORM coldfront._check_archivable((v.a).schema_name, (v.a).table_name, (v.a).leaves);
     SELECT min(leaf) INTO v_leaf FROM unnest((v.a).leaves) AS leaf
      WHERE (SELECT count(*) FROM pg_trigger WHERE tgrelid = leaf AND tgenabled = 'A'
                AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate')) <> 2;

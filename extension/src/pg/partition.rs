@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::node;
+use super::{catalog, compat, node};
 
 /// The attribute number of `pg_partitioned_table.partattrs`.
 const KEY_COLUMNS: i16 = 5;
@@ -12,6 +12,8 @@ unsafe extern "C-unwind" {
     fn get_partition_ancestors(relation: pg_sys::Oid) -> *mut pg_sys::List;
     /// `catalog/pg_inherits.h`; not part of the generated bindings.
     fn find_inheritance_children(parent: pg_sys::Oid, lock: i32) -> *mut pg_sys::List;
+    /// `utils/partcache.h`; not part of the generated bindings.
+    fn RelationGetPartitionQual(partition: pg_sys::Relation) -> *mut pg_sys::List;
 }
 
 /// Returns the table of which a relation is a partition.
@@ -59,6 +61,54 @@ pub unsafe fn first_value(bound: *mut pg_sys::List) -> Option<*mut pg_sys::Const
     // SAFETY: the value of a bound is null or a Const.
     unsafe {
         node::cast((**node::members::<pg_sys::PartitionRangeDatum>(bound).first()?).value, pg_sys::NodeTag::T_Const)
+    }
+}
+
+/// A constraint of a partition, by its name or that of its column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Constraint<'a> {
+    Check(&'a str),
+    NotNull(&'a str),
+}
+
+/// Whether the planner can prove a constraint from a partition's bounds, its other NOT NULL constraints, and the CHECK
+/// constraints in `given`. The proof can call the functions in these constraints.
+///
+/// # Safety
+/// The partition is open.
+pub unsafe fn implies(partition: pg_sys::Relation, given: &[String], wanted: Constraint) -> bool {
+    // SAFETY: the descriptor is read before any expression is simplified, which could rebuild it. The boundary turns an
+    // ERROR into an unwinding panic.
+    unsafe {
+        let (descriptor, mut premises, mut conclusion) = ((*partition).rd_att, Vec::new(), None);
+        for column in (0..(*descriptor).natts).map(|at| *compat::attribute(descriptor, at)) {
+            if column.attnotnull && !column.attisdropped {
+                let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
+                (*test).arg =
+                    pg_sys::makeVar(1, column.attnum, column.atttypid, column.atttypmod, column.attcollation, 0).cast();
+                (*test).nulltesttype = pg_sys::NullTestType::IS_NOT_NULL;
+                match wanted == Constraint::NotNull(&catalog::text(column.attname.data.as_ptr())) {
+                    true => conclusion = Some(test.cast::<pg_sys::Node>()),
+                    false => premises.push(test.cast::<pg_sys::Node>()),
+                }
+            }
+        }
+        let constraints = (*descriptor).constr.as_ref();
+        for check in constraints.iter().flat_map(|all| (0..all.num_check).map(|at| &*all.check.add(at.into()))) {
+            let name = catalog::text(check.ccname);
+            if wanted == Constraint::Check(&name) {
+                conclusion = Some(pg_sys::stringToNode(check.ccbin).cast());
+            } else if given.contains(&name) {
+                premises.push(pg_sys::stringToNode(check.ccbin).cast());
+            }
+        }
+        let Some(conclusion) = conclusion else { return false };
+        premises.extend(node::members(pg_sys::ffi::pg_guard_ffi_boundary(|| RelationGetPartitionQual(partition))));
+        let simplify =
+            |one| pg_sys::canonicalize_qual(pg_sys::eval_const_expressions(std::ptr::null_mut(), one).cast(), true);
+        let conclusions = pg_sys::make_ands_implicit(simplify(conclusion));
+        // A constraint also admits the rows for which it is NULL, so a weak implication is wanted.
+        pg_sys::predicate_implied_by(conclusions, node::list(premises.into_iter().map(simplify)), true)
     }
 }
 

@@ -36,6 +36,17 @@ fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
     xact::see_last_command();
 }
 
+/// Whether a partition's CHECK constraint `name`, or the NOT NULL constraint of its column `name`, rejects no row that
+/// its bounds and the CHECK constraints in `given` admit.
+#[pg_extern]
+fn _is_implied(table: pg_sys::Oid, name: &str, is_check: bool, given: Vec<String>) -> bool {
+    let wanted = if is_check { partition::Constraint::Check(name) } else { partition::Constraint::NotNull(name) };
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
+        // SAFETY: the relation is open.
+        privilege::as_restricted_owner(catalog::owner(table), || unsafe { partition::implies(opened, &given, wanted) })
+    })
+}
+
 /// Runs a statement that evaluates the expressions of a table as its owner, and returns the number of its rows.
 #[pg_extern]
 fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
