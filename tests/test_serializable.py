@@ -183,7 +183,7 @@ def test_an_archive_pass_hides_nothing(sessions, bare, tmp_path, scan, is_read_f
     other.execute("VACUUM t")
     for kind in {"indexscan", "indexonlyscan", "bitmapscan", "seqscan"} - {scan, scan.replace("only", "")}:
         reader.execute(f"SET enable_{kind} = off")
-    # The condition would be satisfied by the hot tier alone.
+    # The hot tier has the row, so the cold tier is not read.
     read, write = "SELECT v FROM t WHERE v = 7 LIMIT 1", DELETE.format(30)
     run = read_then_write if is_read_first else write_then_read
     assert run(sessions, read, write, lambda db: archive(db, bare, tmp_path)) == 1
