@@ -226,47 +226,6 @@ BEGIN
 END
 $$;
 
--- Returns the query that names one duplicate key of a unique index or, with p_lists_rows, the TIDs of all rows with such a key.
-CREATE OR REPLACE FUNCTION coldfront._duplicates_query(p_index regclass, p_lists_rows boolean) RETURNS text
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format(CASE WHEN p_lists_rows THEN 'SELECT unnest(array_agg(ctid)) FROM ONLY %3$s WHERE %4$s GROUP BY %2$s HAVING count(*) > 1'
-                       ELSE 'SELECT %L || ROW(%s)::text FROM ONLY %s WHERE %s GROUP BY %2$s HAVING count(*) > 1 LIMIT 1' END, names, items, indrelid::regclass, conditions)
-      FROM pg_index AS i, LATERAL (
-          SELECT format('(%s)=', string_agg(item, ', ' ORDER BY n)) AS names,
-                 string_agg(format('(%s)', item) || CASE WHEN collation_id <> 0 THEN ' COLLATE ' || collation_id::regcollation ELSE '' END, ', ' ORDER BY n) AS items,
-                 concat_ws(' AND ', 'true', pg_get_expr(i.indpred, i.indrelid),
-                           string_agg(format('num_nulls(%s) = 0', item), ' AND ') FILTER (WHERE NOT i.indnullsnotdistinct)) AS conditions
-            FROM unnest(i.indcollation::oid[]) WITH ORDINALITY AS k (collation_id, n), pg_get_indexdef(p_index, n::integer, false) AS item WHERE n <= i.indnkeyatts) AS parts
-     WHERE indexrelid = p_index AND indisunique AND indisready;
-$$;
-
--- Rejects an index that cannot be enforced on cold rows. For a unique index, returns the query that finds a duplicate key.
-CREATE OR REPLACE FUNCTION coldfront._check_index(p_index regclass) RETURNS text
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_index pg_index := (SELECT i FROM pg_index AS i WHERE indexrelid = p_index);
-    v_what  text;
-BEGIN
-    -- A tiered table may have an exclusion constraint, which covers its hot rows.
-    IF v_index.indisexclusion AND NOT (coldfront._entry_of(v_index.indrelid)).is_iceberg_only THEN
-        RETURN NULL;
-    END IF;
-    v_what := CASE WHEN v_index.indisexclusion THEN 'an exclusion constraint'
-                   WHEN NOT v_index.indisunique THEN NULL
-                   WHEN concat(v_index.indpred, v_index.indexprs) ~ ':varattno (0|-\d+) ' THEN 'a unique index that refers to the whole row'
-                   WHEN EXISTS (SELECT FROM pg_opclass AS o JOIN pg_am AS m ON m.oid = o.opcmethod
-                                 WHERE o.oid = ANY (v_index.indclass) AND NOT (m.amname = 'btree' AND EXISTS (
-                                     SELECT FROM pg_amop AS own JOIN pg_amop AS usual USING (amopopr, amopstrategy, amopmethod) JOIN pg_opclass AS d ON d.opcfamily = usual.amopfamily
-                                      WHERE (own.amopfamily, own.amoplefttype, own.amoprighttype, amopstrategy) = (o.opcfamily, o.opcintype, o.opcintype, 3) AND d.opcdefault)))
-                   THEN 'a unique index whose operator class has an equality of its own' END;
-    IF v_what IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg', v_index.indrelid::regclass, v_what
-            USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
-    END IF;
-    RETURN coldfront._duplicates_query(p_index, false);
-END
-$$;
-
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.
 CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns smallint[]) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
