@@ -147,10 +147,18 @@ def test_a_bpchar_keeps_its_spaces_and_is_compared_without_them(db, form):
     assert_like_heap(db, form, ["SELECT id, b, v FROM t"], changes)
 
 
-@pytest.mark.parametrize("form", ["wal", "by_rows", "by_partitions"])
-def test_a_change_of_type_to_bpchar_keeps_the_padding(db, form):
-    changes = "ALTER TABLE t ALTER c TYPE bpchar, ALTER v TYPE bpchar, ALTER b TYPE char(2)"
-    assert_like_heap(db, form, ["SELECT id, b, c, v FROM t"], changes)
+@pytest.mark.parametrize("path", ["wal", "lake"])
+def test_a_change_of_type_to_bpchar_keeps_the_padding(db, path):
+    table = f"retyped_{path}"
+    db.execute(f"CREATE TABLE {table} (b bpchar, c char(4), v varchar, cs char(2)[]) USING iceberg")
+    db.execute(f"INSERT INTO {table} VALUES ('a    ', 'b', 'c ', '{{d}}'); SELECT coldfront.drain('{table}')")
+    db.execute("SELECT coldfront.set_write_path('public', %s, %s)", [table, path])
+    db.execute(f"ALTER TABLE {table} ALTER b TYPE char(2), ALTER c TYPE bpchar, ALTER v TYPE bpchar, ALTER cs TYPE bpchar[]")
+    db.execute(f"ALTER TABLE {table} ADD added bpchar DEFAULT 'e  '")
+    if path == "wal":
+        db.execute("SELECT coldfront.drain(%s)", [table])
+    found = db.execute(f"SELECT * FROM {table} WHERE (b, c, v, added) = ('a', 'b', 'c', 'e')").fetchall()
+    assert found == [("a ", "b   ", "c ", ["d "], "e  ")]
 
 
 def test_every_write_route_keeps_the_spaces_of_a_bpchar(db, files):
@@ -196,6 +204,28 @@ def test_a_whole_row_has_no_dropped_columns(db, form):
     ]
     assert_like_heap(db, form, queries)
     assert_like_heap(db, form, ["DELETE FROM t WHERE t IS NOT NULL RETURNING t::text", "SELECT id FROM t"])
+    changes = """CREATE TEMPORARY VIEW complete AS SELECT id, t AS whole FROM t WHERE t IS NOT NULL;
+        CREATE TEMPORARY TABLE u AS SELECT id, NULL AS shown FROM generate_series(3, 4) AS id;
+        UPDATE u SET shown = t::text FROM t WHERE t.id = u.id AND t IS NOT NULL;
+        MERGE INTO u USING t ON t.id = u.id WHEN NOT MATCHED AND t IS NOT NULL THEN INSERT VALUES (t.id, t::text)"""
+    queries = [
+        "TABLE u",
+        "SELECT id, whole::text FROM complete",
+        "SELECT id, s.is_set FROM t, LATERAL (SELECT t IS NOT NULL AS is_set OFFSET 0) AS s",
+        "SELECT t IS NOT NULL AS is_set, grouping(t), count(*) FROM t GROUP BY ROLLUP (t)",
+        "SELECT (SELECT t IS NOT NULL) AS is_set, count(*) FROM t GROUP BY t",
+        "SELECT count(*) FROM (SELECT t FROM t UNION ALL SELECT t FROM t) AS s (whole) WHERE whole IS NOT NULL",
+    ]
+    assert_like_heap(db, form, queries, changes)
+
+
+def test_a_whole_row_of_a_partition_has_no_dropped_columns(db):
+    db.execute("CREATE TABLE tree (id int, gone text, v int) PARTITION BY LIST (id); ALTER TABLE tree DROP gone")
+    db.execute("CREATE TABLE leaf (gone int8, v int, id int) USING iceberg; INSERT INTO leaf VALUES (0, 2, 1), (0, NULL, 1)")
+    db.execute("SELECT coldfront.drain('leaf')")
+    db.execute("ALTER TABLE leaf DROP gone; ALTER TABLE tree ATTACH PARTITION leaf FOR VALUES IN (1)")
+    for table, expected in (("tree", "(1,2)"), ("leaf", "(2,1)")):
+        assert db.execute(f"SELECT t::text FROM {table} AS t WHERE t IS NOT NULL").fetchall() == [(expected,)]
 
 
 def test_a_whole_row_of_a_past_state_has_no_dropped_columns(db):
@@ -243,6 +273,18 @@ def test_settings_change_no_value_of_a_file(db, files, suffix, method, odd_side)
         db.execute("RESET ALL")
         expected = f"SELECT ROW(t.*, '{'off' if odd_side == 'FROM' else 'on'}')::text FROM heap.t"
         assert rows(db, "SELECT u::text FROM u") == rows(db, expected)
+
+
+def test_the_extension_is_created_under_any_settings(bare, db):
+    db.execute("CREATE DATABASE odd")
+    with bare.connect(dbname="odd") as odd:
+        notices = []
+        odd.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        odd.execute(ODD_SETTINGS)
+        odd.execute("CREATE EXTENSION coldfront; SET search_path = public")
+        odd.execute("""CREATE TABLE "é" (n numeric(5,2) CHECK (n::text <> E'\\\\')) USING iceberg""")
+        odd.execute("""INSERT INTO "é" VALUES (1.5); ALTER TABLE "é" ALTER n TYPE numeric(8,2)""")
+        assert (odd.execute('TABLE "é"').fetchall(), notices) == ([(Decimal("1.50"),)], [])
 
 
 def test_an_error_in_an_array_leaves_array_nulls_off(db, files):
