@@ -279,12 +279,19 @@ def test_the_extension_is_created_under_any_settings(bare, db):
     db.execute("CREATE DATABASE odd")
     with bare.connect(dbname="odd") as odd:
         notices = []
-        odd.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        odd.add_notice_handler(lambda notice: notices.append(notice.context))
         odd.execute(ODD_SETTINGS)
         odd.execute("CREATE EXTENSION coldfront; SET search_path = public")
         odd.execute("""CREATE TABLE "é" (n numeric(5,2) CHECK (n::text <> E'\\\\')) USING iceberg""")
         odd.execute("""INSERT INTO "é" VALUES (1.5); ALTER TABLE "é" ALTER n TYPE numeric(8,2)""")
-        assert (odd.execute('TABLE "é"').fetchall(), notices) == ([(Decimal("1.50"),)], [])
+        assert odd.execute('TABLE "é"').fetchall() == [(Decimal("1.50"),)]
+        odd.execute(r"CREATE TABLE paths (p text) USING iceberg; INSERT INTO paths VALUES (E'a\\n'), (E'a\\n')")
+        odd.execute("SELECT coldfront.drain('paths')")
+        fails(odd, r"CREATE UNIQUE INDEX ON paths (p) WHERE p = E'a\\n'", "23505")
+        # PostgreSQL itself warns about the backslash when it rebuilds the constraint, but without a context.
+        assert not any(notices)
+        unpinned = "SELECT proname FROM pg_proc WHERE proconfig IS NOT NULL AND 'array_nulls=on' <> ALL (proconfig)"
+        assert odd.execute(unpinned).fetchall() == []
 
 
 def test_an_error_in_an_array_leaves_array_nulls_off(db, files):
