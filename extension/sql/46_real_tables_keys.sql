@@ -29,7 +29,8 @@ BEGIN
     END IF;
     SELECT format('(%s)=', string_agg(name, ', ' ORDER BY n)) AS names, string_agg(item, ', ' ORDER BY n) AS items,
            string_agg('k' || n, ', ' ORDER BY n) AS aliases, string_agg('a.k' || n, ', ' ORDER BY n) AS own,
-           coalesce(string_agg(format('num_nulls(%s) = 0', name), ' AND ')
+           -- Unlike IS NOT NULL, this does not look inside a composite value.
+           coalesce(string_agg(format('(%s) IS DISTINCT FROM NULL', name), ' AND ')
                         FILTER (WHERE NOT v_index.indnullsnotdistinct), 'true') AS has_no_null,
            string_agg(format('a.k%s OPERATOR(%s.%s) b.k%1$s', n, oprnamespace::regnamespace, oprname), ' AND ') AS meet
       INTO v_key FROM coldfront._key_columns(v_index) LEFT JOIN pg_operator AS o ON o.oid = v_operators[n];

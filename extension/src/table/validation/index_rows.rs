@@ -12,7 +12,7 @@ use crate::{
     catalog::table_changes::{self, Change},
     error::{Error, Result},
     fdw::Nested,
-    pg::{catalog, interrupts, node, privilege, xact},
+    pg::{catalog, compat, interrupts, node, privilege, xact},
     table::{
         cold_scan::{ColdScan, Request},
         key_summary::LakeState,
@@ -193,7 +193,7 @@ pub unsafe fn check(table: Relation, index: Relation) -> Result<()> {
         let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
         CHECKED.set(Some(((*index).rd_id, LakeState::of(&lake)?)));
         privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
-            privilege::with_safe_search_path(|| {
+            compat::with_search_path_of_index_builds(|| {
                 let estate = pg_sys::CreateExecutorState();
                 let outcome = PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
                     xact::with_newest_snapshot(|snapshot| scan((table, &lake), index, estate, snapshot))
