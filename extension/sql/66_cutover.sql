@@ -51,6 +51,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: change capture on partition % was interrupted during archiving', v_leaf::regclass
             USING ERRCODE = 'XX001', HINT = 'Keep the partition''s triggers enabled. The range will be exported again.';
     END IF;
+    PERFORM coldfront._keep_row_versions(coldfront._heap_part((parse_ident(v.cold))[2]::name), (v.a).leaves);
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         PERFORM coldfront._for_owner(v_leaf, '_release_references');
         EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);

@@ -12,7 +12,9 @@ use roaring::RoaringTreemap;
 use super::{
     OWN_COLUMNS, base_snapshots, bulk, conflicts, heap_part,
     hot_rows::{self, Batch},
-    legacy_drains, overlay, read, shmem, stale_snapshot, stubs, tokens,
+    legacy_drains, overlay, read,
+    row_versions::Moved,
+    shmem, stale_snapshot, stubs, tokens,
 };
 use crate::{
     catalog::{lake, tiers::Cutoff},
@@ -35,6 +37,7 @@ struct Sent {
     actions: Vec<Action>,
     /// The transactions whose rows the drain did not see.
     running: Running,
+    versions: Moved,
 }
 
 /// Takes the locks of a drain.
@@ -103,9 +106,10 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
     let cold = catalog::cold_table(foreign_table);
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
+    let table = heap_part::to_drain(foreign_table);
     // SAFETY: `delta` belongs to the foreign table.
-    let Sent { moved, replaced, mut actions, running } =
-        unsafe { move_rows(cold.clone(), delta, heap_part::to_drain(foreign_table), batch, is_commit) }?;
+    let Sent { moved, replaced, mut actions, running, versions } =
+        unsafe { move_rows(cold.clone(), delta, table, batch, is_commit) }?;
     base_snapshots::clear(&cold.table);
     let has_rows = moved + replaced > 0;
     begun.has_moved = has_rows || shmem::owes_mark(delta);
@@ -116,6 +120,9 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
         if written.deleted != replaced {
             return Err(conflict(&cold, replaced.abs_diff(written.deleted)));
         }
+    }
+    if let Some(table) = table.filter(|_| !versions.is_empty()) {
+        versions.record(table);
     }
     session::with(|s| {
         let own = s.txn.delta_writes().iter().find(|(written, _)| *written == delta);
@@ -169,10 +176,10 @@ unsafe fn move_rows(
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
         let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        let running = xact::running(snapshot);
+        let (running, mut versions) = (xact::running(snapshot), Moved::default());
         let (mut moved, mut sender) = match (table, hot_tier) {
             (_, Some(table)) => (0, RowSender::of_table(cold, table, 0)?),
-            (Some(table), None) => heap_part::drain(table, cold, snapshot, is_commit)?,
+            (Some(table), None) => heap_part::drain(table, cold, snapshot, is_commit, &mut versions)?,
             (None, None) => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
         };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
@@ -196,7 +203,7 @@ unsafe fn move_rows(
         pg_sys::table_endscan(scan);
         if let Some(table) = hot_tier {
             if let Some(cutoff) = Cutoff::of_rows((*table).rd_id) {
-                moved += hot_rows::drain((table, &cutoff), (updated, batch), snapshot, &mut sender)?;
+                moved += hot_rows::drain((table, &cutoff), (updated, batch), snapshot, (&mut sender, &mut versions))?;
             }
             pg_sys::table_close(table, pg_sys::NoLock as i32);
         }
@@ -204,7 +211,7 @@ unsafe fn move_rows(
         pg_sys::table_close(delta, pg_sys::NoLock as i32);
         let mut actions = Vec::from_iter(sender.end_input()?);
         actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-        Ok(Sent { moved, replaced, actions, running })
+        Ok(Sent { moved, replaced, actions, running, versions })
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
+use super::row_versions::Moved;
 use crate::{
     catalog::{real_tables, table_changes},
     error::Result,
@@ -106,6 +107,7 @@ pub(super) unsafe fn drain(
     cold: catalog::ColdTable,
     snapshot: pg_sys::Snapshot,
     is_commit: bool,
+    versions: &mut Moved,
 ) -> Result<(u64, RowSender)> {
     // SAFETY: the table is open while its rows are read and deleted.
     unsafe {
@@ -118,6 +120,7 @@ pub(super) unsafe fn drain(
         let (mut sender, mut moved) = (RowSender::of_table(cold, table, 0)?, 0);
         for_each(table, snapshot, |row| {
             sender.add(row)?;
+            versions.add_stored(row);
             moved += 1;
             remove(table, (*row).tts_tid)
         })?;

@@ -11,7 +11,7 @@ use pgrx::{
     pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
 };
 
-use super::heap_part;
+use super::{heap_part, row_versions::Moved};
 use crate::{
     catalog::tiers::Cutoff,
     convert::storable,
@@ -117,7 +117,7 @@ pub(super) unsafe fn drain(
     (table, cutoff): (Relation, &Cutoff),
     (updated, batch): (Vec<ItemPointerData>, &mut Batch),
     snapshot: pg_sys::Snapshot,
-    sender: &mut RowSender,
+    (sender, versions): (&mut RowSender, &mut Moved),
 ) -> Result<u64> {
     // SAFETY: the table is open, and only blocks that it has are read.
     unsafe {
@@ -130,6 +130,7 @@ pub(super) unsafe fn drain(
         };
         let mut take = |at| {
             moved.push(at);
+            versions.add_stored(row);
             sender.add(row).and_then(|()| heap_part::remove(table, at))
         };
         // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
@@ -158,6 +159,8 @@ pub(super) unsafe fn drain(
 pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
     super::shmem::note_packing();
+    // The rows get new places.
+    Moved::default().record(table);
     // SAFETY: the table and its indexes are open, and the snapshot is registered. Each copy outlives its use in the slot.
     let pack = |table: Relation| unsafe {
         // This snapshot does not see the copies.

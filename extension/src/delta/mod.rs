@@ -40,6 +40,7 @@ pub mod read;
 mod read_check;
 mod report;
 pub mod row_identity;
+pub mod row_versions;
 pub mod shmem;
 pub mod stale_snapshot;
 pub mod stubs;

@@ -28,7 +28,25 @@ pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
         let value = |at: i32| (attribute(at).atttypid, (!is_null(at)).then(|| *(*row).tts_values.add(at as usize)));
         let key = io::image(keys().map(value));
         let is_unique = (*table).rd_pkindex != pg_sys::InvalidOid || !(key.is_empty() || keys().any(is_null));
-        let hash = if is_unique { io::hash(&key) } else { io::hash(&io::image(all().map(value))) };
+        let hash = if is_unique { io::hash(&key) } else { of_values(row) };
         Identity { key, hash: hash as i64 }
+    }
+}
+
+/// Returns the hash of all columns.
+///
+/// # Safety
+/// The slot holds a row.
+pub unsafe fn of_values(row: *mut TupleTableSlot) -> u64 {
+    // SAFETY: the row is deformed first, and has each attribute of its descriptor.
+    unsafe {
+        pg_sys::slot_getallattrs(row);
+        let descriptor = (*row).tts_tupleDescriptor;
+        let value = |at: usize| {
+            let attribute = &*compat::attribute(descriptor, at as i32);
+            let value = (!*(*row).tts_isnull.add(at)).then(|| *(*row).tts_values.add(at));
+            (!attribute.attisdropped).then_some((attribute.atttypid, value))
+        };
+        io::hash(&io::image((0..(*descriptor).natts as usize).filter_map(value)))
     }
 }

@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use super::{
-    expression::{Expr, Shippable},
+    expression::{Expr, Shippable, not_shippable},
     heap,
     inspect::own_nodes,
     statement::{Source, Statement, iceberg_column},
@@ -31,7 +31,7 @@ impl Tiers {
 
     /// Returns the foreign table and its attribute for a zero-based position in the view, unless hot rows are read.
     pub fn cold_column(&self, position: usize) -> Option<(pg_sys::Oid, i16)> {
-        self.is_all_cold().then(|| (self.table.cold.relation, self.table.cold.attributes[position]))
+        self.is_all_cold().then_some((self.table.cold.relation, *self.table.cold.attributes.get(position)?))
     }
 }
 
@@ -123,7 +123,11 @@ impl Statement {
     /// Deparses the column with a one-based position in the view.
     pub fn tier_column(&mut self, tiers: &Tiers, position: i16) -> Shippable<Expr> {
         let Tiered { hot, cold, .. } = &tiers.table;
-        let (hot, attribute) = (hot.attributes[position as usize - 1], cold.attributes[position as usize - 1]);
+        let at = position as usize - 1;
+        // The tiers of a cursor also return the places of their rows.
+        let Some((&hot, &attribute)) = hot.attributes.get(at).zip(cold.attributes.get(at)) else {
+            return not_shippable("a system column");
+        };
         let stored = || iceberg_column(Some(&tiers.alias), cold.relation, attribute);
         let Some(number) = tiers.hot else { return stored() };
         tiers.has_cold.then(stored).transpose()?;

@@ -51,6 +51,11 @@ impl RowSet {
         self.0.keys().copied()
     }
 
+    /// Returns the IDs of each file's first row, and of its last row in the set.
+    pub fn extents(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.iter().map(|(file, rows)| (*file, file + u64::from(rows.max().unwrap_or(0))))
+    }
+
     pub fn into_ids(self) -> impl Iterator<Item = u64> {
         self.0.into_iter().flat_map(|(file, rows)| rows.into_iter().map(move |position| file + u64::from(position)))
     }

@@ -103,6 +103,11 @@ pub fn of_delta(at: pg_sys::ItemPointerData) -> u64 {
     IS_DELTA | unsafe { from_item_pointer(&raw const at) }
 }
 
+/// Reverses [`of_delta`]. Returns `None` for a row in a data file.
+pub fn delta_place(id: u64) -> Option<pg_sys::ItemPointerData> {
+    (!is_in_file(id)).then(|| to_item_pointer(id & !IS_DELTA))
+}
+
 /// Packs a row ID into a ctid.
 pub fn to_item_pointer(id: u64) -> pg_sys::ItemPointerData {
     pg_sys::ItemPointerData {

@@ -54,7 +54,9 @@ unsafe extern "C-unwind" fn plan(
             }
             false => (Inlined::NONE, 0),
         };
-        if real_tables::may_be_open() || table::reads::may_have_partitioned_table(query) {
+        let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
+        if may_have_real_table {
+            table::ctid_calls::prepare(query);
             // They also treat a real table that is only read like a view on its foreign table, and a tiered table like a
             // view on its tiers.
             table::reads::expand(query, options, params);
@@ -63,6 +65,9 @@ unsafe extern "C-unwind" fn plan(
         identity::override_user_values(query);
         // 2. Push work into the tiers of tiered tables.
         let penalty = route::prepare(query, params);
+        if may_have_real_table && options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
+            table::cursor_places::add(query);
+        }
         let planned = if pushdown::may_read_cold(query) {
             // This has to look at the statement before pushdown and planning modify it.
             let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(query);

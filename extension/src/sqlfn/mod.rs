@@ -15,6 +15,7 @@ mod row_tiers;
 mod secrets;
 mod snowflake;
 mod statistics;
+mod system_columns;
 mod table_size;
 mod tables;
 mod tiers;

@@ -44,6 +44,8 @@ pub struct ColdScan {
     has_started: bool,
     /// The query has every condition of the request.
     is_exact: bool,
+    /// The request needs every attribute.
+    is_complete: bool,
 }
 
 impl ColdScan {
@@ -89,6 +91,7 @@ impl ColdScan {
                 ignores_isolation: request.ignores_isolation,
                 has_started: false,
                 is_exact: false,
+                is_complete: (1..=count as i16).all(request.needs),
             };
             let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
             scan.description = scan.in_scope(request.snapshot, || {
@@ -195,7 +198,9 @@ impl ColdScan {
             let id = rowid::from_item_pointer((*(*row).tts_values).cast_mut_ptr());
             let (descriptor, values, nulls) =
                 ((*slot).tts_tupleDescriptor, self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
-            old_rows::store(self.table, id, slot, || pg_sys::heap_form_tuple(descriptor, values, nulls))?;
+            old_rows::store(self.table, id, slot, self.is_complete, || {
+                pg_sys::heap_form_tuple(descriptor, values, nulls)
+            });
             Ok(Some(id))
         }
     }

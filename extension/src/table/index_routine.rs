@@ -276,7 +276,7 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
         if let Some(Some(search)) = (*fetch).search.as_mut() {
             found = search.next().or_raise();
         }
-        found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id).or_raise(), false)).is_some()
+        found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id), false)).is_some()
     })
 }
 

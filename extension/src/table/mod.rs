@@ -10,6 +10,10 @@
 mod cold_row;
 mod cold_scan;
 pub mod create_as;
+pub mod ctid_calls;
+pub mod ctids;
+mod current_of;
+pub mod cursor_places;
 pub mod custom_scan;
 mod fetches;
 mod hot_paths;
@@ -24,6 +28,7 @@ pub mod method;
 mod moves;
 mod old_rows;
 pub mod paths;
+mod per_snapshot;
 pub mod reads;
 mod row_locks;
 mod row_search;
@@ -37,6 +42,7 @@ mod tiers;
 pub mod validation;
 mod whole_files;
 mod writes;
+mod xmin;
 
 pub use lake::is_loading_dump;
 
@@ -55,6 +61,9 @@ pub fn end_transaction() {
         key_summary::transaction_changed();
         old_rows::reset();
         tid::reset();
+        xmin::forget();
+        current_of::forget();
+        ctids::end_transaction();
     }
 }
 
@@ -62,5 +71,8 @@ pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
     statement::forget_from(id);
     old_rows::abort_subtransaction(id);
+    xmin::forget();
+    current_of::forget();
+    ctids::abort_subtransaction();
     key_summary::transaction_changed();
 }

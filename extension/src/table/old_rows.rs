@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::HashMap};
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::tid;
+use super::{tid, xmin};
 use crate::{
     delta::bulk::spool::{Place, Spool},
     error::{Error, Result},
@@ -133,7 +133,7 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!("coldfront: cannot find a row of {} by its position", catalog::qualified_name(table)),
-        "To use WHERE CURRENT OF, declare the cursor with FOR UPDATE.",
+        "Declare the cursor with FOR UPDATE.",
     )
 }
 
@@ -151,11 +151,13 @@ pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSl
         let data: pg_sys::HeapTupleHeader = words.as_mut_ptr().cast();
         let mut tuple =
             pg_sys::HeapTupleData { t_len: pgrx::varsize_4b(data.cast()) as u32, t_data: data, ..Default::default() };
-        store(table, id, slot, || pg_sys::heap_copytuple(&raw mut tuple))
+        store(table, id, slot, true, || pg_sys::heap_copytuple(&raw mut tuple));
     }
+    Ok(())
 }
 
-/// Gives a slot the tuple that `form` allocates, with the header of a frozen row.
+/// Gives a slot the tuple that `form` allocates, with the header of a frozen row. Its `xmin` is right only if the tuple
+/// `is_complete`, that is, has all columns.
 ///
 /// # Safety
 /// The tuple has the slot's row type.
@@ -163,18 +165,22 @@ pub unsafe fn store(
     table: pg_sys::Oid,
     id: u64,
     slot: *mut pg_sys::TupleTableSlot,
+    is_complete: bool,
     form: impl FnOnce() -> pg_sys::HeapTuple,
-) -> Result<()> {
-    let at = tid::of_row(id)?;
+) {
+    let at = tid::of_row(id);
     // SAFETY: the tuple is new, and the slot takes it over.
     unsafe {
         let tuple = PgMemoryContexts::For((*slot).tts_mcxt).switch_to(|_| form());
         let header = &mut *(*tuple).t_data;
-        header.t_choice.t_heap = pg_sys::HeapTupleFields { t_xmin: pg_sys::FrozenTransactionId, ..Default::default() };
+        header.t_choice.t_heap = pg_sys::HeapTupleFields { t_xmin: xmin::of_file(id), ..Default::default() };
         header.t_infomask |= (pg_sys::HEAP_XMIN_FROZEN | pg_sys::HEAP_XMAX_INVALID) as u16;
         (header.t_ctid, (*tuple).t_self, (*tuple).t_tableOid) = (at, at, table);
         pg_sys::ExecForceStoreHeapTuple(tuple, slot, true);
         ((*slot).tts_tid, (*slot).tts_tableOid) = (at, table);
+        if let Some(recorded) = is_complete.then(|| xmin::recorded(table, slot)).flatten() {
+            let stored = pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            (*(*stored).t_data).t_choice.t_heap.t_xmin = recorded;
+        }
     }
-    Ok(())
 }

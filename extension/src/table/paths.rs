@@ -8,7 +8,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
-use super::{custom_scan, hot_paths, lake::Lake, lookups};
+use super::{custom_scan, hot_paths, lake::Lake, lookups, xmin};
 use crate::{catalog::real_tables, deparse::table_rows, fdw::estimate, pg::node};
 
 /// The cost of one query in the engine, of each row that it reads, and of each row that it returns.
@@ -206,9 +206,14 @@ unsafe extern "C-unwind" fn plan(
         let is_for_write = pg_sys::bms_is_member(relid as i32, (*root).all_result_relids)
             || mark.is_some_and(|mark| mark.strength != pg_sys::LockClauseStrength::LCS_NONE);
         let is_fetched_again = is_for_write || mark.is_some();
+        // The version of a cold row is looked up by its values.
+        let uses_version = is_used(pg_sys::MinTransactionIdAttributeNumber);
+        if uses_version {
+            xmin::note_use();
+        }
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)
-                .filter(|number| is_fetched_again || is_used(0) || is_used((*number).into()))
+                .filter(|number| is_fetched_again || uses_version || is_used(0) || is_used((*number).into()))
                 .collect(),
             is_for_write,
             is_fetched_again,

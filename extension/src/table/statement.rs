@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, Relation},
 };
 
-use super::{custom_scan, lake::Lake, moves};
+use super::{ctids, current_of, custom_scan, lake::Lake, moves};
 use crate::{
     catalog::{real_tables, table_changes},
     convert::target::targets,
@@ -98,6 +98,7 @@ pub unsafe extern "C-unwind" fn lock_targets(top: *mut pg_sys::PlanState) {
     // SAFETY: the executor has started, and the list holds open result relations.
     unsafe {
         moves::lock_destination(top).or_raise();
+        current_of::prepare(top);
         for target in node::members::<pg_sys::ResultRelInfo>((*(*top).state).es_opened_result_relations) {
             let table = (*target).ri_RelationDesc;
             if real_tables::is_real(table)
@@ -277,10 +278,11 @@ pub extern "C-unwind" fn drain_due() {
     }
 }
 
-/// Whether a table exists, and neither a cursor nor a deferred trigger needs its heap part.
+/// Whether a table exists, and no cursor, deferred trigger or `ctid` needs its heap part.
 fn is_idle(table: pg_sys::Oid) -> bool {
     // SAFETY: the write has locked the table, which is open while its references are counted.
     !table_changes::is_changing(table)
+        && !ctids::are_drains_postponed(table)
         && unsafe {
             pg_sys::RelationIdGetRelation(table).as_mut().is_some_and(|opened| {
                 let is_idle = opened.rd_refcnt == 1 && !pg_sys::AfterTriggerPendingOnRel(table);

@@ -1,35 +1,35 @@
 //! The TIDs of cold rows, which are never stored.
 //!
-//! The top bit of the block number is set, 18 bits identify the data file, and 28 bits hold the position. The offset is never
-//! zero. A file's code is a hash of its name, so that a `ctid` keeps its meaning in a later transaction. If two files of one
-//! transaction have the same hash, the second gets the next free code.
+//! The top bit of the block number is set, and the other 46 bits are a *place*. A data file is cut into *pieces* of 2¹⁵ rows,
+//! each of which occupies consecutive places from a hash of its name on. A `ctid` therefore keeps its meaning in a later
+//! transaction, and hardly ever names a row of another file. If two pieces of one transaction overlap, the second is
+//! hashed again, and both are *contested*.
 
-use std::{cell::RefCell, collections::HashMap};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, HashMap, HashSet},
+};
 
-use coldfront_core::sqlstate;
 use pgrx::{itemptr, pg_sys};
 
-use crate::{
-    engine::{row_set, rowid},
-    error::{Error, Result},
-    pg::io,
-};
+use crate::{engine::rowid, pg::io};
 
 const IS_COLD: u32 = 1 << 31;
 const OFFSET_BITS: u32 = 15;
-const BLOCK_BITS: u32 = 13;
-/// The greatest code is unused, because it could produce the invalid block number.
-const CODES: u32 = (1 << 18) - 1;
+pub const PIECE_ROWS: u64 = 1 << OFFSET_BITS;
+/// The last places are unused, because they would have the invalid block number.
+const STARTS: u64 = (1 << (31 + OFFSET_BITS)) - 2 * PIECE_ROWS;
 
-/// The ID of each file's first row, and its code.
+/// A piece is named by the ID of its first row.
 #[derive(Default)]
-struct Codes {
-    of_file: HashMap<u64, u32>,
-    files: HashMap<u32, u64>,
+struct Pieces {
+    starts: HashMap<u64, u64>,
+    by_start: BTreeMap<u64, u64>,
+    contested: HashSet<u64>,
 }
 
 thread_local! {
-    static KNOWN: RefCell<Codes> = RefCell::default();
+    static KNOWN: RefCell<Pieces> = RefCell::default();
 }
 
 pub fn reset() {
@@ -40,31 +40,49 @@ pub fn is_cold(tid: pg_sys::ItemPointerData) -> bool {
     itemptr::item_pointer_get_both(tid).0 & IS_COLD != 0
 }
 
-pub fn of_row(id: u64) -> Result<pg_sys::ItemPointerData> {
-    let (file, position) = row_set::split(id);
-    let code = KNOWN.with_borrow(|known| known.of_file.get(&file).copied()).map_or_else(|| assign_code(file), Ok)?;
+fn piece_of(id: u64) -> u64 {
+    id - id % PIECE_ROWS
+}
+
+pub fn of_row(id: u64) -> pg_sys::ItemPointerData {
+    let place = KNOWN.with_borrow_mut(|known| known.start(piece_of(id))) + id % PIECE_ROWS;
     let mut tid = pg_sys::ItemPointerData::default();
-    let offset = (position & ((1 << OFFSET_BITS) - 1)) as u16 + 1;
-    itemptr::item_pointer_set_all(&mut tid, IS_COLD | code << BLOCK_BITS | position >> OFFSET_BITS, offset);
-    Ok(tid)
+    itemptr::item_pointer_set_all(&mut tid, IS_COLD | (place >> OFFSET_BITS) as u32, (place % PIECE_ROWS) as u16 + 1);
+    tid
 }
 
-fn assign_code(file: u64) -> Result<u32> {
-    let first = (rowid::resolve(file, |name, _| io::hash(name.as_bytes())) % u64::from(CODES)) as u32;
-    KNOWN.with_borrow_mut(|known| {
-        let code = (first..CODES).chain(0..first).find(|code| !known.files.contains_key(code)).ok_or_else(|| {
-            let message = format!("coldfront: the transaction touches more than {CODES} data files");
-            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Compact the table.")
-        })?;
-        known.of_file.insert(file, code);
-        known.files.insert(code, file);
-        Ok(code)
-    })
+impl Pieces {
+    fn start(&mut self, piece: u64) -> u64 {
+        if let Some(start) = self.starts.get(&piece) {
+            return *start;
+        }
+        let mut hash = rowid::resolve(piece, |file, position| io::hash(format!("{position} {file}").as_bytes()));
+        loop {
+            let start = hash % STARTS;
+            let overlapping = self.by_start.range(start.saturating_sub(PIECE_ROWS - 1)..start + PIECE_ROWS);
+            let rivals: Vec<u64> = overlapping.map(|(_, rival)| *rival).collect();
+            if rivals.is_empty() {
+                self.starts.insert(piece, start);
+                self.by_start.insert(start, piece);
+                return start;
+            }
+            self.contested.extend(rivals.into_iter().chain([piece]));
+            hash = io::hash(&hash.to_le_bytes());
+        }
+    }
 }
 
-/// Returns the ID of a cold row, unless this transaction has not read its file.
+/// Returns the ID of a cold row, unless this transaction has not read its piece.
 pub fn row(tid: pg_sys::ItemPointerData) -> Option<u64> {
     let (block, offset) = itemptr::item_pointer_get_both(tid);
-    let file = KNOWN.with_borrow(|known| known.files.get(&((block & !IS_COLD) >> BLOCK_BITS)).copied())?;
-    Some(file + u64::from((block & ((1 << BLOCK_BITS) - 1)) << OFFSET_BITS | u32::from(offset.checked_sub(1)?)))
+    let offset = Some(u64::from(offset.checked_sub(1)?)).filter(|offset| *offset < PIECE_ROWS)?;
+    let place = u64::from(block & !IS_COLD) << OFFSET_BITS | offset;
+    let (start, piece) =
+        KNOWN.with_borrow(|known| known.by_start.range(..=place).next_back().map(|(a, b)| (*a, *b)))?;
+    (place - start < PIECE_ROWS).then(|| piece + place - start)
+}
+
+/// Whether another transaction may have given a row another TID, or its TID to another row.
+pub fn is_contested(id: u64) -> bool {
+    KNOWN.with_borrow(|known| known.contested.contains(&piece_of(id)))
 }

@@ -17,7 +17,11 @@ use roaring::RoaringTreemap;
 
 use super::spool::Spool;
 use crate::{
-    delta::{row_identity, stubs::Stubs},
+    delta::{
+        row_identity,
+        row_versions::{self, Moved},
+        stubs::Stubs,
+    },
     engine::{
         row_batches::RowBatches,
         row_set::RowSet,
@@ -34,6 +38,9 @@ use crate::{
 /// The compactor of another server in a mesh does not see the lock that protects staged files. It may remove them once
 /// they are an hour old, by the store's clock.
 const MESH_AGE_MAX: Duration = Duration::from_secs(45 * 60);
+
+/// Recording the versions of more rows would noticeably delay COMMIT.
+const RECORDED_ROWS_MAX: u64 = 10_000;
 
 pub struct BulkWrite {
     pub table: TableRef,
@@ -109,7 +116,7 @@ pub fn apply(writes: &[Rc<BulkWrite>]) -> Result<()> {
         return Err(joint::serialization_failure("This transaction has changed some of them too."));
     }
     writes.iter().for_each(|write| write.settle(Some(command)));
-    Ok(())
+    writes.iter().filter(|write| write.kind != ModifyKind::Delete).try_for_each(|write| write.record_versions())
 }
 
 impl BulkWrite {
@@ -173,6 +180,25 @@ impl BulkWrite {
         }
         let deletes = self.replaced.borrow().send()?.map(|input| Action::Delete(RowIds::Input(input)));
         Ok(self.input().map(Action::AddStaged).into_iter().chain(deletes).collect())
+    }
+
+    /// Gives the new rows this transaction as their `xmin`. A transaction without an ID gets one only if the rows could
+    /// otherwise take on older versions.
+    fn record_versions(&self) -> Result<()> {
+        if !xact::has_id() && !row_versions::are_recorded(self.heap_part) {
+            return Ok(());
+        }
+        let mut versions = Moved::unknown();
+        if self.rows.get() <= RECORDED_ROWS_MAX && !self.spool.borrow().is_empty() {
+            versions = Moved::default();
+            self.replay(|_, row| {
+                // SAFETY: the slot holds a row of the spool.
+                unsafe { versions.add(row, xact::current_id() as u32) };
+                Ok(())
+            })?;
+        }
+        versions.record(self.heap_part);
+        Ok(())
     }
 
     /// Writes the rows to the delta.

@@ -1,0 +1,217 @@
+//! Keeps the `xmin` of the rows that have moved to the lake most recently, in `coldfront.row_version`.
+//!
+//! An entry pairs the hash of a row's values with its transaction, so it does not depend on where the row is. A tuple holds
+//! a run of entries, and has a number that grows with each entry. A table's greatest number therefore also tells whether
+//! rows have left its heap part. The locks of a drain serialize the writers of a table's entries.
+
+use std::ptr::null_mut;
+
+use pgrx::{IntoDatum, pg_sys};
+
+use super::{heap_part, row_identity};
+use crate::{
+    error::Result,
+    pg::{catalog, index, io, predicate, xact},
+};
+
+/// The number of entries that each table keeps.
+const KEPT: usize = 1 << 16;
+const ENTRY_BYTES: usize = 12;
+/// Four tuples of this size fit into a page.
+const RUN_BYTES: usize = 160 * ENTRY_BYTES;
+const INDEX_COLUMNS: [usize; 2] = [0, 1];
+/// A cutover blocks its table, so it reads at most this many blocks.
+const PARTITION_BLOCKS_MAX: u32 = 1024;
+
+/// The hash of a row's values, and its `xmin`.
+pub type Entry = (u64, u32);
+
+/// The entries of the rows that one write sends to the lake.
+#[derive(Default)]
+pub struct Moved {
+    bytes: Vec<u8>,
+    /// Some rows have no entry, so that an older entry could be mistaken for theirs.
+    is_incomplete: bool,
+}
+
+struct Run {
+    at: pg_sys::ItemPointerData,
+    number: i64,
+    bytes: Vec<u8>,
+}
+
+impl Moved {
+    pub fn unknown() -> Self {
+        Self { bytes: Vec::new(), is_incomplete: true }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty() && !self.is_incomplete
+    }
+
+    /// # Safety
+    /// The slot holds a row.
+    pub unsafe fn add(&mut self, row: *mut pg_sys::TupleTableSlot, xmin: u32) {
+        if self.bytes.len() == KEPT * ENTRY_BYTES {
+            *self = Self::unknown();
+        }
+        if !self.is_incomplete {
+            // SAFETY: the slot holds a row.
+            self.bytes.extend(unsafe { row_identity::of_values(row) }.to_le_bytes().iter().chain(&xmin.to_le_bytes()));
+        }
+    }
+
+    /// # Safety
+    /// The slot holds a tuple of a heap.
+    pub unsafe fn add_stored(&mut self, row: *mut pg_sys::TupleTableSlot) {
+        // SAFETY: the tuple has a header.
+        unsafe {
+            let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut())).t_data;
+            self.add(row, header.t_choice.t_heap.t_xmin.into_inner());
+        }
+    }
+
+    /// Stores the entries, and removes the oldest ones.
+    pub fn record(self, table: pg_sys::Oid) {
+        let Some(store) = store() else { return };
+        // A command cannot delete its own tuples.
+        xact::see_last_command();
+        // SAFETY: the store is open, and the snapshot is static.
+        catalog::with_relation(store, pg_sys::RowExclusiveLock, |store| unsafe {
+            let current = &raw mut pg_sys::SnapshotSelfData;
+            let newest = runs(store, table, i64::MAX, current, 1).pop();
+            if newest.is_none() {
+                forget_dropped_tables(store);
+            }
+            let added = if self.is_incomplete { KEPT + 1 } else { (self.bytes.len() / ENTRY_BYTES).max(1) };
+            let last = newest.as_ref().map_or(0, |run| run.number) + added as i64;
+            let mut bytes = self.bytes;
+            if let Some(mut run) = newest.filter(|run| run.bytes.len() < RUN_BYTES && !self.is_incomplete) {
+                pg_sys::simple_heap_delete(store, &raw mut run.at);
+                bytes.splice(..0, run.bytes);
+            }
+            for mut run in runs(store, table, last - KEPT as i64, current, usize::MAX) {
+                pg_sys::simple_heap_delete(store, &raw mut run.at);
+            }
+            for start in (0..bytes.len().max(1)).step_by(RUN_BYTES) {
+                let end = bytes.len().min(start + RUN_BYTES);
+                insert(store, table, last - ((bytes.len() - end) / ENTRY_BYTES) as i64, &bytes[start..end]);
+            }
+        });
+    }
+}
+
+/// Records the rows of heap partitions that become cold rows of a table. The caller has locked them all.
+pub fn record_partitions(table: pg_sys::Oid, partitions: &[pg_sys::Oid]) -> Result<()> {
+    let (mut moved, mut blocks) = (Moved::default(), 0_u32);
+    for partition in partitions.iter().filter(|partition| catalog::relation_kind(**partition) == b'r') {
+        // SAFETY: the partition is open, and the snapshot is registered.
+        catalog::with_relation(*partition, pg_sys::AccessShareLock, |partition| unsafe {
+            let size = pg_sys::RelationGetNumberOfBlocksInFork(partition, pg_sys::ForkNumber::MAIN_FORKNUM);
+            blocks = blocks.saturating_add(size);
+            if blocks > PARTITION_BLOCKS_MAX {
+                moved = Moved::unknown();
+                return Ok(());
+            }
+            xact::with_newest_snapshot(|snapshot| {
+                heap_part::for_each(partition, snapshot, |row| {
+                    moved.add_stored(row);
+                    Ok(())
+                })
+            })
+        })?;
+    }
+    moved.record(table);
+    Ok(())
+}
+
+/// Returns the entries of a table that the active snapshot sees.
+pub fn entries(table: pg_sys::Oid) -> Vec<Entry> {
+    let entry = |bytes: &[u8]| {
+        let (hash, xmin) = bytes.split_first_chunk()?;
+        Some((u64::from_le_bytes(*hash), u32::from_le_bytes(*xmin.first_chunk()?)))
+    };
+    let runs = xact::active_snapshot().map(|snapshot| newest_runs(table, snapshot, usize::MAX)).unwrap_or_default();
+    runs.iter().flat_map(|run| run.bytes.chunks(ENTRY_BYTES)).filter_map(entry).collect()
+}
+
+/// Returns a number that grows whenever rows move, as the active snapshot sees it. It is zero if none ever have.
+pub fn generation(table: pg_sys::Oid) -> i64 {
+    let snapshot = xact::active_snapshot().unwrap_or(&raw mut pg_sys::SnapshotSelfData);
+    newest_runs(table, snapshot, 1).pop().map_or(0, |run| run.number)
+}
+
+/// Whether a table has entries that are committed or this transaction's.
+pub fn are_recorded(table: pg_sys::Oid) -> bool {
+    newest_runs(table, &raw mut pg_sys::SnapshotSelfData, 1).iter().any(|run| !run.bytes.is_empty())
+}
+
+fn newest_runs(table: pg_sys::Oid, snapshot: pg_sys::Snapshot, limit: usize) -> Vec<Run> {
+    // SAFETY: the store is open, and the snapshot is active or static.
+    let read = |store| unsafe { runs(store, table, i64::MAX, snapshot, limit) };
+    store().map(|store| catalog::with_relation(store, pg_sys::AccessShareLock, read)).unwrap_or_default()
+}
+
+/// Returns the table of entries, which is missing until the extension has been updated from release 0.3.0.
+fn store() -> Option<pg_sys::Oid> {
+    Some(catalog::relation_oid("coldfront", "row_version")).filter(|oid| *oid != 0).map(Into::into)
+}
+
+/// Returns at most `limit` runs of a table whose numbers do not exceed `last`. The index has the newest first.
+unsafe fn runs(
+    store: pg_sys::Relation,
+    table: pg_sys::Oid,
+    last: i64,
+    snapshot: pg_sys::Snapshot,
+    limit: usize,
+) -> Vec<Run> {
+    // SAFETY: the store is open, its columns are not NULL, and each tuple is copied before the scan continues.
+    unsafe {
+        let index = index::valid(store, &INDEX_COLUMNS).expect("the table of row versions has an index");
+        let mut keys = [pg_sys::ScanKeyData::default(); 2];
+        let (is_equal, is_at_most) = (pg_sys::BTEqualStrategyNumber as u16, pg_sys::BTLessEqualStrategyNumber as u16);
+        pg_sys::ScanKeyInit(&raw mut keys[0], 1, is_equal, pg_sys::F_OIDEQ.into(), table.into());
+        pg_sys::ScanKeyInit(&raw mut keys[1], 2, is_at_most, pg_sys::F_INT8LE.into(), last.into());
+        let scan = pg_sys::systable_beginscan(store, index, true, predicate::untracked(snapshot), 2, keys.as_mut_ptr());
+        let run = |tuple: pg_sys::HeapTuple| {
+            let value = |column| pg_sys::heap_getattr(tuple, column, (*store).rd_att, &mut false);
+            Run {
+                at: (*tuple).t_self,
+                number: value(2).value() as i64,
+                bytes: io::with_varlena(value(3), <[u8]>::to_vec),
+            }
+        };
+        let found = std::iter::from_fn(|| predicate::next_tuple(scan, snapshot)).take(limit).map(run).collect();
+        pg_sys::systable_endscan(scan);
+        found
+    }
+}
+
+unsafe fn insert(store: pg_sys::Relation, table: pg_sys::Oid, number: i64, bytes: &[u8]) {
+    let mut values = [table.into(), number.into(), bytes.into_datum().expect("a slice is not NULL")];
+    // SAFETY: the values have the types of the open store's columns.
+    unsafe {
+        let tuple = pg_sys::heap_form_tuple((*store).rd_att, values.as_mut_ptr(), [false; 3].as_mut_ptr());
+        pg_sys::heap_insert(store, tuple, xact::writing_command(), pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
+        index::insert(store, &INDEX_COLUMNS, &mut values[..2], &raw mut (*tuple).t_self);
+    }
+}
+
+/// Skips the tuples that another transaction is deleting too.
+unsafe fn forget_dropped_tables(store: pg_sys::Relation) {
+    // SAFETY: the store is open, and the snapshot is static.
+    unsafe {
+        let (no_index, current) = (pg_sys::InvalidOid, &raw mut pg_sys::SnapshotSelfData);
+        let scan = pg_sys::systable_beginscan(store, no_index, false, current, 0, null_mut());
+        // A table that was created and drained a moment ago may still be missing from the caches.
+        pg_sys::AcceptInvalidationMessages();
+        while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
+            let table = pg_sys::heap_getattr(tuple, 1, (*store).rd_att, &mut false).value() as u32;
+            if catalog::relation_kind(table.into()) == 0 {
+                let (command, mut failure) = (xact::writing_command(), pg_sys::TM_FailureData::default());
+                pg_sys::heap_delete(store, &raw mut tuple.t_self, command, null_mut(), false, &raw mut failure, false);
+            }
+        }
+        pg_sys::systable_endscan(scan);
+    }
+}

@@ -1,0 +1,235 @@
+"""What identifies a row and its version while it moves: xmin, ctid and the position of a cursor."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from probe import fails, insert_in_engine
+from table_forms import FORMS, NEW, OLD, connect, create
+
+pytestmark = pytest.mark.coldfront
+VERSIONS = "SELECT id, xmin::text FROM {t} ORDER BY id"
+SAVE = "UPDATE {t} SET v = %s WHERE id = %s AND xmin = %s::xid RETURNING xmin::text"
+CONTENT = "SELECT id, v FROM {t} ORDER BY id"
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with Bare(SCRATCH / f"identity-{os.getpid()}", **{"fsync": "off", "coldfront.drain_ms": "1h"}) as made:
+        yield made
+
+
+@pytest.fixture
+def make(bare):
+    with bare.connect() as admin, connect(bare) as db:
+        yield lambda form, has_key=False: create(bare, admin, db, form, has_key)
+
+
+def refused(t, sql, *values, state="0A000"):
+    fails(t.db, sql.format(t=t.name), state, params=values or None)
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_xmin_is_a_row_version(make, form):
+    t = make(form, has_key=True)
+    # PostgreSQL cannot return xmin from an INSERT into a partitioned table.
+    returned = "pg_current_xact_id()::xid" if form == "partitions" else "xmin"
+    inserted = [t.rows(f"INSERT INTO {{t}} VALUES (%s, 0) RETURNING id, {returned}::text", row)[0] for row in (1, 2)]
+    t.cool()
+    assert t.rows(VERSIONS) == inserted
+    seen = [inserted[0][1]]
+    # The last two changes repeat earlier values.
+    for value in 20, 0, 0:
+        seen.append(t.value(SAVE, value, 1, seen[-1]))
+        t.drain()
+        assert [t.rows(SAVE, 99, 1, stale) for stale in seen[:-1]] == [[]] * (len(seen) - 1)
+    assert t.rows("SELECT id FROM {t} WHERE xmin::text::bigint > %s", int(seen[-2])) == [(1,)]
+    t.compact()
+    assert t.rows(VERSIONS) == [(1, seen[-1]), inserted[1]]
+    upsert = "INSERT INTO {t} AS old_row VALUES (2, 5) ON CONFLICT (id, ts) DO UPDATE SET v = 5 WHERE old_row.xmin = %s::xid"
+    assert [t.run(upsert, version).rowcount for version in (seen[0], inserted[1][1])] == [0, 1]
+    assert t.rows("DELETE FROM {t} WHERE id = 1 AND xmin = %s::xid RETURNING xmin::text", seen[-1]) == [(seen[-1],)]
+
+
+def test_bulk_writes_change_xmin(make):
+    t = make("lake")
+    t.run("INSERT INTO {t} VALUES (1, 0), (2, 0)")
+    seen = [t.rows(VERSIONS)]
+    for _ in range(3):
+        t.run("UPDATE {t} SET v = 0 WHERE id = 1")
+        seen.append(t.rows(VERSIONS))
+    assert len({rows[0] for rows in seen}) == 4 and len({rows[1] for rows in seen}) == 1
+    version = t.value(SAVE, 1, 1, seen[-1][0][1])
+    t.run("INSERT INTO {t} VALUES (3, 0)")
+    assert t.rows(VERSIONS)[0] == (1, version)
+    # This statement has too many rows to record their versions.
+    t.run("WITH gone AS (DELETE FROM {t}) INSERT INTO {t} SELECT generate_series(1, 10001), 1")
+    assert t.rows(SAVE, 9, 1, version) == []
+
+
+def test_changes_that_bypass_postgresql_change_xmin(make):
+    t = make("wal", has_key=True)
+    t.admin.execute(insert_in_engine("public", t.name, f"SELECT 1, 0, DATE {OLD}"))
+    seen = [t.rows(VERSIONS)]
+    first = t.value("SELECT snapshot_id FROM coldfront.snapshots('{t}') WHERE is_current")
+    for value in 1, 0:
+        t.admin.execute("SELECT coldfront.raw_query(%s)", [f"UPDATE ice.public.{t.name} SET v = {value}"])
+        seen.append(t.rows(VERSIONS))
+    seen.append([(1, t.value(SAVE, 7, 1, seen[-1][0][1]))])
+    assert len({rows[0] for rows in seen}) == 4
+    t.admin.execute("SELECT coldfront.rollback_table(%s, %s::bigint)", [t.name, first])
+    assert t.rows(VERSIONS) == seen[0]
+
+
+def test_the_recorded_versions_are_bounded(make):
+    t, stored = make("wal"), "SELECT sum(length(versions)) / 12 FROM coldfront.row_version WHERE relation = %s::oid"
+    table = t.value("SELECT '{t}'::regclass::oid")
+    t.run("SET coldfront.bulk_rows = 0")
+    for value in 1, 2:
+        t.run("INSERT INTO {t} SELECT generate_series(1, 40000), %s", value)
+        t.drain()
+    assert 65536 <= t.admin.execute(stored, [table]).fetchone()[0] < 66000
+    assert t.value("SELECT count(DISTINCT xmin::text) FROM {t} WHERE v = 2") == 1
+    t.admin.execute(f"DROP TABLE {t.name}")
+    make("lake", has_key=True).run("INSERT INTO {t} VALUES (1)")
+    assert t.admin.execute(stored, [table]).fetchone() == (None,)
+
+
+def test_a_cold_ctid_names_one_row_in_every_transaction(make):
+    t = make("heap")
+    t.admin.execute(f"DROP TABLE {t.name}; CREATE TABLE {t.name} (id int) USING iceberg WITH (partition_by = 'id')")
+    t.admin.execute(f"INSERT INTO {t.name} SELECT generate_series(1, 100); GRANT ALL ON {t.name} TO app")
+    t.drain()
+    t.run("CREATE TEMPORARY TABLE even AS SELECT ctid AS place FROM {t} WHERE id % 2 = 0")
+    # The offset identifies the file too. The block number alone would collide among a few thousand files.
+    assert t.value("SELECT count(DISTINCT (place::text::point)[1]) FROM even") > 40
+    assert t.run("DELETE FROM {t} WHERE ctid IN (TABLE even)").rowcount == 50
+    assert t.rows("SELECT id % 2, count(*) FROM {t} GROUP BY 1") == [(1, 50)]
+
+
+STALE = [
+    "DELETE FROM {t} WHERE ctid = %s::tid",
+    "UPDATE {t} SET v = 9 WHERE ctid = ANY (ARRAY[%s::tid])",
+    "DELETE FROM {t} WHERE ctid::text <> %s",
+    "DELETE FROM {t} WHERE ctid NOT IN (SELECT unnest(ARRAY[%s::tid]))",
+    "DELETE FROM {t} USING unnest(ARRAY[%s::tid]) AS place WHERE place = ctid",
+    "SELECT * FROM (SELECT ctid AS place, id FROM {t}) AS shown WHERE place = %s::tid",
+]
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_ctid_of_a_row_that_has_moved_is_refused(bare, make, form):
+    t = make(form)
+    t.cool()
+    in_heap = t.value("INSERT INTO {t} VALUES (1, 0) RETURNING ctid::text")
+    t.cool()
+    in_file = t.value("SELECT ctid::text FROM {t}")
+    t.admin.execute(f"VACUUM {t.name}")
+    t.run("INSERT INTO {t} VALUES (2, 0)")
+    for statement in STALE:
+        refused(t, statement, in_heap)
+    with connect(bare) as other:
+        if form != "partitions":
+            fails(other, STALE[0].format(t=t.name), "0A000", params=[in_heap])
+        assert other.execute(f"SELECT id FROM {t.name} WHERE ctid = %s::tid", [in_file]).fetchall() == [(1,)]
+    t.cool()
+    t.compact()
+    for statement in STALE:
+        refused(t, statement, in_file)
+    assert t.rows(CONTENT) == [(1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_ctid_stays_valid_in_its_transaction(make, form):
+    t = make(form)
+    t.run("INSERT INTO {t} VALUES (1, 0), (1, 0), (2, 0)")
+    t.cool()
+    for row in 3, 4:
+        with t.db.transaction():
+            place = t.value("INSERT INTO {t} VALUES (%s, 0) RETURNING ctid::text", row)
+            t.run("INSERT INTO {t} VALUES (2, 0)")
+            for _ in range(2):
+                place = t.value("UPDATE {t} SET v = v + 1 WHERE ctid = %s::tid RETURNING ctid::text", place)
+        t.drain()
+        t.admin.execute(f"VACUUM {t.name}")
+    t.run("INSERT INTO {t} VALUES (1, 0)")
+    assert t.run("DELETE FROM {t} WHERE id = 1 AND ctid NOT IN (SELECT min(ctid) FROM {t} GROUP BY id)").rowcount == 2
+    t.run("DELETE FROM {t} AS a USING {t} AS b WHERE a.id = b.id AND a.ctid > b.ctid")
+    assert t.run("UPDATE {t} SET v = 1 WHERE ctid = ANY (ARRAY(SELECT ctid FROM {t} WHERE id = 2))").rowcount == 1
+    assert t.rows(CONTENT) == [(1, 0), (2, 1), (3, 2), (4, 2)]
+
+
+def test_a_hot_row_keeps_its_ctid_while_others_move(make):
+    t = make("rows")
+    t.run(f"INSERT INTO {{t}} VALUES (1, 0, {NEW}), (2, 0, {NEW}), (3, 0, {OLD})")
+    assert t.value("SELECT id FROM {t} WHERE ctid = '(0,2)'") == 2
+    place = t.value("SELECT ctid::text FROM {t} WHERE id = 1")
+    t.cool()
+    assert t.rows("DELETE FROM {t} WHERE ctid = %s::tid RETURNING id", place) == [(1,)]
+
+
+@pytest.mark.parametrize("form", ["wal", "lake"])
+def test_postgres_fdw_changes_rows_by_their_ctid(make, form):
+    t = make(form)
+    t.run("INSERT INTO {t} VALUES (1, 0), (2, 0)")
+    t.drain()
+    t.run("INSERT INTO {t} VALUES (3, 0), (4, 0)")
+    info = t.admin.info
+    t.admin.execute(f"""
+        CREATE EXTENSION IF NOT EXISTS postgres_fdw;
+        CREATE SERVER {t.name} FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '{info.host}', port '{info.port}', dbname '{info.dbname}');
+        CREATE USER MAPPING FOR CURRENT_USER SERVER {t.name};
+        CREATE FOREIGN TABLE far_{t.name} (id int, v int) SERVER {t.name} OPTIONS (table_name '{t.name}')""")
+    # A volatile condition keeps the statement from being sent as a whole.
+    t.admin.execute(f"UPDATE far_{t.name} SET v = 1 WHERE random() < 2; DELETE FROM far_{t.name} WHERE id % 2 = 0 AND random() < 2")
+    assert t.rows(CONTENT) == [(1, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@pytest.mark.parametrize("form", ["heap", *FORMS])
+def test_current_of_needs_no_locking_clause(make, form, has_key):
+    t = make(form, has_key)
+    t.run("INSERT INTO {t} SELECT generate_series(1, 4), 0")
+    if form != "heap":
+        t.cool()
+    t.run(f"INSERT INTO {{t}} VALUES (5, 0, {OLD}), (6, 0, {NEW}), (7, 0, {NEW})")
+    t.run("""DO $$
+        DECLARE c CURSOR (low int) FOR SELECT id FROM {t} WHERE id > low;
+        BEGIN
+            FOR found_row IN c (1) LOOP
+                UPDATE {t} SET v = v + 1 WHERE CURRENT OF c;
+                UPDATE {t} SET v = v + id WHERE CURRENT OF c;
+                IF found_row.id IN (3, 7) THEN DELETE FROM {t} WHERE CURRENT OF c; END IF;
+            END LOOP;
+        END $$""")
+    assert t.rows(CONTENT) == [(1, 0), (2, 3), (4, 5), (5, 6), (6, 7)]
+    for query in "SELECT id FROM {t}" + (" ORDER BY id" if has_key else ""), f"SELECT id FROM {{t}} WHERE ts = {NEW}":
+        with t.db.transaction(force_rollback=True):
+            t.run(f"DECLARE c SCROLL CURSOR FOR {query}; MOVE ALL c; MOVE BACKWARD 1 c")
+            assert t.rows("FETCH 0 c") == t.rows("DELETE FROM {t} WHERE CURRENT OF c RETURNING id")
+    refused(t, "DECLARE c CURSOR FOR TABLE {t}; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
+    refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
+
+
+@pytest.mark.parametrize("is_cold", [False, True])
+def test_current_of_follows_an_update_but_not_a_move(make, is_cold):
+    t = make("wal")
+    t.run("INSERT INTO {t} VALUES (1, 0)")
+    if is_cold:
+        t.drain()
+    begin, change = "BEGIN; DECLARE c CURSOR FOR TABLE {t}; FETCH c", "UPDATE {t} SET v = v + 1"
+    t.run(begin)
+    t.admin.execute(change.format(t=t.name))
+    assert t.value(f"{change} WHERE CURRENT OF c RETURNING v") == 2
+    t.run("COMMIT")
+    if is_cold:
+        t.drain()
+    t.run(begin)
+    t.admin.execute(change.format(t=t.name))
+    t.drain()
+    refused(t, f"{change} WHERE CURRENT OF c", state="40001")
+    t.run("ROLLBACK")
+    assert t.rows(CONTENT) == [(1, 3)]
