@@ -209,7 +209,7 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
     for query in "SELECT id FROM {t}" + (" ORDER BY id" if has_key else ""), f"SELECT id FROM {{t}} WHERE ts = {NEW}":
         with t.db.transaction(force_rollback=True):
             t.run(f"DECLARE c SCROLL CURSOR FOR {query}; MOVE ALL c; MOVE BACKWARD 1 c")
-            assert t.rows("FETCH 0 c") == t.rows("DELETE FROM {t} WHERE CURRENT OF c RETURNING id")
+            assert t.rows("FETCH 0 c") == t.rows("WITH gone AS (DELETE FROM {t} WHERE CURRENT OF c RETURNING id) TABLE gone")
     refused(t, "DECLARE c CURSOR FOR TABLE {t}; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
     refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
 

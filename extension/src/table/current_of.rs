@@ -48,12 +48,22 @@ pub fn forget() {
 /// # Safety
 /// The executor has started, and `top` is the root of its plan.
 pub(super) unsafe fn prepare(top: *mut PlanState) {
+    if cursor_places::are_planned() {
+        // SAFETY: the list holds the initialized ModifyTable nodes of WITH queries.
+        unsafe {
+            let in_with = node::members::<pg_sys::ModifyTableState>((*(*top).state).es_auxmodifytables);
+            in_with
+                .into_iter()
+                .chain(node::cast(top, Tag::T_ModifyTableState))
+                .for_each(|writer| prepare_writer(writer));
+        }
+    }
+}
+
+unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
+    let top = writer.cast::<PlanState>();
     // SAFETY: the nodes are initialized, and the only condition of such a scan is a CurrentOfExpr.
     unsafe {
-        let Some(writer) = node::cast::<pg_sys::ModifyTableState, _>(top, Tag::T_ModifyTableState) else { return };
-        if !cursor_places::are_planned() {
-            return;
-        }
         let scans =
             nodes(top).into_iter().filter_map(|it| node::cast::<pg_sys::TidScanState, _>(it, Tag::T_TidScanState));
         let scans: Vec<_> = scans.filter(|scan| (**scan).tss_isCurrentOf).collect();
@@ -99,12 +109,15 @@ unsafe fn set_places(scan: &mut pg_sys::TidScanState, places: &[ItemPointerData]
     }
 }
 
-/// Returns a node and all nodes below it.
+/// Returns a node and all nodes below it, except for the writes of WITH queries.
 unsafe fn nodes(top: *mut PlanState) -> Vec<*mut PlanState> {
     #[pg_guard]
     unsafe extern "C-unwind" fn add(found: *mut PlanState, all: *mut c_void) -> bool {
-        // SAFETY: the context is the vector below.
-        unsafe { (*all.cast::<Vec<*mut PlanState>>()).push(found) };
+        // SAFETY: the node is initialized, and the context is the vector below.
+        unsafe {
+            let is_write = (*found).type_ == Tag::T_ModifyTableState;
+            (*all.cast::<Vec<*mut PlanState>>()).extend((!is_write).then_some(found));
+        }
         false
     }
     let (mut all, mut next) = (vec![top], 0);
