@@ -261,6 +261,9 @@ def test_errors_show_no_hidden_values(bare, db, form):
         assert "hidden" not in describe(fails(db, f"SET ROLE clerk; UPDATE t SET id = {change} WHERE id = 1", state))
     restrict(db, own_tables(form))
     assert count_as(db, "auditor", "SELECT FROM t WHERE CASE WHEN secret = 'open' THEN 1 ELSE secret::int END = 1") == 20
+    if form != "partitions":
+        db.execute("DELETE FROM t WHERE is_open OR id > 30; ALTER TABLE t FORCE ROW LEVEL SECURITY")
+        assert fails(db, "SET ROLE owner; CREATE UNIQUE INDEX ON t (secret)", "23505").diag.message_detail == "Duplicate keys exist."
 
 
 def test_a_failed_pass_shows_monitors_no_key(bare, db):

@@ -63,14 +63,18 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
     // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
     locks::rows_xact(&cold.to_string(), true);
     if let Some(key) = find_violation(table, &query) {
-        let (sqlstate, kind, fault) = match is_exclusion {
-            true => ("23P01", "exclusion constraint", "conflicts with another key"),
-            false => ("23505", "unique index", "is duplicated"),
+        let (sqlstate, kind, fault, without_key) = match is_exclusion {
+            true => ("23P01", "exclusion constraint", "conflicts with another key", "Key conflicts exist."),
+            false => ("23505", "unique index", "is duplicated", "Duplicate keys exist."),
         };
         Error::Refused {
             sqlstate,
             message: format!("{problem} {kind} \"{}\"", catalog::schema_and_name(index).1),
-            detail: Some(format!("Key {key} {fault}.")),
+            detail: Some(if privilege::sees_all_of(table) {
+                format!("Key {key} {fault}.")
+            } else {
+                without_key.into()
+            }),
             hint: None,
         }
         .raise();
