@@ -11,7 +11,7 @@ import pytest
 from archive import Archiver, about_to_cut_over
 from bare import Bare
 from conftest import SCRATCH
-from probe import fails
+from probe import Running, fails, waits_for
 
 pytestmark = pytest.mark.coldfront
 
@@ -151,6 +151,53 @@ STAYS = f"""CREATE TABLE t (room int, ts date, during daterange, note text) PART
     INSERT INTO t VALUES (1, '2020-03-01', '[2020-03-01,2020-03-10)'), (1, '2020-03-01', '[2020-03-10,2020-03-20)')"""
 STAY = "INSERT INTO t VALUES ({}, '2020-03-01', '[2020-03-{},2020-03-{})')"
 TEMPORAL_KEY = "PRIMARY KEY (room, ts, during WITHOUT OVERLAPS)"
+EXCLUSIONS = {
+    "primary key": TEMPORAL_KEY,
+    "deferred key": "UNIQUE (room, ts, during WITHOUT OVERLAPS) INITIALLY DEFERRED",
+    "exclusion": "EXCLUDE USING gist ((room + 0) WITH =, ts WITH =, during WITH &&) WHERE (room > 0)",
+}
+
+
+@pytest.mark.parametrize(("what", "path"), [*((what, "lake") for what in EXCLUSIONS), ("primary key", "wal")])
+def test_an_exclusion_holds_for_cold_rows(db, archiver, schema, what, path):
+    db.execute(f"{STAYS}; ALTER TABLE t ADD {EXCLUSIONS[what]}")
+    assert tier(db, archiver, schema) == "partitions"
+    db.execute(f"SELECT coldfront.set_write_path('{schema}', 't', '{path}')")
+    fails(db, "INSERT INTO t TABLE t", "23P01")
+    fails(db, STAY.format(1, 19, 25), "23P01")
+    fails(db, "UPDATE t SET during = '[2020-03-01,2020-03-11)' WHERE lower(during) = '2020-03-01'", "23P01")
+    if what != "deferred key":
+        assert db.execute(f"{STAY.format(1, 19, 25)} ON CONFLICT DO NOTHING").rowcount == 0
+    db.execute(f"{STAY.format(1, 20, 25)}; {STAY.format(2, 11, 25)}")
+    assert db.execute("UPDATE t SET note = 'seen'").rowcount == 4
+    db.execute(f"DELETE FROM t WHERE room = 1 AND lower(during) = '2020-03-10'; {STAY.format(1, 11, 19)}")
+    db.execute("REINDEX TABLE t")
+    db.execute("CALL coldfront.untier_table('t')")
+    assert db.execute("SELECT count(*) FROM t").fetchone() == (4,)
+
+
+def test_an_exclusion_waits_for_the_removal_of_a_cold_row(bare, db, archiver, schema):
+    db.execute(f"{STAYS}; ALTER TABLE t ADD {TEMPORAL_KEY}")
+    tier(db, archiver, schema)
+    db.execute(f"SELECT coldfront.set_write_path('{schema}', 't', 'wal')")
+    with connect(bare, schema) as other, bare.connect() as watcher:
+        for is_undone in True, False:
+            with db.transaction(force_rollback=is_undone):
+                db.execute("DELETE FROM t WHERE lower(during) = '2020-03-10'")
+                insert = Running(other, STAY.format(1, 11, 12))
+                waits_for(watcher, insert.pid, "Lock")
+            insert.fails("23P01") if is_undone else insert.works()
+
+
+def test_a_new_exclusion_is_validated_against_cold_rows(db, archiver, schema):
+    db.execute(f"{STAYS}; {STAY.format(1, 15, 16)}")
+    tier(db, archiver, schema)
+    for definition in EXCLUSIONS.values():
+        fails(db, f"ALTER TABLE t ADD {definition}", "23P01")
+    db.execute("UPDATE t SET during = 'empty' WHERE lower(during) = '2020-03-15'")
+    fails(db, f"ALTER TABLE t ADD {TEMPORAL_KEY}", "23514")
+    db.execute(f"DELETE FROM t WHERE isempty(during); ALTER TABLE t ADD {TEMPORAL_KEY}")
+    fails(db, STAY.format(1, 15, 16), "23P01")
 
 
 def test_a_period_refers_to_cold_rows(db, archiver, schema):

@@ -5,7 +5,6 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use coldfront_core::sqlstate;
 use pgrx::{
     PgMemoryContexts, pg_guard,
     pg_sys::{self, IndexScanDesc, ItemPointer, Relation, TupleTableSlot},
@@ -15,7 +14,10 @@ use super::{
     cold_row::{in_temporary_context, is_visible},
     fetches,
     key_summary::LakeState,
-    keys::{self, Key},
+    keys::{
+        self, Key,
+        conditions::{self, Comparison},
+    },
     lake::Lake,
     method::heap,
     row_search::RowSearch,
@@ -23,8 +25,9 @@ use super::{
 };
 use crate::{
     catalog::real_tables,
-    error::{Error, OrRaise},
-    pg::{catalog, internals, locks, node, predicate, xact},
+    error::OrRaise,
+    pg::{internals, locks, node, predicate, xact},
+    scan::verification,
 };
 
 unsafe extern "C-unwind" {
@@ -32,9 +35,11 @@ unsafe extern "C-unwind" {
     fn GetRelationIdentityOrPK(table: Relation) -> pg_sys::Oid;
 }
 
-/// The routine of an index access method, and the copy that replaces it.
+/// The routine of an index access method, and the copies that replace it.
 struct Routines {
     original: pg_sys::IndexAmRoutine,
+    /// Refuses the scans that would miss cold rows.
+    guarded: pg_sys::IndexAmRoutine,
     with_lake: pg_sys::IndexAmRoutine,
 }
 
@@ -67,7 +72,8 @@ pub unsafe fn original_of(index: Relation) -> &'static pg_sys::IndexAmRoutine {
     unsafe { &(*ROUTINES.with_borrow(|all| all[&(*(*index).rd_rel).relam.to_u32()])).original }
 }
 
-/// Replaces the routine of the unique indexes of a table, and of any other that a subscription may search.
+/// Replaces the routines of the indexes of a table. Unique and exclusion indexes reach the lake, as does any other that a
+/// subscription may search.
 ///
 /// # Safety
 /// The table is open.
@@ -80,10 +86,7 @@ pub unsafe fn prepare(table: Relation) {
         for id in node::oids(list) {
             let Some(index) = pg_sys::RelationIdGetRelation(id).as_mut() else { continue };
             let form = &*index.rd_index;
-            if form.indisexclusion && is_keyless_subscriber {
-                refuse_exclusion(table);
-            }
-            let is_key = form.indisunique && (*index.rd_rel).relam == pg_sys::BTREE_AM_OID;
+            let is_key = form.indisexclusion || (form.indisunique && (*index.rd_rel).relam == pg_sys::BTREE_AM_OID);
             // A deferred check locks its index only after this call, and could thereby discard the cache entry.
             if is_key
                 && !form.indimmediate
@@ -91,8 +94,8 @@ pub unsafe fn prepare(table: Relation) {
             {
                 locks::relation_to_write(id);
             }
-            if is_key || (is_keyless_subscriber && (*index.rd_indam).amgettuple.is_some()) {
-                replace_routine(index);
+            if (*index.rd_indam).amgettuple.is_some() {
+                replace_routine(index, is_key || is_keyless_subscriber);
             }
             pg_sys::RelationClose(index);
         }
@@ -100,7 +103,7 @@ pub unsafe fn prepare(table: Relation) {
     }
 }
 
-unsafe fn replace_routine(index: Relation) {
+unsafe fn replace_routine(index: Relation, reaches_lake: bool) {
     // SAFETY: the index is referenced. Before the first replacement for an access method, all its indexes have the original.
     unsafe {
         let copy = || {
@@ -111,21 +114,14 @@ unsafe fn replace_routine(index: Relation) {
                 amgettuple: Some(next),
                 ..original
             };
-            Box::into_raw(Box::new(Routines { with_lake, original }))
+            let guarded = pg_sys::IndexAmRoutine { amrescan: Some(guarded_rescan), ..original };
+            Box::into_raw(Box::new(Routines { with_lake, guarded, original }))
         };
         let routines =
             ROUTINES.with_borrow_mut(|all| *all.entry((*(*index).rd_rel).relam.to_u32()).or_insert_with(copy));
-        internals::set_index_routine(index, &raw mut (*routines).with_lake);
+        let routine = if reaches_lake { &raw mut (*routines).with_lake } else { &raw mut (*routines).guarded };
+        internals::set_index_routine(index, routine);
     }
-}
-
-/// The check of an exclusion constraint covers only hot rows, and cannot be told from a subscription's search of its index.
-unsafe fn refuse_exclusion(table: Relation) -> ! {
-    // SAFETY: the table is open.
-    let name = catalog::qualified_name(unsafe { (*table).rd_id });
-    let message =
-        format!("coldfront: a subscription cannot write to {name}, which has an exclusion constraint and no key");
-    Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Add a primary key, or drop the constraint.").raise()
 }
 
 #[pg_guard]
@@ -201,13 +197,25 @@ unsafe extern "C-unwind" fn insert(
     }
 }
 
-/// Whether a scan looks for a row to change, as ON CONFLICT and subscriptions do. Only they use a dirty snapshot.
+/// Whether a scan looks for a row to change or for a conflict, as ON CONFLICT, subscriptions and exclusion constraints do.
+/// Only they use a dirty snapshot.
 unsafe fn looks_for_row(scan: IndexScanDesc) -> bool {
     // SAFETY: a scan with a fetch state has a table and a snapshot.
     unsafe {
         !(*scan).xs_heapfetch.is_null()
             && real_tables::is_real((*scan).heapRelation)
             && (*(*scan).xs_snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY
+            && !is_being_built((*scan).indexRelation)
+    }
+}
+
+/// The build of an exclusion constraint searches its index once for each row of the table. One query validates the cold
+/// rows afterward instead. Every writer has a `RowExclusiveLock` on the index.
+unsafe fn is_being_built(index: Relation) -> bool {
+    // SAFETY: the index is open, and looking up a local lock cannot fail.
+    unsafe {
+        let holds = |lock: u32| pg_sys::CheckRelationLockedByMe(index, lock as i32, false);
+        (*(*index).rd_index).indisexclusion && holds(pg_sys::AccessExclusiveLock) && !holds(pg_sys::RowExclusiveLock)
     }
 }
 
@@ -226,7 +234,34 @@ unsafe extern "C-unwind" fn rescan(
             end_search(fetch);
             lock_rows((*scan).heapRelation);
         }
+        guarded_rescan(scan, keys, count, order, order_count);
+    }
+}
+
+unsafe extern "C-unwind" fn guarded_rescan(
+    scan: IndexScanDesc,
+    keys: pg_sys::ScanKey,
+    count: i32,
+    order: pg_sys::ScanKey,
+    order_count: i32,
+) {
+    // SAFETY: the arguments are passed on unchanged. A bitmap scan has no table, and is checked when it begins to read one.
+    unsafe {
+        let (table, snapshot) = ((*scan).heapRelation, (*scan).xs_snapshot);
+        if !table.is_null() && (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC {
+            require_permit(table, snapshot);
+        }
         original!((*scan).indexRelation, amrescan(scan, keys, count, order, order_count));
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Snapshot) {
+    // SAFETY: the table is open. Its indexes keep their routines for a while after it has become a heap table again.
+    unsafe {
+        if real_tables::is_real(table) && !verification::is_permitted((*table).rd_id, snapshot) {
+            verification::refuse((*table).rd_id);
+        }
     }
 }
 
@@ -264,12 +299,14 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
             && let Some(lake) = Lake::of((*scan).heapRelation).or_raise()
         {
             let key = searched_key(scan);
-            if is_unique(&key) {
+            let is_exclusion = (*(*key.index).rd_index).indisexclusion;
+            if is_unique(&key) && !is_exclusion {
                 let rows = LakeState::of(&lake).and_then(|state| key.probe(&lake, state, true)).or_raise();
                 found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
             } else {
                 let context = pg_sys::GetMemoryChunkContext(fetch.cast());
-                let search = RowSearch::open((key.table, &lake), &key.conditions(), context);
+                let wanted = if is_exclusion { searched_rows(scan, &lake) } else { key.conditions() };
+                let search = RowSearch::open((key.table, &lake), &wanted, context);
                 (*fetch).search = PgMemoryContexts::For(context).leak_and_drop_on_delete(Some(search));
             }
         }
@@ -291,6 +328,21 @@ unsafe fn searched_key(scan: IndexScanDesc) -> Key {
         let leading = keys.iter().zip(1..).take_while(|(key, column)| is_btree && key.sk_attno == *column);
         let values = leading.map(|(key, _)| (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument));
         Key { table, index, values: values.collect() }
+    }
+}
+
+/// Returns the conditions of a search in the index of an exclusion constraint, whose keys have any operators.
+unsafe fn searched_rows(scan: IndexScanDesc, lake: &Lake) -> Vec<*mut pg_sys::Node> {
+    keys::refuse_changing_columns(lake).or_raise();
+    let comparison = |key: &pg_sys::ScanKeyData| Comparison {
+        at: key.sk_attno as usize - 1,
+        strategy: key.sk_strategy,
+        value: (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument),
+    };
+    // SAFETY: the scan has its keys, whose values have the types of their columns.
+    unsafe {
+        let keys = std::slice::from_raw_parts((*scan).keyData, (*scan).numberOfKeys as usize);
+        conditions::of((*scan).indexRelation, keys.iter().map(comparison))
     }
 }
 
