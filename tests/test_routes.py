@@ -49,6 +49,15 @@ def test_writes_that_set_no_command_tag(db, kind):
     assert_like_heap(db, kind, "CREATE RULE r AS ON INSERT TO t DO ALSO DELETE FROM u", f"INSERT INTO t VALUES (0, {NEW})", "TABLE u")
 
 
+def test_a_row_is_matched_twice_after_a_drain_of_its_transaction(db):
+    trigger = """CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+        CREATE TRIGGER keep BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION keep()"""
+    twice = "UPDATE t SET v = 'twice' FROM generate_series(1, 6) AS i WHERE id = (i + 1) / 2"
+    # The first transaction leaves stubs behind, which the drain in the second deletes.
+    assert_like_heap(db, "lake", trigger, twice)
+    assert_like_heap(db, "lake", trigger, "UPDATE t SET v = 'once' WHERE id = 2", twice, "TABLE t")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_instead_of_triggers(db, kind):
     view = """CREATE VIEW w AS SELECT * FROM t WHERE id <> 9;

@@ -193,9 +193,14 @@ impl Stubs {
         if newest.own_command.is_none() {
             return newest;
         }
-        // SAFETY: the snapshot is a private copy. It sees the version that this transaction has replaced first.
+        // A drain of this transaction may have deleted an older stub of the row, which the statement does not see.
+        // SAFETY: the active snapshot is read only if there is one.
+        let command = unsafe {
+            if pg_sys::ActiveSnapshotSet() { (*pg_sys::GetActiveSnapshot()).curcid } else { pg_sys::FirstCommandId }
+        };
+        // SAFETY: the snapshot is a private copy. It sees the version that was replaced first since the statement began.
         let first = xact::with_newest_snapshot(|snapshot| unsafe {
-            (*snapshot).curcid = pg_sys::FirstCommandId;
+            (*snapshot).curcid = command;
             self.visit(id, snapshot, |tuple| {
                 let own_command = Some(pg_sys::HeapTupleHeaderGetCmax((*tuple).t_data));
                 self.read(tuple).tombstone.unwrap_or(Tombstone { own_command, ..newest })
