@@ -2,7 +2,7 @@
 //! the library, while only `ALTER EXTENSION` updates the objects.
 
 use coldfront_core::sqlstate;
-use pgrx::Spi;
+use pgrx::{Spi, pg_sys};
 
 use crate::error::{Error, Result};
 
@@ -11,6 +11,14 @@ const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {
+    // An update from an older release runs the scripts of the versions in between.
+    // SAFETY: both variables are plain values of this process, and a transaction is in progress.
+    if unsafe {
+        pg_sys::creating_extension
+            && pg_sys::get_extension_oid(c"coldfront".as_ptr(), true) == { pg_sys::CurrentExtensionObject }
+    } {
+        return Ok(());
+    }
     let query = "SELECT extversion FROM pg_catalog.pg_extension WHERE extname = 'coldfront'";
     // `Spi::get_one` would assign a transaction ID, which is impossible on a standby.
     let found = Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<String>());
