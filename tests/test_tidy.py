@@ -62,6 +62,12 @@ def test_a_backend_links_no_library_of_the_lake():
     assert {names[package] for package in seen} & NOT_IN_A_BACKEND == set()
 
 
+def test_the_list_of_routes_names_tests_that_exist():
+    defined = {name for file in tracked("tests/test_*.py") for name in re.findall(r"^def (test_\w+)", (REPO / file).read_text(), re.MULTILINE)}
+    named = set(re.findall(r"`(test_\w+)`", (REPO / "docs/internals/routes.md").read_text()))
+    assert named and named - defined == set()
+
+
 def heading_id(heading: str) -> str:
     return re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
 
