@@ -131,6 +131,8 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
         for relation in relations[:-1]:
             assert UPDATE in fails(db, f"TABLE {relation}", "55000").diag.message_hint
         db.execute(UPDATE)
+        if kind == "stack":  # Its catalog has a new port.
+            db.execute("SELECT coldfront.take_over_dropped_tables()")
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
         for relation in ("kept.by_rows", "kept.keyed"):
