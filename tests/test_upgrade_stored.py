@@ -131,8 +131,11 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
         for relation in relations[:-1]:
             assert UPDATE in fails(db, f"TABLE {relation}", "55000").diag.message_hint
         db.execute(UPDATE)
-        if kind == "stack":  # Its catalog has a new port.
+        if kind == "stack":  # The unpacked data directory is a copy, which does not own a lake outside it.
+            assert_equal_to_heap(db, [*relations, "kept.adopted"])
             db.execute("SELECT coldfront.take_over_dropped_tables()")
+            for relation in relations:
+                db.execute("SELECT coldfront.take_over(%s, %s)", relation.split("."))
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
         for relation in ("kept.by_rows", "kept.keyed"):
