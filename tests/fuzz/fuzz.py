@@ -269,7 +269,7 @@ def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
     if arguments.key:
         tables = [(mode, arguments.key) for mode in MODES]
     # Drains come between statements: one in a transaction with one snapshot is a conflict that a heap does not have.
-    settings = {"fsync": "off", "coldfront.drain_ms": "0"}
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off"}
     directory = LOCAL / "tests" / f"fuzz-{os.getpid()}"
     with Bare(directory, **settings) if arguments.catalog == "embedded" else Stack(directory, settings=settings) as stack:
         stack.connect().execute(f"CREATE SCHEMA fuzz; SET search_path = fuzz; {MADE}")
