@@ -36,24 +36,28 @@ twin() {
     return $status
 }
 
-# Each of these has its own servers. They spend much of their time waiting, so they run beside the integration tests.
-other_suites() {
-    step "twin (in parallel)" twin
-    step "fuzz (in parallel)" "$python" tests/fuzz/fuzz.py --statements 90 --queries 1500 --seed 1
-    step "torture of the archiver (in parallel)" "$python" tests/torture/torture.py --rounds 6
-    step "torture of the compactor (in parallel)" "$python" tests/torture_compactor/torture.py --rounds 6 --inserts 150
+# Runs commands at the same time, and prints their output when all have ended. Each has its own servers, and mostly waits.
+together() { # FUNCTION…
+    local name run status=0 runs=()
+    for name in "${@:2}"; do
+        step "$name (in parallel)" "$name" >"$LOCAL/$name.log" 2>&1 &
+        runs+=($!)
+    done
+    (step "$1" "$1") || status=$?
+    for run in "${runs[@]}"; do wait "$run" || status=$?; done
+    for name in "${@:2}"; do cat "$LOCAL/$name.log"; done
+    return $status
 }
+
+fuzz() { "$python" tests/fuzz/fuzz.py --statements 90 --queries 1500 --seed 1; }
+torture_archiver() { "$python" tests/torture/torture.py --rounds 6; }
+torture_compactor() { "$python" tests/torture_compactor/torture.py --rounds 6 --inserts 150; }
 
 step "tools" ops/dev/test-tools.sh
 step "build and lint" ops/dev/lint.sh
 step "unit tests" unit_tests
 step "install" ops/dev/install.sh
-other_suites >"$LOCAL/other-suites.log" 2>&1 &
-others=$!
-status=0
-(step "integration tests" integration_tests) || status=$?
-wait $others || status=$?
-cat "$LOCAL/other-suites.log"
-[ $status = 0 ] || exit $status
+together integration_tests twin
+together fuzz torture_archiver torture_compactor
 echo "=== all passed in $SECONDS s"
 cat "$report" "$flaky"
