@@ -6,6 +6,9 @@ SHELL := /bin/bash
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files remote compact archive turns vectors keys,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday,$(WHAT)),everyday.py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
+INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
+# Only the command line selects a topic, so that a variable in the environment cannot shorten a full run.
+TOPIC =
 export PROFILE COLDFRONT_CACHE MODE DIR
 
 help: ## list the targets
@@ -34,11 +37,15 @@ psql: ## connect to the stack's database
 	@ops/dev/stack.sh psql
 demo: ## show USING iceberg and tiering on a temporary server with the embedded lake; PSQL=1 then opens psql
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
-test: deps ## run everything that CI runs
+test: $(if $(TOPIC),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of a folder in tests/
+ifeq ($(TOPIC),)
 	@ops/dev/test.sh
+else
+	@paths=$$(ops/dev/topic.sh $(TOPIC)) && $(INTEGRATION_TESTS) -m "not long" $$paths
+endif
 .PHONY: test-long
 test-long: install ## run the integration tests that take too long for CI
-	@ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py -m long tests
+	@$(INTEGRATION_TESTS) -m long tests
 twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|heap CATALOG=rest|embedded
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
@@ -46,27 +53,27 @@ torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEE
 torture-compactor: install ## kill the compactor during concurrent writes; ROUNDS= SEED= INSERTS=
 	@.local/venv/bin/python tests/torture_compactor/torture.py --rounds $(or $(ROUNDS),100) --inserts $(or $(INSERTS),5000) $(if $(SEED),--seed $(SEED))
 torture-commits: install ## kill processes and fail over during commits to the heap and a REST catalog; ROUNDS= FAILOVERS= SEED= VICTIM=server|backend|engine|catalog
-	@.local/venv/bin/python tests/torture_commits/torture_commits.py --rounds $(or $(ROUNDS),1000) $(if $(FAILOVERS),--failovers $(FAILOVERS)) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
+	@.local/venv/bin/python tests/torture/commits/torture_commits.py --rounds $(or $(ROUNDS),1000) $(if $(FAILOVERS),--failovers $(FAILOVERS)) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
 torture-recovery: install ## recover to random points of a history and compare the tables with heap twins; POINTS= SEED= CATALOG=embedded|rest
-	@.local/venv/bin/python tests/torture_recovery/torture_recovery.py --points $(or $(POINTS),20) $(if $(SEED),--seed $(SEED)) $(if $(CATALOG),--catalog $(CATALOG))
+	@.local/venv/bin/python tests/torture/recovery/torture_recovery.py --points $(or $(POINTS),20) $(if $(SEED),--seed $(SEED)) $(if $(CATALOG),--catalog $(CATALOG))
 torture-embedded: install ## kill a server while it commits to the heap and the embedded lake; ROUNDS= SEED= VICTIM=server|backend|engine
-	@.local/venv/bin/python tests/torture_commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
+	@.local/venv/bin/python tests/torture/commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
 torture-delta: install ## kill the server, engine, drains and store during wal-path writes, with a standby and a backup; ROUNDS= SEED=
-	@.local/venv/bin/python tests/torture_delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
+	@.local/venv/bin/python tests/torture/delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
 torture-keys: install ## kill processes while 16 writers upsert the same keys of a real table; ROUNDS= SEED=
-	@.local/venv/bin/python tests/torture_keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
+	@.local/venv/bin/python tests/torture/keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
 torture-subscription: install ## replicate pgbench to Iceberg tables while the subscriber is killed; SECONDS= KILLS= RATE= SEED=
-	@.local/venv/bin/python tests/torture_subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
+	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
 torture-tiering: install ## tier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
-	@.local/venv/bin/python tests/torture_tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
+	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
 pairs: install ## compare pairs of concurrent statements on cold tables and heap tables; PART=changes|joins EVERY=
 	@.local/venv/bin/python tests/lib/row_pairs.py $(if $(PART),--part $(PART)) $(if $(EVERY),--every $(EVERY))
 histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
 	@.local/venv/bin/python tests/histories/histories.py --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 torture-mesh: install ## kill, fail over, rebuild and disconnect three servers that write one table; ROUNDS= SEED= WRITE_PATH=lake|wal|both
-	@.local/venv/bin/python tests/torture_mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
+	@.local/venv/bin/python tests/torture/mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
-	@.local/venv/bin/python tests/torture_mesh/crowd.py --seconds $(or $(SECONDS),600)
+	@.local/venv/bin/python tests/torture/mesh/crowd.py --seconds $(or $(SECONDS),600)
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
@@ -74,7 +81,7 @@ bench: ## compare performance with heap tables, postgres_fdw and a plain server;
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)
-	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/test_interop.py tests/interop/with_*.py
+	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/interop/test_interop.py tests/interop/with_*.py
 .PHONY: clients
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py

@@ -4,7 +4,7 @@
 //!
 //! # Layers
 //!
-//! A module may import only from the rows below its own. `tests/test_layers.py` reads this table and enforces it.
+//! A module may import only from the rows below its own. `tests/repository/test_layers.py` reads this table and enforces it.
 //!
 //! | Modules | Responsibility |
 //! |---|---|

@@ -14,7 +14,7 @@ deny_home=$LOCAL/cargo-deny-$CARGO_DENY
 [ -x "$deny_home/bin/cargo-deny" ] || conda_packages "$deny_home" "cargo-deny=$CARGO_DENY"
 "$deny_home/bin/cargo-deny" --locked --workspace --log-level error check bans licenses
 "$LOCAL/venv/bin/python" -m compileall -q tests ops
-# The listed files predate the linter. tests/test_dev_scripts.py keeps that list from growing.
+# The listed files predate the linter. tests/repository/test_dev_scripts.py keeps that list from growing.
 mapfile -t linted < <(git ls-files '*.py' | grep -vxFf ops/dev/python-without-lint.txt)
 "$LOCAL/venv/bin/ruff" check --quiet "${linted[@]}"
 mapfile -t sources < <(printf '%s\n' "${linted[@]}" | grep -v '^tests/')

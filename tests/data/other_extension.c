@@ -1,5 +1,5 @@
 /*
- * Stands for the extensions that reach a table's rows in ways of their own. tests/test_other_extensions.py compiles it.
+ * Stands for the extensions that reach a table's rows in ways of their own. tests/routes/test_other_extensions.py compiles it.
  *
  * other.paths   replaces the paths of a table as a scan hint of pg_hint_plan does
  * other.plan    replaces a finished custom scan with a scan of this kind

@@ -1,0 +1,96 @@
+"""Checks the rules of CONTRIBUTING.md and the architecture's invariants that can be verified from the source tree."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+from stack import REPO
+
+LINES_MAX = 600
+# Longer already; each that is split leaves the list.
+LONG = {
+    "tests/test_archiver.py", "tests/test_tiered.py",
+}  # fmt: skip
+# The one place that knows PostgreSQL's major versions.
+KNOW_VERSIONS = {"extension/src/pg/compat.rs"}
+# Where C interfaces are spoken to.
+UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "engine/src/duckdb/", "extension/src/")
+NOT_IN_A_BACKEND = {"iceberg", "parquet", "object_store", "libduckdb-sys", "duckdb", "tokio", "reqwest", "hyper"}
+
+
+def tracked(*patterns: str) -> list[str]:
+    listed = subprocess.run(["git", "ls-files", *patterns], cwd=REPO, capture_output=True, text=True, check=True)
+    return [name for name in listed.stdout.splitlines() if (REPO / name).exists()]
+
+
+def code(name: str) -> str:
+    """Without comments."""
+    return re.sub(r"^\s*//.*$", "", (REPO / name).read_text(), flags=re.MULTILINE)
+
+
+def test_files_are_about_one_thing():
+    long = {name for name in tracked("*.rs", "*.py", "*.sh", "extension/sql/*.sql") if len((REPO / name).read_text().splitlines()) > LINES_MAX}
+    assert long - LONG == set(), "split them: past 600 lines there are two concerns"
+    assert LONG - long == set(), "these are short enough to leave the list"
+
+
+def test_unsafe_code_stays_where_c_is_spoken():
+    found = [name for name in tracked("*.rs") if not name.startswith(UNSAFE) and re.search(r"\bunsafe\s*(\{|fn|impl|extern)", code(name))]
+    assert found == []
+
+
+def test_versions_of_postgresql_are_known_in_one_file():
+    found = {name for name in tracked("extension/src/*.rs") if re.search(r'feature = "pg1\d"|PG_VERSION_NUM', code(name))}
+    assert found == KNOW_VERSIONS
+
+
+def test_a_backend_links_no_library_of_the_lake():
+    metadata = subprocess.run(["cargo", "metadata", "--format-version", "1", "--locked"], cwd=REPO, capture_output=True, text=True, check=True)
+    found = json.loads(metadata.stdout)
+    names = {package["id"]: package["name"] for package in found["packages"]}
+    nodes = {node["id"]: node for node in found["resolve"]["nodes"]}
+    waiting, seen = [next(i for i, name in names.items() if name == "coldfront")], set()
+    while waiting:
+        package = waiting.pop()
+        if package not in seen:
+            seen.add(package)
+            waiting += [d["pkg"] for d in nodes[package]["deps"] if any(kind["kind"] is None for kind in d["dep_kinds"])]
+    assert {names[package] for package in seen} & NOT_IN_A_BACKEND == set()
+
+
+def test_the_list_of_routes_names_tests_that_exist():
+    files = tracked("tests/test_*.py", "tests/*/test_*.py")
+    defined = {name for file in files for name in re.findall(r"^def (test_\w+)", (REPO / file).read_text(), re.MULTILINE)}
+    named = set(re.findall(r"`(test_\w+)`", (REPO / "docs/internals/routes.md").read_text()))
+    assert named and named - defined == set()
+
+
+def test_each_integration_test_has_one_topic():
+    def paths_of(topic: str) -> list[str]:
+        return subprocess.run([REPO / "ops/dev/topic.sh", topic], capture_output=True, text=True, check=True).stdout.split()
+
+    topics = {Path(name).parent.name for name in tracked("tests/*/test_*.py")} - {"twin"}
+    listed = [path for topic in topics for path in paths_of(topic) if path != f"tests/{topic}"]
+    assert sorted(listed) == tracked("tests/test_*.py"), "a new test file belongs in the folder of its topic"
+
+
+def heading_id(heading: str) -> str:
+    return re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
+
+
+@pytest.mark.parametrize("page", tracked("*.md"))
+def test_links_lead_somewhere(page):
+    text = (REPO / page).read_text()
+    for target in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"```.*?```|`[^`\n]*`", "", text, flags=re.DOTALL)):
+        if "://" in target:
+            continue
+        path, _, anchor = target.partition("#")
+        file = (REPO / page).parent / path if path else REPO / page
+        assert file.exists(), f"{target}: no such file"
+        if anchor and Path(file).suffix == ".md":
+            headings = [heading_id(h) for h in re.findall(r"^#+ (.*)$", file.read_text(), re.MULTILINE)]
+            assert anchor in headings, f"{target}: no such heading"
