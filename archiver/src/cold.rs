@@ -20,7 +20,7 @@ use crate::db::During;
 use crate::error::{Error, Result};
 use crate::work::Work;
 
-/// Table property with the token of the database that archives: see `36_lake_owner.sql`.
+/// Table property with the token of the database that archives: see `extension/sql/lake/table_owner.sql`.
 pub const OWNER: &str = "coldfront.owner";
 
 pub struct Cold {
@@ -33,7 +33,7 @@ pub struct Cold {
     pub key_column: String,
 }
 
-/// Checks that this database owns the relation's Iceberg table, and records that in it. See `36_lake_owner.sql`.
+/// Checks that this database owns the relation's Iceberg table, and records that in it. See `extension/sql/lake/table_owner.sql`.
 pub async fn check_owner(connection: &mut PgConnection, table: &Table) -> Result<()> {
     sqlx::query("SELECT coldfront._hold_lake_table($1, $2)")
         .bind(&table.schema)

@@ -35,8 +35,8 @@ put_sql() { # FILE FROM…
     put 644 "$script" "$extension_dir/$file"
 }
 # An update script consists of the version's migration statements followed by the installation script.
-LC_ALL=C
-parts=("$ROOT"/extension/sql/*.sql)
+mapfile -t parts < <(grep '^[^#]' "$ROOT/extension/sql/order.txt")
+parts=("${parts[@]/#/"$ROOT/extension/sql/"}")
 put_sql "coldfront--$version.sql" "${parts[@]}"
 for update in "$ROOT"/extension/upgrade/*.sql; do
     # An update to a released version ends with the frozen script of that version.

@@ -38,6 +38,19 @@ def test_files_are_about_one_thing():
     assert LONG - long == set(), "these are short enough to leave the list"
 
 
+def sql_folders_with(pattern: str) -> set[str]:
+    return {Path(name).parts[2] for name in tracked("extension/sql/*.sql") if re.search(pattern, (REPO / name).read_text(), re.MULTILINE)}
+
+
+def test_each_sql_script_is_installed_once():
+    listed = re.findall(r"^[^#\n].*", (REPO / "extension/sql/order.txt").read_text(), re.MULTILINE)
+    assert sorted(f"extension/sql/{name}" for name in listed) == [name for name in tracked("extension/sql/*.sql") if "/query/" not in name]
+
+
+def test_what_a_release_stores_is_defined_in_one_folder():
+    assert sql_folders_with(r"^(CREATE (UNLOGGED )?(TABLE|SEQUENCE|INDEX)|ALTER TABLE \S+\s+ADD| *CREATE (TYPE|DOMAIN|ROLE)) ") == {"schema"}
+
+
 def test_unsafe_code_stays_where_c_is_spoken():
     found = [name for name in tracked("*.rs") if not name.startswith(UNSAFE) and re.search(r"\bunsafe\s*(\{|fn|impl|extern)", code(name))]
     assert found == []

@@ -1,5 +1,5 @@
 //! The pass over a table that is tiered by rows: advance the cutoff, move the rows below it in short batches and, if those were
-//! most of the table, give their space back. `66_row_passes.sql` records the progress, so a pass can stop at any point.
+//! most of the table, give their space back. `extension/sql/tiering/row_passes.sql` records the progress, so a pass can stop at any point.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Facts about data directories that tell a copy of a server from its successor. See `sql/34_server_identity.sql`.
+//! Facts about data directories that tell a copy of a server from its successor. See `sql/lake/server_identity.sql`.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path, time::UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Handlers for the statements that pg_dump sends, and for those in its output. `sql/49_dumps.sql` describes the design.
+//! Handlers for the statements that pg_dump sends, and for those in its output. `sql/recovery/dumps.sql` describes the design.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,7 +1,7 @@
 //! ALTER TYPE … RENAME VALUE of an enum that cold columns use. PostgreSQL stores a value as an OID, but the lake stores its
 //! label, so the cold rows that have it are read under the old label and written under the new one.
 //!
-//! The writes go directly to the lake, so no trigger, constraint or subscriber notices them. See `sql/70_enum_labels.sql`.
+//! The writes go directly to the lake, so no trigger, constraint or subscriber notices them. See `sql/table/enum_labels.sql`.
 
 use std::ffi::CStr;
 

@@ -1,4 +1,4 @@
-//! OVERRIDING USER VALUE for views, whose identity columns are serial columns to PostgreSQL (`sql/47_identity.sql`).
+//! OVERRIDING USER VALUE for views, whose identity columns are serial columns to PostgreSQL (`sql/table/identity.sql`).
 
 use pgrx::{
     pg_guard,

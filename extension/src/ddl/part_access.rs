@@ -1,4 +1,4 @@
-//! Makes the parts of a table follow the statements that change who may access it. `sql/64_part_access.sql` has the rules.
+//! Makes the parts of a table follow the statements that change who may access it. `sql/table/part_access.sql` has the rules.
 
 use std::ffi::CStr;
 

@@ -162,7 +162,7 @@ fn settle_table(table: pg_sys::Oid) {
     if is_real && is_bound && changes.contains(&Change::Widened) {
         check_widened(table, &changes);
     }
-    call::<()>(table, include_str!("../../sql/query/mark_table.sql"), &[is_real.into()]);
+    call::<()>(table, include_str!("../../sql/pg_catalog/query/mark_table.sql"), &[is_real.into()]);
     xact::see_last_command();
 }
 

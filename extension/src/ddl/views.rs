@@ -1,5 +1,5 @@
 //! Utility statements on a decoupled table that appears as a view. They run on its base table
-//! (`sql/71_base_tables.sql`).
+//! (`sql/table/base_tables.sql`).
 
 use coldfront_core::sqlstate;
 use pgrx::{

@@ -1,5 +1,5 @@
 //! Detects that the database comes from a backup of release 0.2.0 whose undrained rows the original has drained since.
-//! Those drains have no stamps, so the commit protocol cannot stop before them. See `sql/88_legacy_drains.sql`.
+//! Those drains have no stamps, so the commit protocol cannot stop before them. See `sql/legacy/drains.sql`.
 
 use std::{cell::RefCell, collections::HashSet};
 

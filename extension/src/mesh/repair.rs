@@ -1,4 +1,4 @@
-//! The background worker that repairs the links of a mesh, as decided in `sql/52_mesh_repair.sql`.
+//! The background worker that repairs the links of a mesh, as decided in `sql/mesh/repair.sql`.
 //!
 //! It is separate from the drain worker because it waits for other servers. A database has at most one, which exits
 //! after a few seconds so that it never keeps an apply worker from starting.

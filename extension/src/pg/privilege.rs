@@ -70,7 +70,7 @@ pub fn has_row_security(table: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 }
 
 /// Runs `f` with a search path on which the user cannot supply operators or functions. Literals are parsed as in the
-/// extension's SQL functions, which may have built the statement (`99_pinned_settings.sql`).
+/// extension's SQL functions, which may have built the statement (`sql/finalize/pinned_settings.sql`).
 pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
     use super::config::with_setting;
     with_setting(c"search_path", c"pg_catalog, pg_temp", || {

@@ -1,4 +1,4 @@
-//! Functions that `sql/45_delta.sql` binds.
+//! Functions that `sql/delta/write_paths.sql` binds.
 
 use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, pg_sys};
 

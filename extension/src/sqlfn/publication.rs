@@ -1,4 +1,4 @@
-//! Functions that `sql/35_lake_state.sql` binds.
+//! Functions that `sql/lake/commits.sql` binds.
 
 use coldfront_core::{
     commit::{Protocol, Report, Standing},

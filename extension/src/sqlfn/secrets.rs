@@ -20,7 +20,7 @@ fn _check_url(what: &str, url: &str, may_be_host: bool, hint: &str) {
 /// Keeps ANALYZE from copying the credentials to `pg_statistic`, which `pg_read_all_data` can read.
 #[pg_extern]
 pub fn _exclude_secrets_from_statistics() {
-    let sql = include_str!("../../sql/query/secrets_statistics.sql");
+    let sql = include_str!("../../sql/pg_catalog/query/secrets_statistics.sql");
     if let Err(error) = privilege::as_bootstrap_superuser(|| Spi::run(sql)) {
         pgrx::error!("coldfront: could not exclude the credentials from statistics: {error}");
     }

@@ -1,4 +1,4 @@
-//! Functions that `sql/83_watermarks.sql` binds.
+//! Functions that `sql/lake/watermarks.sql` binds.
 
 use coldfront_core::{
     ident::TableRef,

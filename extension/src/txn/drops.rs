@@ -1,4 +1,4 @@
-//! Renames or removes dropped tables in the lake after PostgreSQL's commit record. See `sql/38_pending_drops.sql`.
+//! Renames or removes dropped tables in the lake after PostgreSQL's commit record. See `sql/lake/pending_drops.sql`.
 
 use std::cell::{Cell, RefCell};
 

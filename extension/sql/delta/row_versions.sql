@@ -1,0 +1,11 @@
+-- The versions and places of rows, which the system columns xmin and ctid show. See docs/internals/system-columns.md.
+
+-- Records the versions of the rows of heap partitions that are about to become cold rows of p_table.
+CREATE OR REPLACE FUNCTION coldfront._keep_row_versions(p_table oid, p_partitions oid[]) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_keep_row_versions_wrapper';
+
+-- The planner adds calls of these two functions. Their last argument keeps SQL from calling them.
+CREATE OR REPLACE FUNCTION coldfront._shown_ctid(tid, oid, internal) RETURNS tid
+    LANGUAGE c STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'coldfront_shown_ctid';
+CREATE OR REPLACE FUNCTION coldfront._checked_ctid(anyelement, oid, internal) RETURNS anyelement
+    LANGUAGE c STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'coldfront_checked_ctid';

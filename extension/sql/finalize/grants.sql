@@ -1,0 +1,99 @@
+-- Privileges. Only superusers and coldfront_admin may call functions that access the engine directly.
+
+-- Default privileges are meant for the application's objects. On those of the extension, they would let a role run engine
+-- SQL, change the registry or read the credentials.
+DO $$
+DECLARE
+    v_statement text;
+BEGIN
+    FOR v_statement IN
+        SELECT DISTINCT pg_catalog.format('REVOKE %s ON %s %s FROM %s CASCADE', g.privilege_type, k.keyword, o.identity,
+                                          coldfront._grantee(g.grantee))
+          FROM pg_catalog.pg_default_acl AS a CROSS JOIN pg_catalog.aclexplode(a.defaclacl) AS g
+          JOIN (VALUES ('r', 'TABLE', '{table, view}'::text[], 'SELECT'), ('S', 'SEQUENCE', '{sequence}', 'SELECT'),
+                       ('f', 'ROUTINE', '{function, procedure}', ''), ('n', 'SCHEMA', '{schema}', 'USAGE'))
+               AS k (letter, keyword, types, harmless) ON k.letter = a.defaclobjtype::text
+          JOIN pg_catalog.pg_extension AS e ON e.extname = 'coldfront'
+          JOIN pg_catalog.pg_depend AS d ON (d.refclassid, d.refobjid, d.deptype) = (e.tableoid, e.oid, 'e')
+          JOIN pg_catalog.pg_identify_object(d.classid, d.objid, 0) AS o ON o.type = ANY (k.types)
+         WHERE a.defaclrole IN (e.extowner, pg_catalog.quote_ident(current_user)::regrole)
+           AND (a.defaclnamespace = 0 OR a.defaclnamespace::regnamespace::text = o.schema)
+           AND (g.privilege_type <> k.harmless OR o.identity = 'coldfront.storage_secret')
+           -- The scripts have already decided what PUBLIC may execute, and what administrators may do.
+           AND CASE g.grantee WHEN 0 THEN k.letter <> 'f'
+                              ELSE NOT pg_catalog.pg_has_role(g.grantee, 'coldfront_admin', 'USAGE') END
+    LOOP
+        EXECUTE v_statement;
+    END LOOP;
+END
+$$;
+
+GRANT USAGE ON SCHEMA coldfront TO PUBLIC;
+GRANT USAGE, CREATE ON SCHEMA coldfront_cold, coldfront_base TO coldfront_admin;
+GRANT USAGE ON FOREIGN SERVER coldfront TO coldfront_admin;
+GRANT INSERT, DELETE, UPDATE ON coldfront.tiered_views TO coldfront_admin;
+
+REVOKE EXECUTE ON ALL ROUTINES IN SCHEMA coldfront FROM PUBLIC;
+GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
+GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(), coldfront._pushdown_statistics() TO pg_monitor;
+GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront.table_size, coldfront.cold_snapshot, coldfront.stored_text TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text), coldfront.at_least(text), coldfront._reach_watermark(),
+    coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
+-- These check the caller's privileges on the table.
+GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_snapshot, coldfront.rollback_table,
+    coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows TO PUBLIC;
+-- pg_dump calls these to include cold rows.
+GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
+-- These run as the owner of a table that is being created or altered. They confer no additional privileges.
+GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index, coldfront._index_statement TO PUBLIC;
+
+CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry record;
+BEGIN
+    -- A partition that is tiered by rows is registered itself, but lacks the policies of its table.
+    FOR v_entry IN SELECT DISTINCT coalesce(l.schema_name, v.schema_name) AS schema_name,
+                          coalesce(l.table_name, v.table_name) AS table_name
+                     FROM coldfront.tiered_views AS v, coldfront._row_lifecycle(coldfront._view_of(v)) AS l
+                    ORDER BY 1, 2 LOOP
+        EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', v_entry.schema_name, p_role);
+        EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I', v_entry.schema_name, v_entry.table_name, p_role);
+    END LOOP;
+END
+$$;
+COMMENT ON FUNCTION coldfront.grant_app_access IS 'Lets a role read and write every registered relation';
+REVOKE EXECUTE ON FUNCTION coldfront.grant_app_access(text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront.grant_app_access(text) TO coldfront_admin;
+
+-- Every query that uses the ctid of a real table calls these.
+GRANT EXECUTE ON FUNCTION coldfront._shown_ctid, coldfront._checked_ctid TO PUBLIC;
+
+-- The planner calls this in place of pg_get_publication_tables().
+GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
+
+-- The grants on all functions do not cover procedures. The distances are open to everyone, as pgvector's are.
+REVOKE EXECUTE ON PROCEDURE coldfront.vector_train, coldfront.vector_untrain, coldfront.vector_status FROM PUBLIC;
+GRANT EXECUTE ON PROCEDURE coldfront.vector_train, coldfront.vector_untrain, coldfront.vector_status TO coldfront_admin;
+DO $$
+DECLARE
+    v_function regprocedure;
+BEGIN
+    FOR v_function IN SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'coldfront'::regnamespace
+                         AND proname IN ('to_vector', 'cosine_distance', 'l2_distance', 'negative_inner_product') LOOP
+        EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION %s TO PUBLIC', v_function);
+    END LOOP;
+END
+$$;
+
+-- These check the caller's privileges on the table.
+GRANT EXECUTE ON FUNCTION coldfront.table_watermark(regclass), coldfront.at_least(regclass, bigint) TO PUBLIC;
+
+-- The loopback and remote connections are superuser sessions, so only superusers may use them directly.
+REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text), coldfront.mesh_leave(text),
+    coldfront.mesh_join_all(text, text, text, text), coldfront._start_mesh_repair(), coldfront._hasten_apply_worker(oid) FROM coldfront_admin;
+REVOKE ALL ON PROCEDURE coldfront._release(text, bigint) FROM PUBLIC;
+GRANT SELECT ON coldfront.claims, coldfront.claim_acks, coldfront.deferred_acks, coldfront.silent_peers, coldfront.mesh_servers,
+    coldfront.highest_ticket TO coldfront_admin;

@@ -1,0 +1,77 @@
+-- The configuration of table maintenance, and the latest results and statistics of coldfront-compactor.
+
+-- One row for each table with non-default settings. NULL selects the compactor's default.
+CREATE TABLE IF NOT EXISTS coldfront.maintenance_config (
+    schema_name          name NOT NULL,
+    table_name           name NOT NULL,
+    enabled              boolean NOT NULL DEFAULT true,
+    -- The target file size, and the size below which a file counts as small (by default, three quarters of the target).
+    target_file_bytes    bigint CHECK (target_file_bytes >= 1024),
+    small_file_bytes     bigint CHECK (small_file_bytes >= 0),
+    -- A partition's small files are compacted only when there are at least this many.
+    min_input_files      integer CHECK (min_input_files >= 2),
+    -- A file is rewritten when this fraction of its rows is deleted, or when it has this many delete files.
+    delete_ratio         double precision CHECK (delete_ratio > 0 AND delete_ratio <= 1),
+    delete_files         integer CHECK (delete_files >= 1),
+    -- Columns that rewritten files are sorted by.
+    sort_by              text[],
+    -- Manifests are rewritten when a snapshot has more than this many small ones.
+    manifests_max        integer CHECK (manifests_max >= 1),
+    -- Snapshots older than snapshot_age expire, except for the latest snapshots_min.
+    snapshot_age         interval CHECK (snapshot_age >= interval '0'),
+    snapshots_min        integer CHECK (snapshots_min >= 1),
+    -- Unreferenced objects older than this are removed.
+    orphan_age           interval CHECK (orphan_age >= interval '1 hour'),
+    -- Cron expressions with seconds for `serve`; the empty string means never.
+    compact_schedule     text,
+    manifests_schedule   text,
+    expire_schedule      text,
+    orphans_schedule     text,
+    metadata_schedule    text,
+    PRIMARY KEY (schema_name, table_name),
+    CHECK (small_file_bytes <= target_file_bytes)
+);
+COMMENT ON TABLE coldfront.maintenance_config IS 'How coldfront-compactor maintains each cold table';
+
+-- The compactor's latest statistics for each table. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.maintenance_state (
+    schema_name       name NOT NULL,
+    table_name        name NOT NULL,
+    measured_at       timestamptz NOT NULL,
+    files             bigint NOT NULL,
+    small_files       bigint NOT NULL,
+    delete_files      bigint NOT NULL,
+    deleted_rows      bigint NOT NULL,
+    rows              bigint NOT NULL,
+    bytes             bigint NOT NULL,
+    manifests         bigint NOT NULL,
+    snapshots         bigint NOT NULL,
+    bytes_reclaimable bigint NOT NULL,
+    PRIMARY KEY (schema_name, table_name),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
+);
+
+-- The latest run of each task. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.maintenance_run (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    task        text NOT NULL CHECK (task IN ('compact', 'rewrite-manifests', 'expire', 'orphans', 'metadata')),
+    started_at  timestamptz NOT NULL,
+    finished_at timestamptz NOT NULL,
+    -- What was done, or why it failed.
+    outcome     text NOT NULL,
+    failed      boolean NOT NULL,
+    PRIMARY KEY (schema_name, table_name, task),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
+);
+
+SELECT pg_catalog.pg_extension_config_dump('coldfront.maintenance_config', '');
+GRANT SELECT ON coldfront.maintenance_config TO PUBLIC;
+GRANT SELECT, INSERT, UPDATE, DELETE
+    ON coldfront.maintenance_config, coldfront.maintenance_state, coldfront.maintenance_run TO coldfront_admin;
+
+CREATE TABLE IF NOT EXISTS coldfront.compacted_version (
+    iceberg_table text PRIMARY KEY REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    version       text NOT NULL
+);
+COMMENT ON TABLE coldfront.compacted_version IS 'The state in which automatic compaction last found each table';

@@ -1,0 +1,23 @@
+-- The registry, which has one row for each relation that stores rows in Iceberg.
+
+CREATE TABLE IF NOT EXISTS coldfront.tiered_views (
+    schema_name     name NOT NULL,
+    table_name      name NOT NULL,
+    -- The qualified name of the Iceberg table, with every part quoted: "ice"."lake"."orders".
+    iceberg_table   text NOT NULL UNIQUE,
+    -- Foreign table in schema coldfront_cold.
+    foreign_table   name NOT NULL UNIQUE,
+    -- The partitioned table that holds the hot rows, in the same schema; NULL for a decoupled table.
+    hot_table       name CHECK ((hot_table IS NULL) = is_iceberg_only),
+    is_iceberg_only boolean NOT NULL,
+    is_writable     boolean NOT NULL DEFAULT true,
+    created_at      timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    -- The UUID of the Iceberg table, which is the same in every catalog; NULL until the first write records it.
+    table_uuid      text,
+    PRIMARY KEY (schema_name, table_name)
+);
+-- The vector columns that have a cluster column in the Iceberg table.
+ALTER TABLE coldfront.tiered_views ADD COLUMN IF NOT EXISTS vec_columns text[] NOT NULL DEFAULT '{}';
+COMMENT ON TABLE coldfront.tiered_views IS 'Relations that store some or all of their rows in Iceberg';
+SELECT pg_catalog.pg_extension_config_dump('coldfront.tiered_views', '');
+GRANT SELECT ON coldfront.tiered_views TO PUBLIC;

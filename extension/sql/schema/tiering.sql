@@ -1,0 +1,119 @@
+-- The state of tiered tables: their configuration, their cutoffs and the archiver's progress.
+
+CREATE SCHEMA IF NOT EXISTS coldfront_archive;
+COMMENT ON SCHEMA coldfront_archive IS 'ColdFront: changes captured while partitions are archived';
+
+-- The lifecycle of each partitioned table. Tables are identified by name, because OIDs differ between servers.
+CREATE TABLE IF NOT EXISTS coldfront.partition_config (
+    schema_name          name NOT NULL,
+    table_name           name NOT NULL,
+    period               text NOT NULL CHECK (period IN ('monthly', 'weekly', 'daily', 'hourly')),
+    -- Rows older than this are moved to Iceberg. If NULL, partitions are managed but nothing is archived.
+    hot_period           interval CHECK (hot_period >= interval '0'),
+    -- Rows older than this are deleted. If NULL, rows are kept forever.
+    retention_period     interval CHECK (retention_period > interval '0'),
+    -- The number of future periods for which partitions are created in advance.
+    premake              integer NOT NULL DEFAULT 4 CHECK (premake BETWEEN 0 AND 1000),
+    part_mode            text NOT NULL DEFAULT 'time' CHECK (part_mode IN ('time', 'id')),
+    id_scheme            text,
+    -- The epoch of the timestamp in a snowflake ID.
+    id_epoch             timestamptz NOT NULL DEFAULT '2023-01-01 00:00:00+00',
+    -- For LIST(key) -> RANGE(time) tables, the schema.table.column whose values each need a list partition.
+    sub_partition_source text,
+    -- What happens to an expired partition if the table has no hot period.
+    expiration           text NOT NULL DEFAULT 'drop' CHECK (expiration IN ('drop', 'detach')),
+    enabled              boolean NOT NULL DEFAULT true,
+    created_at           timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    PRIMARY KEY (schema_name, table_name),
+    CHECK ((part_mode = 'id') = (id_scheme IS NOT NULL))
+);
+ALTER TABLE coldfront.partition_config
+    -- Set if the table is tiered by rows, and not by archiving whole partitions.
+    ADD COLUMN IF NOT EXISTS time_column name,
+    -- False if the application creates the partitions itself.
+    ADD COLUMN IF NOT EXISTS makes_partitions boolean NOT NULL DEFAULT true,
+    -- Whether the background worker runs the archiver for the table.
+    ADD COLUMN IF NOT EXISTS is_automatic boolean NOT NULL DEFAULT false,
+    DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
+    ADD CONSTRAINT partition_config_id_scheme_check CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
+COMMENT ON TABLE coldfront.partition_config IS 'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
+
+-- Rows with the partition column below the cutoff are cold. The literal does not depend on session settings.
+CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (
+    schema_name      name NOT NULL,
+    table_name       name NOT NULL,
+    partition_column name NOT NULL,
+    cutoff           text NOT NULL,
+    updated_at       timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    PRIMARY KEY (schema_name, table_name)
+);
+COMMENT ON TABLE coldfront.archive_watermark IS 'The cutoff between cold and hot rows of each tiered table';
+
+-- A range that is being moved to Iceberg. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.archive_attempt (
+    attempt_id   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    schema_name  name NOT NULL,
+    table_name   name NOT NULL,
+    lower_bound  text NOT NULL,
+    upper_bound  text NOT NULL,
+    -- The partitions that hold the range. A two-level tree can have several.
+    leaves       oid[] NOT NULL,
+    -- watching: changes are being captured.
+    -- exported: Iceberg holds the range, except for the changes captured since the export.
+    -- cut_over: the range is cold, and its detached partitions have yet to be dropped.
+    phase        text NOT NULL CHECK (phase IN ('watching', 'exported', 'cut_over')),
+    -- Identifies the table's columns at the start of the attempt.
+    columns_hash text NOT NULL,
+    row_count    bigint,
+    snapshot_id  text,
+    -- The last transaction that may have replayed changes. In a snapshot that sees it, the heap matches Iceberg.
+    changed_by   xid8 NOT NULL DEFAULT pg_catalog.pg_current_xact_id(),
+    started_at   timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    cut_over_at  timestamptz,
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
+);
+COMMENT ON TABLE coldfront.archive_attempt IS 'Ranges that coldfront-archiver is moving to Iceberg';
+
+SELECT pg_catalog.pg_extension_config_dump('coldfront.partition_config', '');
+SELECT pg_catalog.pg_extension_config_dump('coldfront.archive_watermark', '');
+GRANT SELECT ON coldfront.partition_config, coldfront.archive_watermark TO PUBLIC;
+GRANT USAGE, CREATE ON SCHEMA coldfront_archive TO coldfront_admin;
+GRANT SELECT, INSERT, UPDATE, DELETE
+    ON coldfront.partition_config, coldfront.archive_watermark, coldfront.archive_attempt
+    TO coldfront_admin;
+
+-- The current or last pass over each table or partition. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.row_pass (
+    iceberg_table text PRIMARY KEY REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    -- A pass that has moved most rows goes on to return their space to the file system.
+    phase         text NOT NULL DEFAULT 'moving rows' CHECK (phase IN ('moving rows', 'shrinking the heap', 'rebuilding indexes', 'done')),
+    next_block    bigint NOT NULL DEFAULT 0,
+    blocks        bigint NOT NULL,
+    rows_moved    bigint NOT NULL DEFAULT 0,
+    bytes_before  bigint NOT NULL,
+    started_at    timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    finished_at   timestamptz
+);
+COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
+
+-- The tables whose last archiver pass failed, with the error. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.archive_failure (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    failed_at   timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    error       text NOT NULL,
+    PRIMARY KEY (schema_name, table_name),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
+);
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.archive_failure TO coldfront_admin;
+
+-- When the last pass over each table ended. These rows are local to this server too.
+CREATE TABLE IF NOT EXISTS coldfront.last_pass (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    finished_at timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    PRIMARY KEY (schema_name, table_name),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
+);
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;

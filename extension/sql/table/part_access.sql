@@ -1,0 +1,124 @@
+-- Keeps the other relations that have the rows or the statistics of a table, its parts, from showing more than the table
+-- does. extension/src/ddl/part_access.rs calls these functions after the statements that change who may access a table.
+
+-- Leaves a relation with the privileges of its owner only.
+CREATE OR REPLACE FUNCTION coldfront._remove_grants(p_relation regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM coldfront._privileges_of(p_relation)) THEN
+        PERFORM coldfront._revoke_all(p_relation);
+        EXECUTE format('GRANT ALL ON %s TO %s', p_relation,
+                       (SELECT relowner::regrole FROM pg_class WHERE oid = p_relation));
+    END IF;
+END
+$$;
+
+-- Lists the privileges of all roles but the owner. The column is NULL for those on the whole relation.
+CREATE OR REPLACE FUNCTION coldfront._privileges_of(p_relation regclass)
+    RETURNS TABLE (grantee oid, privilege text, "column" name, is_grantable boolean)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT g.grantee, g.privilege_type, l.name, g.is_grantable
+      FROM pg_class AS c,
+           LATERAL (SELECT NULL::name, c.relacl UNION ALL
+                    SELECT attname, attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) l (name, acl),
+           aclexplode(l.acl) AS g
+     WHERE c.oid = p_relation AND g.grantee <> c.relowner;
+$$;
+
+-- Revokes the privileges on a part that their roles do not have on the table. REVOKE cannot name another grantor, so
+-- all privileges are revoked, and the owner grants the others again.
+CREATE OR REPLACE FUNCTION coldfront._confine_grants(p_part regclass, p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_has_more boolean;
+    v_others   text;
+BEGIN
+    SELECT bool_or(t.is_grantable IS NULL OR p.is_grantable > t.is_grantable),
+           string_agg(format('GRANT %s %s ON %s TO %s %s;', p.privilege, '(' || quote_ident(p."column") || ')', p_part,
+                             coldfront._grantee(p.grantee),
+                             CASE WHEN p.is_grantable AND t.is_grantable THEN 'WITH GRANT OPTION' END), ' ')
+               FILTER (WHERE t.is_grantable IS NOT NULL)
+      INTO v_has_more, v_others
+      FROM coldfront._privileges_of(p_part) AS p,
+           LATERAL (SELECT bool_or(g.is_grantable) AS is_grantable FROM coldfront._privileges_of(p_table) AS g
+                     WHERE (g.grantee, g.privilege) = (p.grantee, p.privilege)
+                       AND (g."column" IS NULL OR g."column" = p."column")) AS t;
+    IF v_has_more THEN
+        PERFORM coldfront._remove_grants(p_part);
+        EXECUTE coalesce(v_others, '');
+    END IF;
+END
+$$;
+
+-- Enables row security on a new relation if the table has it. Without policies, only the owner then sees its rows.
+CREATE OR REPLACE FUNCTION coldfront._copy_row_security(p_table regclass, p_new regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', p_new))
+      FROM pg_class WHERE oid = p_table AND relrowsecurity;
+$$;
+
+-- Protects a new partition, which has the default privileges of the role that created it. It does not get row security
+-- if all other partitions do without, because a role that can dump them must be able to dump it too.
+CREATE OR REPLACE FUNCTION coldfront._protect_partition(p_parent regclass, p_new regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table regclass := pg_partition_root(p_parent);
+BEGIN
+    IF (SELECT relrowsecurity FROM pg_class WHERE oid = v_table) THEN
+        PERFORM coldfront._remove_grants(p_new);
+        PERFORM coldfront._copy_row_security(v_table, p_new)
+           FROM coldfront._leaf_tables(v_table) AS leaf JOIN pg_class AS c ON c.oid = leaf
+          WHERE NOT coldfront._is_real(leaf) HAVING bool_or(c.relrowsecurity) IS NOT FALSE;
+    ELSE
+        PERFORM coldfront._confine_grants(p_new, v_table);
+    END IF;
+END
+$$;
+
+-- Protects a new tier, or a new table with rows that were set aside.
+CREATE OR REPLACE FUNCTION coldfront._protect_copy(p_table regclass, p_copy regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._remove_grants(p_copy), coldfront._copy_row_security(p_table, p_copy);
+$$;
+
+-- Returns the name of a table's foreign table. A restore and pg_upgrade can alter the table before the registry has it.
+CREATE OR REPLACE FUNCTION coldfront._foreign_table_of(p_table regclass) RETURNS name
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(
+        (SELECT foreign_table FROM coldfront.tiered_views WHERE (schema_name, table_name) = (n.nspname, c.relname)),
+        (SELECT min(f.relname) FROM pg_foreign_table JOIN pg_class AS f ON f.oid = ftrelid
+          WHERE (f.relnamespace, f.relowner) = ('coldfront_cold'::regnamespace, c.relowner)
+            AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
+            AND f.relname NOT IN (SELECT foreign_table FROM coldfront.tiered_views)))
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
+$$;
+
+-- Returns the parts of a table: its foreign table, delta and base table, or its two tiers and its capture tables.
+CREATE OR REPLACE FUNCTION coldfront._parts_of(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT part FROM coldfront._foreign_table_of(p_table) AS f (name), LATERAL (
+        SELECT oid::regclass FROM pg_class
+         WHERE relname = f.name
+           AND relnamespace = ANY ('{coldfront_cold, coldfront_delta, coldfront_base}'::regnamespace[])
+        UNION ALL
+        SELECT inhrelid FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent WHERE inhparent = p_table
+        UNION ALL
+        SELECT to_regclass('coldfront_archive.capture_' || a.attempt_id)
+          FROM coldfront.archive_attempt AS a JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+         WHERE v.foreign_table = f.name) AS p (part)
+     WHERE f.name IS NOT NULL AND part IS NOT NULL;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._confine_parts(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._confine_grants(part, p_table) FROM coldfront._parts_of(p_table) AS part;
+$$;
+
+-- A dump of release 0.3.0 or earlier grants the default privileges that the foreign tables had. The lock makes the workers
+-- of a parallel restore take turns.
+CREATE OR REPLACE FUNCTION coldfront._confine_foreign_tables() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_advisory_xact_lock(hashtextextended('coldfront_privileges', 0));
+    SELECT coldfront._confine_grants(to_regclass(format('coldfront_cold.%I', foreign_table)), relation)
+      FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS relation WHERE relation IS NOT NULL;
+$$;
