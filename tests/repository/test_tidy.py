@@ -51,6 +51,10 @@ def test_what_a_release_stores_is_defined_in_one_folder():
     assert sql_folders_with(r"^(CREATE (UNLOGGED )?(TABLE|SEQUENCE|INDEX)|ALTER TABLE \S+\s+ADD| *CREATE (TYPE|DOMAIN|ROLE)) ") == {"schema"}
 
 
+def test_few_sql_folders_write_system_catalogs():
+    assert sql_folders_with(r"\b(UPDATE|INSERT INTO|DELETE FROM)\s+(pg_catalog\.)?pg_(?!temp)") == {"pg_catalog", "legacy"}
+
+
 def test_unsafe_code_stays_where_c_is_spoken():
     found = [name for name in tracked("*.rs") if not name.startswith(UNSAFE) and re.search(r"\bunsafe\s*(\{|fn|impl|extern)", code(name))]
     assert found == []

@@ -170,7 +170,7 @@ BEGIN
     PERFORM coldfront._take_storage(v_table, v_model::regclass);
     -- A publication of all tables needs a replica identity.
     EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL, SET ACCESS METHOD iceberg; DROP VIEW %s', v_table, v_model);
-    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = v_table;
+    PERFORM coldfront._set_has_cold_rows(v_table);
     IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
         PERFORM coldfront._allow_empty_rows(p_view, v_table);
         EXECUTE format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column());
@@ -203,7 +203,7 @@ BEGIN
         v_model := format('coldfront_cold.%I', v_scratch);
         PERFORM coldfront._view_to_heap(p_view, v_model);
         EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model);
-        UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_view;
+        PERFORM coldfront._set_has_cold_rows(p_view);
     ELSE
         v_table := coldfront._view_to_tiers(p_view, v_scratch);
     END IF;

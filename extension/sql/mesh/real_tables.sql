@@ -194,7 +194,7 @@ BEGIN
     IF v_table IS NULL THEN
         PERFORM coldfront._unguarded(format('CREATE TABLE %s () USING iceberg', v_name));
         v_table := v_name;
-        UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = v_table;
+        PERFORM coldfront._set_has_cold_rows(v_table);
         PERFORM coldfront._create_stubs(v_table);
     END IF;
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_is ->> 'table')) WHERE p_was -> 'table' <> p_is -> 'table';

@@ -73,3 +73,9 @@ BEGIN
     RETURN v_table;
 END
 $$;
+
+-- Makes has_cold_rows the only storage parameter of a new real table.
+CREATE OR REPLACE FUNCTION coldfront._set_has_cold_rows(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_table;
+$$;

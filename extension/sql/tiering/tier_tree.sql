@@ -63,7 +63,7 @@ DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
     v_cold  regclass := coldfront._new_tier(p_table, coldfront._unused_name(v_entry.schema_name, coldfront._hot_name(v_entry.table_name || '_cold')), 'USING iceberg');
 BEGIN
-    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = v_cold;
+    PERFORM coldfront._set_has_cold_rows(v_cold);
     PERFORM coldfront._on_heap_part(v_cold, format('SELECT coldfront._alter_as_owner(%L, %L)', p_table,
         format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)', p_table, v_cold, p_cutoff)), false);
     -- Without a replica identity, PostgreSQL would refuse UPDATE and DELETE if the table is published or subscribed.
