@@ -2,6 +2,7 @@
 
 DROP FUNCTION IF EXISTS coldfront._before_detach(regclass);
 
--- An update from an older release has just changed the registry, and a table with pending trigger events cannot be altered.
+-- An update from an older release has just changed the registry, and a table with pending trigger events
+-- cannot be altered.
 SET CONSTRAINTS coldfront.publish_relation IMMEDIATE;
 SET CONSTRAINTS coldfront.publish_relation DEFERRED;

@@ -11,6 +11,7 @@ import pytest
 from stack import REPO
 
 LINES_MAX = 600
+SQL_COLUMNS_MAX = 120
 # Longer already; each that is split leaves the list.
 LONG = {
     "tests/test_archiver.py", "tests/test_tiered.py",
@@ -36,6 +37,13 @@ def test_files_are_about_one_thing():
     long = {name for name in tracked("*.rs", "*.py", "*.sh", "extension/sql/*.sql") if len((REPO / name).read_text().splitlines()) > LINES_MAX}
     assert long - LONG == set(), "split them: past 600 lines there are two concerns"
     assert LONG - long == set(), "these are short enough to leave the list"
+
+
+def test_sql_lines_are_short():
+    # The update scripts of past releases stay as they were released.
+    updates = [name for name in tracked("extension/upgrade/*.sql") if not (REPO / f"extension/releases/coldfront--{name.split('--')[1]}").exists()]
+    lines = {f"{name}:{n}": line for name in tracked("extension/sql/*.sql") + updates for n, line in enumerate((REPO / name).read_text().splitlines(), 1)}
+    assert [place for place, line in lines.items() if len(line) > SQL_COLUMNS_MAX] == []
 
 
 def sql_folders_with(pattern: str) -> set[str]:

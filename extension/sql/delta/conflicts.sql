@@ -1,5 +1,5 @@
--- Conflicts between undrained changes, which name rows by file and position, and commits of other programs that move those rows.
--- See extension/src/delta/read_check.rs.
+-- Conflicts between undrained changes, which name rows by file and position, and commits of other programs that move
+-- those rows. See extension/src/delta/read_check.rs.
 
 -- Takes the locks of a drain, and returns abs(rowid) of the changes whose rows are no longer at their positions.
 CREATE OR REPLACE FUNCTION coldfront._conflicts(p_foreign_table oid) RETURNS bigint[]
@@ -7,17 +7,21 @@ CREATE OR REPLACE FUNCTION coldfront._conflicts(p_foreign_table oid) RETURNS big
 
 -- Returns the rows at these positions of a file, from the base snapshots that have not expired. A row may be returned
 -- more than once.
-CREATE OR REPLACE FUNCTION coldfront._base_rows(p_ref text, p_file text, p_positions bigint[]) RETURNS TABLE (file_row_number bigint, content jsonb)
+CREATE OR REPLACE FUNCTION coldfront._base_rows(p_ref text, p_file text, p_positions bigint[])
+    RETURNS TABLE (file_row_number bigint, content jsonb)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_base bigint;
 BEGIN
-    FOR v_base IN SELECT DISTINCT snapshot_id FROM coldfront.delta_base WHERE iceberg_table = p_ref AND snapshot_id IS NOT NULL LOOP
+    FOR v_base IN SELECT DISTINCT snapshot_id FROM coldfront.delta_base
+                   WHERE iceberg_table = p_ref AND snapshot_id IS NOT NULL LOOP
         CONTINUE WHEN NOT coldfront._lake_has_snapshot(p_ref, v_base);
         BEGIN
-            RETURN QUERY SELECT (r ->> 'file_row_number')::bigint, r - 'file_row_number' FROM coldfront.query(format(
-                'SELECT *, file_row_number FROM %s AT (VERSION => %s) WHERE filename = decode(unhex(%L)) AND file_row_number IN (%s)',
-                p_ref, v_base, encode(convert_to(p_file, 'UTF8'), 'hex'), array_to_string(p_positions, ', '))) AS r;
+            RETURN QUERY SELECT (r ->> 'file_row_number')::bigint, r - 'file_row_number'
+                           FROM coldfront.query(format('SELECT *, file_row_number FROM %s AT (VERSION => %s) '
+                                                       'WHERE filename = decode(unhex(%L)) AND file_row_number IN (%s)',
+                                                       p_ref, v_base, encode(convert_to(p_file, 'UTF8'), 'hex'),
+                                                       array_to_string(p_positions, ', '))) AS r;
         EXCEPTION WHEN SQLSTATE '72000' THEN
             -- The engine reads only the newest 1000 snapshots.
             CONTINUE;
@@ -38,23 +42,33 @@ DECLARE
     v_table     regclass;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
+    SELECT v.* INTO v_entry
+      FROM coldfront.tiered_views AS v
+      JOIN pg_class AS c ON c.relname = v.table_name
+      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
      WHERE c.oid = p_relation;
     v_foreign := coldfront._wal_table(v_entry.iceberg_table);
     v_delta := coldfront._delta(v_entry.foreign_table);
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
-        RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so it has no undrained changes', p_relation USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so it has no undrained changes', p_relation
+            USING ERRCODE = '55000';
     END IF;
     v_table := coldfront._heap_part(v_entry.foreign_table);
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(v_foreign);
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
     v_conflicts := coldfront._conflicts(v_foreign);
 
-    -- Release 0.2.0 recorded some local files without the scheme that the manifest has. Those changes are valid once it is added.
-    IF EXISTS (SELECT FROM coldfront.query(format('SELECT 1 AS found FROM %s WHERE starts_with(filename, ''file://'') LIMIT 1', v_entry.iceberg_table))) THEN
-        EXECUTE format($q$UPDATE %1$s AS d SET filename = 'file://' || d.filename WHERE abs(d.rowid) = ANY ($1) AND starts_with(d.filename, '/')
-                             AND NOT EXISTS (SELECT FROM %1$s AS o WHERE o.filename = 'file://' || d.filename AND o.file_row_number = d.file_row_number)$q$,
+    -- Release 0.2.0 recorded some local files without the scheme that the manifest has.
+    -- Those changes are valid once it is added.
+    IF EXISTS (SELECT
+                 FROM coldfront.query(
+                          format('SELECT 1 AS found FROM %s WHERE starts_with(filename, ''file://'') LIMIT 1',
+                                 v_entry.iceberg_table))) THEN
+        EXECUTE format($q$UPDATE %1$s AS d SET filename = 'file://' || d.filename
+                           WHERE abs(d.rowid) = ANY ($1) AND starts_with(d.filename, '/')
+                             AND NOT EXISTS (SELECT FROM %1$s AS o
+                                              WHERE o.filename = 'file://' || d.filename
+                                                AND o.file_row_number = d.file_row_number)$q$,
                        v_delta) USING v_conflicts;
         v_conflicts := coldfront._conflicts(v_foreign);
     END IF;
@@ -64,30 +78,39 @@ BEGIN
             v_delta := coldfront._take_undrained(v_table, v_conflicts, NULL);
         END IF;
         v_aside := format('%I.%I', v_entry.schema_name,
-                          left(v_entry.table_name, CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
+                          left(v_entry.table_name,
+                               CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
                           || to_char(clock_timestamp(), '"_conflicts_"YYYYMMDDHH24MISSMS'));
         EXECUTE format($q$CREATE TABLE %s USING heap AS
             WITH moved AS (DELETE FROM %s WHERE abs(rowid) = ANY ($1) RETURNING *),
                  found AS (SELECT DISTINCT f.filename, b.*
-                             FROM (SELECT filename, array_agg(file_row_number) AS positions FROM moved GROUP BY filename) AS f,
+                             FROM (SELECT filename, array_agg(file_row_number) AS positions
+                                     FROM moved GROUP BY filename) AS f,
                                   coldfront._base_rows($2, f.filename, f.positions) AS b)
             SELECT CASE WHEN m.rowid < 0 THEN 'DELETE' ELSE 'UPDATE' END AS coldfront_operation,
-                   jsonb_build_object('file', m.filename, 'position', m.file_row_number) AS coldfront_location, found.content AS coldfront_old_row%s
+                   jsonb_build_object('file', m.filename, 'position', m.file_row_number) AS coldfront_location,
+                   found.content AS coldfront_old_row%s
               FROM moved AS m LEFT JOIN found USING (filename, file_row_number)$q$,
-            v_aside, v_delta, (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position") FROM coldfront._delta_columns(v_delta, 3)))
+            v_aside, v_delta,
+            (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position")
+               FROM coldfront._delta_columns(v_delta, 3)))
             USING v_conflicts, v_entry.iceberg_table;
         PERFORM coldfront._protect_copy(coldfront._view_of(v_entry), v_aside::regclass);
         IF v_table IS NOT NULL THEN
             EXECUTE format('DROP TABLE %s', v_delta);
         END IF;
         EXECUTE format('SELECT count(*) FROM %s WHERE coldfront_old_row IS NULL', v_aside) INTO v_unknown;
-        RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect', cardinality(v_conflicts), p_relation, v_aside
-            USING DETAIL = format('The affected rows are as the other program left them. The old row could not be recovered for %s of the changes.', v_unknown),
-                HINT = 'Repeat the changes that are still wanted, then drop that table.';
+        RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect',
+            cardinality(v_conflicts), p_relation, v_aside
+            USING DETAIL = format('The affected rows are as the other program left them. '
+                                  'The old row could not be recovered for %s of the changes.',
+                                  v_unknown),
+                  HINT = 'Repeat the changes that are still wanted, then drop that table.';
     END IF;
     PERFORM coldfront._drain(v_foreign);
     RETURN v_aside::regclass;
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_aside_conflicts IS
-    'Moves undrained changes whose rows another program has rewritten to a new heap table, which it returns, and drains the others';
+    'Moves undrained changes whose rows another program has rewritten to a new heap table, which it returns, '
+    'and drains the others';

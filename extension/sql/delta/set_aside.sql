@@ -3,27 +3,32 @@
 CREATE OR REPLACE FUNCTION coldfront._on_heap_part(p_table oid, p_statement text, p_runs_code boolean) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_on_heap_part_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._heap_part_rows(p_table oid) RETURNS TABLE (at tid, hash bigint, xid bigint, is_updated boolean)
+CREATE OR REPLACE FUNCTION coldfront._heap_part_rows(p_table oid)
+    RETURNS TABLE (at tid, hash bigint, xid bigint, is_updated boolean)
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_heap_part_rows_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._remove_heap_part_rows(p_table oid, p_rows tid[]) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_remove_heap_part_rows_wrapper';
 
 -- Pairs the tombstones of updated rows with their newest versions. Rows with the same identity are interchangeable.
-CREATE OR REPLACE FUNCTION coldfront._successors(p_table regclass, p_delta regclass) RETURNS TABLE (number bigint, at tid)
+CREATE OR REPLACE FUNCTION coldfront._successors(p_table regclass, p_delta regclass)
+    RETURNS TABLE (number bigint, at tid)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY EXECUTE format($q$
         SELECT abs(s.rowid), r.at
-          FROM (SELECT rowid, key_hash AS hash, row_number() OVER (PARTITION BY key_hash ORDER BY rowid) AS n FROM %s WHERE rowid <> 0 AND successor IS NOT NULL) AS s
-          LEFT JOIN (SELECT at, hash, row_number() OVER (PARTITION BY hash ORDER BY at) AS n FROM coldfront._heap_part_rows($1)) AS r USING (hash, n)$q$,
+          FROM (SELECT rowid, key_hash AS hash, row_number() OVER (PARTITION BY key_hash ORDER BY rowid) AS n
+                  FROM %s WHERE rowid <> 0 AND successor IS NOT NULL) AS s
+          LEFT JOIN (SELECT at, hash, row_number() OVER (PARTITION BY hash ORDER BY at) AS n
+                       FROM coldfront._heap_part_rows($1)) AS r USING (hash, n)$q$,
         p_delta) USING p_table;
 END
 $$;
 
--- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table has the
--- layout of a view's delta.
-CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[]) RETURNS regclass
+-- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table
+-- has the layout of a view's delta.
+CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[])
+    RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_delta   regclass := coldfront._delta((coldfront._entry_of(p_table)).foreign_table);
@@ -32,10 +37,13 @@ DECLARE
     v_rows    tid[];
 BEGIN
     SELECT array_agg(number), array_agg(at) INTO v_numbers, v_rows
-      FROM (SELECT * FROM coldfront._successors(p_table, v_delta) JOIN unnest(p_numbers) AS wanted (number) USING (number) WHERE at IS NOT NULL) AS found
+      FROM (SELECT * FROM coldfront._successors(p_table, v_delta)
+              JOIN unnest(p_numbers) AS wanted (number) USING (number)
+             WHERE at IS NOT NULL) AS found
       FULL JOIN unnest(p_others) AS others (at) USING (at);
     PERFORM coldfront._on_heap_part(p_table, format($q$CREATE TABLE %s USING heap AS
-        SELECT CASE WHEN r.at IS NULL THEN d.rowid ELSE coalesce(r.number, 1) END AS rowid, d.filename, d.file_row_number, t.*
+        SELECT CASE WHEN r.at IS NULL THEN d.rowid ELSE coalesce(r.number, 1) END AS rowid,
+               d.filename, d.file_row_number, t.*
           FROM (SELECT s.* FROM %s AS s JOIN unnest(%L::bigint[]) AS wanted ON wanted = abs(s.rowid)) AS d
           FULL JOIN unnest(%L::bigint[], %L::tid[]) AS r (number, at) ON r.number = abs(d.rowid)
           LEFT JOIN ONLY %s AS t ON t.ctid = r.at$q$, v_taken, v_delta, p_numbers, v_numbers, v_rows, p_table), false);
@@ -45,17 +53,19 @@ BEGIN
 END
 $$;
 
--- Takes the undrained rows that the former primary may have drained. They are those of the timelines before p_below, and
--- their later versions. The first write of each session on a later timeline leaves its transaction ID in the delta.
-CREATE OR REPLACE FUNCTION coldfront._take_earlier_rows(p_table regclass, p_delta regclass, p_below bigint) RETURNS regclass
+-- Takes the undrained rows that the former primary may have drained. They are those of the timelines before p_below,
+-- and their later versions. The first write of each session on a later timeline leaves its transaction ID in the delta.
+CREATE OR REPLACE FUNCTION coldfront._take_earlier_rows(p_table regclass, p_delta regclass, p_below bigint)
+    RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_first   bigint;
     v_numbers bigint[];
     v_rows    tid[];
 BEGIN
-    EXECUTE format('SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1),
-                           array_agg(abs(rowid)) FILTER (WHERE rowid <> 0 AND abs(rowid) < $1) FROM %s', p_delta) INTO v_first, v_numbers USING p_below;
+    EXECUTE format('SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1), '
+                   'array_agg(abs(rowid)) FILTER (WHERE rowid <> 0 AND abs(rowid) < $1) FROM %s', p_delta)
+       INTO v_first, v_numbers USING p_below;
     v_rows := ARRAY(SELECT at FROM coldfront._heap_part_rows(p_table) WHERE is_updated OR (xid >= v_first) IS NOT TRUE
                     EXCEPT SELECT at FROM coldfront._successors(p_table, p_delta));
     IF coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table) THEN

@@ -20,12 +20,16 @@ CREATE OR REPLACE FUNCTION coldfront._note_write_path(p_foreign_table oid) RETUR
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_write_path_wrapper';
 
 -- Returns the size and age of a delta's undrained rows, and the number and total duration of drains since server start.
-CREATE OR REPLACE FUNCTION coldfront._delta_status(p_delta oid, OUT rows bigint, OUT bytes bigint, OUT since timestamptz, OUT drains bigint,
-                                                   OUT seconds double precision) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._delta_status(p_delta oid, OUT rows bigint, OUT bytes bigint,
+                                                   OUT since timestamptz, OUT drains bigint,
+                                                   OUT seconds double precision)
+    RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_delta_status_wrapper';
 
 -- Reports the drains that have failed since the last successful one. Returns no row if none has failed.
-CREATE OR REPLACE FUNCTION coldfront._failing_drains(p_delta oid, OUT drains bigint, OUT since timestamptz, OUT cause text) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._failing_drains(p_delta oid, OUT drains bigint, OUT since timestamptz,
+                                                     OUT cause text)
+    RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_failing_drains_wrapper';
 
 -- Describes those failures in a message. Returns NULL if the delta is empty, because they no longer matter then.
@@ -60,44 +64,56 @@ $$;
 -- A real table has a delta on both write paths, so an option of its foreign table marks the path "lake".
 CREATE OR REPLACE FUNCTION coldfront._write_path(p_foreign_table name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN coldfront._delta(p_foreign_table) IS NULL OR EXISTS (
-                    SELECT FROM pg_foreign_table JOIN pg_class AS c ON c.oid = ftrelid
-                     WHERE (c.relnamespace, c.relname) = ('coldfront_cold'::regnamespace, p_foreign_table) AND 'write_path=lake' = ANY (ftoptions))
-                THEN 'lake' ELSE 'wal' END;
+    SELECT CASE WHEN coldfront._delta(p_foreign_table) IS NULL
+                     OR EXISTS (SELECT FROM pg_foreign_table JOIN pg_class AS c ON c.oid = ftrelid
+                                 WHERE (c.relnamespace, c.relname) = ('coldfront_cold'::regnamespace, p_foreign_table)
+                                   AND 'write_path=lake' = ANY (ftoptions))
+                THEN 'lake'
+                ELSE 'wal' END;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (%s)', p_foreign_table,
-                                        CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$ ELSE 'DROP write_path' END));
+                                        CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$
+                                                    ELSE 'DROP write_path' END));
 END
 $$;
 
 -- Returns the OPTIONS clause that gives a foreign table or a column these options, or NULL.
 CREATE OR REPLACE FUNCTION coldfront._options_clause(p_options text[]) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ' OPTIONS (' || string_agg(format('%I %L', option_name, option_value), ', ') || ')' FROM pg_options_to_table(p_options);
+    SELECT ' OPTIONS (' || string_agg(format('%I %L', option_name, option_value), ', ') || ')'
+      FROM pg_options_to_table(p_options);
 $$;
 
 -- Returns the COLLATE clause for a column definition, or an empty string for the type's default collation.
 CREATE OR REPLACE FUNCTION coldfront._collate(p_type oid, p_collation oid) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN typcollation <> p_collation THEN format(' COLLATE %s', p_collation::regcollation) ELSE '' END FROM pg_type WHERE oid = p_type;
+    SELECT CASE WHEN typcollation <> p_collation THEN format(' COLLATE %s', p_collation::regcollation) ELSE '' END
+      FROM pg_type
+     WHERE oid = p_type;
 $$;
 
 -- Returns the columns of a relation after the first p_behind, with the types that they have in the delta of an
 -- earlier release. Domains are replaced by their base types, because a tombstone is NULL in every column.
-CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behind integer, OUT name name, OUT type text, OUT "position" smallint) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behind integer, OUT name name,
+                                                    OUT type text, OUT "position" smallint)
+    RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH RECURSIVE resolved AS (
         SELECT attname, attnum, attcollation, atttypid AS type, atttypmod AS modifier, false AS is_domain
-          FROM pg_attribute WHERE attrelid = p_relation AND attnum > p_behind AND NOT attisdropped
+          FROM pg_attribute
+         WHERE attrelid = p_relation AND attnum > p_behind AND NOT attisdropped
         UNION ALL
         SELECT r.attname, r.attnum, r.attcollation, t.typbasetype, t.typtypmod, true
           FROM resolved AS r JOIN pg_type AS t ON t.oid = r.type AND t.typtype = 'd')
-    SELECT r.attname, CASE WHEN r.is_domain AND r.type = 'bpchar'::regtype THEN 'coldfront.padded_char' ELSE format_type(r.type, r.modifier) END
-                      || coldfront._collate(r.type, r.attcollation), r.attnum
+    SELECT r.attname,
+           CASE WHEN r.is_domain AND r.type = 'bpchar'::regtype THEN 'coldfront.padded_char'
+                ELSE format_type(r.type, r.modifier) END
+           || coldfront._collate(r.type, r.attcollation),
+           r.attnum
       FROM resolved AS r JOIN pg_type AS t ON t.oid = r.type AND t.typtype <> 'd';
 $$;
 
@@ -106,13 +122,14 @@ DO $$
 DECLARE
     v_statement text;
 BEGIN
-    FOR v_statement IN
-        SELECT format('ALTER TABLE %s %s', d.delta, string_agg(format('ALTER COLUMN %I TYPE %s', c.name, c.type), ', '))
-          FROM coldfront.tiered_views AS v, coldfront._delta(v.foreign_table) AS d (delta), coldfront._delta_columns(d.delta, 3) AS c,
-               pg_catalog.pg_attribute AS a JOIN pg_catalog.pg_type AS t ON t.oid = a.atttypid
-         WHERE a.attrelid = d.delta AND a.attnum = c."position" AND t.typtype = 'd' AND t.oid <> 'coldfront.padded_char'::regtype
-         GROUP BY d.delta
-    LOOP
+    FOR v_statement IN SELECT format('ALTER TABLE %s %s', d.delta,
+                                     string_agg(format('ALTER COLUMN %I TYPE %s', c.name, c.type), ', '))
+                         FROM coldfront.tiered_views AS v, coldfront._delta(v.foreign_table) AS d (delta),
+                              coldfront._delta_columns(d.delta, 3) AS c, pg_catalog.pg_attribute AS a
+                         JOIN pg_catalog.pg_type AS t ON t.oid = a.atttypid
+                        WHERE a.attrelid = d.delta AND a.attnum = c."position" AND t.typtype = 'd'
+                          AND t.oid <> 'coldfront.padded_char'::regtype
+                        GROUP BY d.delta LOOP
         EXECUTE v_statement;
     END LOOP;
 END
@@ -166,7 +183,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_path IS NULL OR p_path NOT IN ('lake', 'wal') THEN
-        RAISE EXCEPTION 'coldfront: invalid write path "%"', p_path USING ERRCODE = '22023', HINT = 'Valid write paths are "lake" and "wal".';
+        RAISE EXCEPTION 'coldfront: invalid write path "%"', p_path
+            USING ERRCODE = '22023', HINT = 'Valid write paths are "lake" and "wal".';
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
@@ -189,7 +207,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_write_path IS
-    'Sets the write path of a relation: "lake" writes to Iceberg at each COMMIT; "wal" writes to PostgreSQL and drains to Iceberg in batches';
+    'Sets the write path of a relation: "lake" writes to Iceberg at each COMMIT; '
+    '"wal" writes to PostgreSQL and drains to Iceberg in batches';
 
 CREATE OR REPLACE FUNCTION coldfront.drain(p_relation regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -197,15 +216,19 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
+    SELECT v.* INTO v_entry
+      FROM coldfront.tiered_views AS v
+      JOIN pg_class AS c ON c.relname = v.table_name
+      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
      WHERE c.oid = p_relation;
     PERFORM coldfront._use_view(v_entry);
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation
-            USING ERRCODE = '55000', HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
+            USING ERRCODE = '55000',
+                  HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
     END IF;
-    IF NOT (coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table))) THEN
+    IF NOT (coldfront._has_rows(coldfront._delta(v_entry.foreign_table))
+            OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table))) THEN
         PERFORM coldfront._publish_pending(v_entry.iceberg_table);
         RETURN 0;
     ELSIF coldfront._is_being_restored(v_entry.iceberg_table, 'tiered_views') THEN
@@ -257,7 +280,8 @@ CREATE OR REPLACE FUNCTION coldfront._keep_places(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._lock_changes(p_ref, coldfront._wal_table(p_ref)) THEN
-        RAISE EXCEPTION 'coldfront: Iceberg table % has updates or deletes that have not been drained to the lake', p_ref
+        RAISE EXCEPTION 'coldfront: Iceberg table % has updates or deletes that have not been drained to the lake',
+            p_ref
             USING ERRCODE = '55006', HINT = 'Try again later, or run coldfront.drain() first.';
     END IF;
 END
@@ -274,18 +298,23 @@ CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
 BEGIN
     -- The worker calls this function regularly, so it also applies pending replicated definitions and conversions.
     PERFORM coldfront._merge_relations(), coldfront._convert_restored_views();
-    RETURN QUERY SELECT format('%I.%I', schema_name, table_name) FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
-                  WHERE (pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta))
-                    AND coldfront._write_path(foreign_table) = 'wal';
+    RETURN QUERY
+        SELECT format('%I.%I', schema_name, table_name)
+          FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
+         WHERE (pg_relation_size(delta) > 0 OR coldfront._heap_part_has_pages(delta) OR coldfront._owes_mark(delta))
+           AND coldfront._write_path(foreign_table) = 'wal';
 END
 $$;
 
 -- Reports all deltas for the metrics. See Delta in common/core/src/frame.rs.
-CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint, OUT bytes bigint, OUT since double precision,
-                                                   OUT holders bigint, OUT drains bigint, OUT seconds double precision) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint,
+                                                   OUT bytes bigint, OUT since double precision,
+                                                   OUT holders bigint, OUT drains bigint, OUT seconds double precision)
+    RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.schema_name || '.' || v.table_name, d.rows, d.bytes, extract(epoch FROM d.since)::double precision,
-           CASE WHEN d.rows > 0 THEN cardinality(coldfront._drain_held_up_by(v.iceberg_table))::bigint END, d.drains, d.seconds
+           CASE WHEN d.rows > 0 THEN cardinality(coldfront._drain_held_up_by(v.iceberg_table))::bigint END,
+           d.drains, d.seconds
       FROM coldfront.tiered_views AS v, coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d
      WHERE coldfront._write_path(v.foreign_table) = 'wal';
 $$;

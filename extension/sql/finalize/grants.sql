@@ -1,7 +1,7 @@
 -- Privileges. Only superusers and coldfront_admin may call functions that access the engine directly.
 
--- Default privileges are meant for the application's objects. On those of the extension, they would let a role run engine
--- SQL, change the registry or read the credentials.
+-- Default privileges are meant for the application's objects. On those of the extension, they would let a role run
+-- engine SQL, change the registry or read the credentials.
 DO $$
 DECLARE
     v_statement text;
@@ -35,19 +35,24 @@ GRANT INSERT, DELETE, UPDATE ON coldfront.tiered_views TO coldfront_admin;
 
 REVOKE EXECUTE ON ALL ROUTINES IN SCHEMA coldfront FROM PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
-GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(), coldfront._pushdown_statistics() TO pg_monitor;
-GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(),
+    coldfront._pushdown_statistics() TO pg_monitor;
+GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments
+    TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.table_size, coldfront.cold_snapshot, coldfront.stored_text TO PUBLIC;
-GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text), coldfront.at_least(text), coldfront._reach_watermark(),
+GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers(text, text),
+    coldfront.at_least(text), coldfront._reach_watermark(),
     coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
 -- These check the caller's privileges on the table.
 GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_snapshot, coldfront.rollback_table,
-    coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows TO PUBLIC;
+    coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows
+    TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
-GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index, coldfront._index_statement TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
+    coldfront._index_statement TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -60,7 +65,8 @@ BEGIN
                      FROM coldfront.tiered_views AS v, coldfront._row_lifecycle(coldfront._view_of(v)) AS l
                     ORDER BY 1, 2 LOOP
         EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', v_entry.schema_name, p_role);
-        EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I', v_entry.schema_name, v_entry.table_name, p_role);
+        EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I',
+                       v_entry.schema_name, v_entry.table_name, p_role);
     END LOOP;
 END
 $$;
@@ -92,8 +98,9 @@ $$;
 GRANT EXECUTE ON FUNCTION coldfront.table_watermark(regclass), coldfront.at_least(regclass, bigint) TO PUBLIC;
 
 -- The loopback and remote connections are superuser sessions, so only superusers may use them directly.
-REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text), coldfront.mesh_leave(text),
-    coldfront.mesh_join_all(text, text, text, text), coldfront._start_mesh_repair(), coldfront._hasten_apply_worker(oid) FROM coldfront_admin;
+REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text),
+    coldfront.mesh_leave(text), coldfront.mesh_join_all(text, text, text, text), coldfront._start_mesh_repair(),
+    coldfront._hasten_apply_worker(oid) FROM coldfront_admin;
 REVOKE ALL ON PROCEDURE coldfront._release(text, bigint) FROM PUBLIC;
-GRANT SELECT ON coldfront.claims, coldfront.claim_acks, coldfront.deferred_acks, coldfront.silent_peers, coldfront.mesh_servers,
-    coldfront.highest_ticket TO coldfront_admin;
+GRANT SELECT ON coldfront.claims, coldfront.claim_acks, coldfront.deferred_acks, coldfront.silent_peers,
+    coldfront.mesh_servers, coldfront.highest_ticket TO coldfront_admin;

@@ -1,6 +1,6 @@
--- A function's body is parsed with the settings of the session that calls it, and two of them change what a literal means.
--- Every function that pins search_path therefore pins these too, so that text which one function builds means the same to
--- the next. This file must come after the last function.
+-- A function's body is parsed with the settings of the session that calls it, and two of them change what a literal
+-- means. Every function that pins search_path therefore pins these too, so that text which one function builds means
+-- the same to the next. This file must come after the last function.
 DO $$
 DECLARE
     v_routine regprocedure;

@@ -6,19 +6,23 @@ COMMENT ON FUNCTION coldfront.raw_query IS 'Runs engine SQL in this transaction 
 
 CREATE OR REPLACE FUNCTION coldfront.query(query text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
-COMMENT ON FUNCTION coldfront.query IS 'Returns the rows of an engine query as jsonb; use r[''col''] to access a column';
+COMMENT ON FUNCTION coldfront.query IS
+    'Returns the rows of an engine query as jsonb; use r[''col''] to access a column';
 
 CREATE OR REPLACE FUNCTION coldfront.iceberg_scan(table_name text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
-COMMENT ON FUNCTION coldfront.iceberg_scan IS 'Returns the rows of the Iceberg table ice.namespace.table as jsonb; use r[''col''] to access a column';
+COMMENT ON FUNCTION coldfront.iceberg_scan IS
+    'Returns the rows of the Iceberg table ice.namespace.table as jsonb; use r[''col''] to access a column';
 
 CREATE OR REPLACE FUNCTION coldfront.typed_query(query text, condition text DEFAULT NULL) RETURNS SETOF record
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_typed_query';
-COMMENT ON FUNCTION coldfront.typed_query IS 'Returns the columns of an engine query that the column definition list names';
+COMMENT ON FUNCTION coldfront.typed_query IS
+    'Returns the columns of an engine query that the column definition list names';
 
 CREATE OR REPLACE FUNCTION coldfront.typed_scan(table_name text, condition text DEFAULT NULL) RETURNS SETOF record
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_typed_scan';
-COMMENT ON FUNCTION coldfront.typed_scan IS 'Returns the columns of the Iceberg table ice.namespace.table that the column definition list names';
+COMMENT ON FUNCTION coldfront.typed_scan IS
+    'Returns the columns of the Iceberg table ice.namespace.table that the column definition list names';
 
 -- The planner calls these to put run-time values into the condition of the two functions above.
 CREATE OR REPLACE FUNCTION coldfront._engine_literal(anyelement) RETURNS text
@@ -28,16 +32,20 @@ CREATE OR REPLACE FUNCTION coldfront._engine_list(anyarray) RETURNS text
 
 CREATE OR REPLACE FUNCTION coldfront.ensure_pg_attached() RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', 'ensure_pg_attached_wrapper';
-COMMENT ON FUNCTION coldfront.ensure_pg_attached IS 'Lets the engine SQL of this session read PostgreSQL''s relations as pglocal.schema.table';
+COMMENT ON FUNCTION coldfront.ensure_pg_attached IS
+    'Lets the engine SQL of this session read PostgreSQL''s relations as pglocal.schema.table';
 
 CREATE OR REPLACE FUNCTION coldfront._iceberg_async_active() RETURNS boolean
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_iceberg_async_active_wrapper';
-COMMENT ON FUNCTION coldfront._iceberg_async_active IS 'Returns true if INSERT and COPY upload their files before they take the write lock';
+COMMENT ON FUNCTION coldfront._iceberg_async_active IS
+    'Returns true if INSERT and COPY upload their files before they take the write lock';
 
 CREATE OR REPLACE FUNCTION coldfront._owns_schema(p_schema text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_depend AS d JOIN pg_extension AS e ON e.oid = d.refobjid AND e.extname = 'coldfront'
-                    WHERE d.classid = 'pg_namespace'::regclass AND d.objid = to_regnamespace(p_schema) AND d.refclassid = 'pg_extension'::regclass);
+    SELECT EXISTS (SELECT FROM pg_depend AS d
+                     JOIN pg_extension AS e ON e.oid = d.refobjid AND e.extname = 'coldfront'
+                    WHERE d.classid = 'pg_namespace'::regclass AND d.objid = to_regnamespace(p_schema)
+                      AND d.refclassid = 'pg_extension'::regclass);
 $$;
 
 -- Provide the same functions under pg_duckdb's names, unless pg_duckdb is installed.

@@ -1,8 +1,8 @@
 -- Decides whether this database may remove the files of a table.
 --
--- coldfront.lake_token.noted_by names the database that created, adopted or took over the table, so a copy knows that it is one.
--- A former owner learns from the lake that it was replaced: from the table's token in a REST catalog, and from the table's owner
--- mark in the warehouse of an embedded lake, where each copy has its own catalog.
+-- coldfront.lake_token.noted_by names the database that created, adopted or took over the table, so a copy knows that
+-- it is one. A former owner learns from the lake that it was replaced: from the table's token in a REST catalog, and
+-- from the table's owner mark in the warehouse of an embedded lake, where each copy has its own catalog.
 
 -- Sends a request of common/core/src/upkeep.rs to the engine.
 CREATE OR REPLACE FUNCTION coldfront._upkeep(p_request jsonb) RETURNS jsonb
@@ -18,21 +18,24 @@ DECLARE
 BEGIN
     PERFORM coldfront._await_relocation();
     RETURN (SELECT metadata_location FROM coldfront_catalog.iceberg_tables
-             WHERE (catalog_name, table_namespace, table_name) = (v_name[1], v_name[2], v_name[3]) AND coldfront._lake_is_embedded());
+             WHERE (catalog_name, table_namespace, table_name) = (v_name[1], v_name[2], v_name[3])
+               AND coldfront._lake_is_embedded());
 END
 $$;
 
 -- Whether the metadata file of a table in the embedded lake is missing or damaged.
 CREATE OR REPLACE FUNCTION coldfront._is_lost(p_ref text) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN m IS NULL THEN false ELSE coldfront._upkeep(jsonb_build_object('task', 'is_lost', 'metadata', m))::boolean END
+    SELECT CASE WHEN m IS NULL THEN false
+                ELSE coldfront._upkeep(jsonb_build_object('task', 'is_lost', 'metadata', m))::boolean END
       FROM coldfront._metadata_location(p_ref) AS m;
 $$;
 
 -- The UUID of a table in the embedded lake, which names its owner mark.
 CREATE OR REPLACE FUNCTION coldfront._marked_uuid(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce((SELECT table_uuid FROM coldfront.tiered_views WHERE iceberg_table = p_ref), CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._lake_uuid(p_ref) END)
+    SELECT coalesce((SELECT table_uuid FROM coldfront.tiered_views WHERE iceberg_table = p_ref),
+                    CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._lake_uuid(p_ref) END)
      WHERE coldfront._metadata_location(p_ref) IS NOT NULL;
 $$;
 
@@ -56,7 +59,8 @@ BEGIN
     END IF;
     -- A table without a mark belongs to the database that knows the token in its metadata.
     RETURN coalesce(coldfront._is_this_database(coldfront._marked_owner(v_uuid)),
-                    CASE WHEN coldfront._is_lost(p_ref) THEN true ELSE NOT coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) END);
+                    CASE WHEN coldfront._is_lost(p_ref) THEN true
+                         ELSE NOT coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) END);
 END
 $$;
 
@@ -70,15 +74,16 @@ BEGIN
 END
 $$;
 
--- The mark is not transactional. If the transaction rolls back in a copy, no database owns the files until one calls take_over().
+-- The mark is not transactional. If the transaction rolls back in a copy, no database owns the files until
+-- one calls take_over().
 CREATE OR REPLACE FUNCTION coldfront._mark_owner(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', coldfront._owner_id()))
       FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL;
 $$;
 
--- A copy that gives up a relation loses its record of the owner, but keeps the table in its embedded catalog. The mark keeps it
--- from becoming the owner by adopting the table again.
+-- A copy that gives up a relation loses its record of the owner, but keeps the table in its embedded catalog. The mark
+-- keeps it from becoming the owner by adopting the table again.
 CREATE OR REPLACE FUNCTION coldfront._mark_original(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -90,23 +95,31 @@ BEGIN
     END IF;
 EXCEPTION WHEN io_error OR insufficient_privilege THEN
     -- A copy may have read-only access to the warehouse.
-    RAISE WARNING 'coldfront: could not record the owner of % in the warehouse: %', p_ref, SQLERRM USING HINT = 'Do not adopt the table in this database.';
+    RAISE WARNING 'coldfront: could not record the owner of % in the warehouse: %', p_ref, SQLERRM
+        USING HINT = 'Do not adopt the table in this database.';
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (p_ref, '{}') ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = DEFAULT;
+    INSERT INTO coldfront.lake_token (iceberg_table, tokens)
+    VALUES (p_ref, '{}')
+        ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = DEFAULT;
     SELECT coldfront._mark_owner(p_ref);
 $$;
 
 -- After a failover or pg_upgrade, this keeps the former server from removing files if it is started again.
 CREATE OR REPLACE FUNCTION coldfront._mark_inherited_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._mark_owner(iceberg_table) FROM coldfront.tiered_views
-     WHERE CASE WHEN coldfront._lake_is_embedded() AND current_setting('coldfront.warehouse') <> '' THEN coldfront._owns_files(iceberg_table) END;
+    SELECT coldfront._mark_owner(iceberg_table)
+      FROM coldfront.tiered_views
+     WHERE CASE WHEN coldfront._lake_is_embedded() AND current_setting('coldfront.warehouse') <> ''
+                THEN coldfront._owns_files(iceberg_table) END;
     UPDATE coldfront.server_identity SET has_marked = true;
 $$;
 
 -- Releases before 0.3.0 did not record which database adopted a table.
-INSERT INTO coldfront.lake_token (iceberg_table, tokens) SELECT iceberg_table, '{}' FROM coldfront.tiered_views WHERE is_iceberg_only ON CONFLICT DO NOTHING;
+INSERT INTO coldfront.lake_token (iceberg_table, tokens)
+SELECT iceberg_table, '{}' FROM coldfront.tiered_views
+ WHERE is_iceberg_only
+    ON CONFLICT DO NOTHING;

@@ -1,5 +1,6 @@
--- A dropped table is removed from the lake only after PostgreSQL's commit record. The transaction adds a row here, and its COMMIT
--- callback sends the request (src/txn/drops.rs). The background worker repeats the request, in case it failed, and deletes the row.
+-- A dropped table is removed from the lake only after PostgreSQL's commit record. The transaction adds a row here, and
+-- its COMMIT callback sends the request (src/txn/drops.rs). The background worker repeats the request, in case it
+-- failed, and deletes the row.
 --
 -- Several catalogs delete the files of every dropped table, so a table that must keep its files is renamed instead.
 -- recovery/dropped_tables.sql tracks those tables.
@@ -33,30 +34,38 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._drop_request(p coldfront.pending_drop) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN p.metadata_location IS NOT NULL THEN jsonb_build_object('task', 'purge', 'metadata', p.metadata_location)
-                ELSE jsonb_build_object('table', p.iceberg_table, 'uuid', p.table_uuid, 'token', p.token) ||
-                     CASE WHEN p.purge THEN jsonb_build_object('task', 'drop', 'id', p.id)
-                          ELSE jsonb_build_object('task', 'rename', 'to', coldfront._dropped_name(p.iceberg_table, p.table_uuid)) END END;
+    SELECT CASE
+        WHEN p.metadata_location IS NOT NULL THEN jsonb_build_object('task', 'purge', 'metadata', p.metadata_location)
+        ELSE jsonb_build_object('table', p.iceberg_table, 'uuid', p.table_uuid, 'token', p.token)
+             || CASE WHEN p.purge THEN jsonb_build_object('task', 'drop', 'id', p.id)
+                     ELSE jsonb_build_object('task', 'rename',
+                                             'to', coldfront._dropped_name(p.iceberg_table, p.table_uuid)) END END;
 $$;
 
--- A row of the embedded catalog is renamed or deleted just before the commit, because earlier writes of the transaction have given the table
--- another metadata file by then.
+-- A row of the embedded catalog is renamed or deleted just before the commit, because earlier writes of the transaction
+-- have given the table another metadata file by then.
 CREATE OR REPLACE FUNCTION coldfront._drop_catalog_rows() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront_catalog.iceberg_tables AS t SET table_name = (parse_ident(k.stored_as))[3]
-      FROM coldfront.pending_drop AS d JOIN coldfront.kept_table AS k USING (table_uuid), parse_ident(d.iceberg_table) AS n
-     WHERE d.dropped_in = pg_current_xact_id() AND NOT d.purge AND (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3]);
+      FROM coldfront.pending_drop AS d
+      JOIN coldfront.kept_table AS k USING (table_uuid),
+           parse_ident(d.iceberg_table) AS n
+     WHERE d.dropped_in = pg_current_xact_id() AND NOT d.purge
+       AND (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3]);
     DELETE FROM coldfront.pending_drop AS d USING coldfront.kept_table AS k
      WHERE d.dropped_in = pg_current_xact_id() AND NOT d.purge AND k.table_uuid = d.table_uuid;
-    WITH gone AS (
-        DELETE FROM coldfront_catalog.iceberg_tables AS t USING coldfront.pending_drop AS d, parse_ident(d.iceberg_table) AS n
-         WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL AND (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3])
-        RETURNING d.id, t.metadata_location)
+    WITH gone AS (DELETE FROM coldfront_catalog.iceberg_tables AS t
+                   USING coldfront.pending_drop AS d, parse_ident(d.iceberg_table) AS n
+                   WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL
+                     AND (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3])
+                  RETURNING d.id, t.metadata_location)
     UPDATE coldfront.pending_drop AS d
        -- If another client has renamed the table meanwhile, its files are still in use.
-       SET purge = d.purge AND d.id IN (SELECT id FROM gone), metadata_location = coalesce((SELECT g.metadata_location FROM gone AS g WHERE g.id = d.id), '')
+       SET purge = d.purge AND d.id IN (SELECT id FROM gone),
+           metadata_location = coalesce((SELECT g.metadata_location FROM gone AS g WHERE g.id = d.id), '')
      WHERE d.dropped_in = pg_current_xact_id() AND d.metadata_location IS NOT NULL;
-    DELETE FROM coldfront.pending_drop WHERE dropped_in = pg_current_xact_id() AND metadata_location IS NOT NULL AND NOT purge;
+    DELETE FROM coldfront.pending_drop
+     WHERE dropped_in = pg_current_xact_id() AND metadata_location IS NOT NULL AND NOT purge;
 $$;
 
 -- Runs just before the commit, and returns the requests to send after it.
@@ -64,7 +73,9 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._start_recovery_windows() WHERE NOT current_setting('transaction_read_only')::boolean;
     SELECT coldfront._drop_catalog_rows() WHERE coldfront._lake_is_embedded();
-    SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d))) FROM coldfront.pending_drop AS d WHERE d.dropped_in = pg_current_xact_id();
+    SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d)))
+      FROM coldfront.pending_drop AS d
+     WHERE d.dropped_in = pg_current_xact_id();
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._has_own_drops() RETURNS boolean
@@ -74,7 +85,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_being_dropped(p_ref text) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM coldfront.pending_drop WHERE iceberg_table = p_ref AND dropped_in = pg_current_xact_id_if_assigned());
+    SELECT EXISTS (SELECT FROM coldfront.pending_drop
+                    WHERE iceberg_table = p_ref AND dropped_in = pg_current_xact_id_if_assigned());
 $$;
 
 -- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays, and so
@@ -84,8 +96,10 @@ CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop) RETU
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._publish_pending(p.iceberg_table) WHERE NOT p.purge AND coldfront._is_this_database(p.dropped_by);
     SELECT coldfront._upkeep(coldfront._drop_request(p)) <> 'false'
-     WHERE coldfront._is_this_database(p.dropped_by) AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
-       AND CASE WHEN p.metadata_location IS NOT NULL THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
+     WHERE coldfront._is_this_database(p.dropped_by)
+       AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
+       AND CASE WHEN p.metadata_location IS NOT NULL
+                THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
 $$;
 
 -- Completes earlier drops in a REST catalog before their name is used again.
@@ -93,9 +107,11 @@ CREATE OR REPLACE FUNCTION coldfront._free_lake_name(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._is_being_dropped(p_ref) THEN
-        RAISE EXCEPTION 'coldfront: the Iceberg table % was dropped in this transaction', p_ref USING ERRCODE = '42P01', HINT = 'Commit the transaction first.';
+        RAISE EXCEPTION 'coldfront: the Iceberg table % was dropped in this transaction', p_ref
+            USING ERRCODE = '42P01', HINT = 'Commit the transaction first.';
     END IF;
-    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d WHERE d.iceberg_table = p_ref AND d.metadata_location IS NULL AND d.lake = coldfront._lake_key();
+    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d
+      WHERE d.iceberg_table = p_ref AND d.metadata_location IS NULL AND d.lake = coldfront._lake_key();
 END
 $$;
 
@@ -104,12 +120,15 @@ CREATE OR REPLACE FUNCTION coldfront._finish_drops() RETURNS void
 DECLARE
     v_drop coldfront.pending_drop;
 BEGIN
-    FOR v_drop IN SELECT * FROM coldfront.pending_drop WHERE lake = coldfront._lake_key() AND dropped_in IS DISTINCT FROM pg_current_xact_id_if_assigned()
-                     AND retry_at <= now() FOR UPDATE SKIP LOCKED LOOP
+    FOR v_drop IN SELECT * FROM coldfront.pending_drop
+                   WHERE lake = coldfront._lake_key() AND dropped_in IS DISTINCT FROM pg_current_xact_id_if_assigned()
+                     AND retry_at <= now()
+                     FOR UPDATE SKIP LOCKED LOOP
         BEGIN
             IF NOT coldfront._repeat_drop(v_drop) THEN
                 IF v_drop.purge THEN
-                    UPDATE coldfront.pending_drop SET error = NULL, retry_at = now() + interval '1 day' WHERE id = v_drop.id;
+                    UPDATE coldfront.pending_drop SET error = NULL, retry_at = now() + interval '1 day'
+                     WHERE id = v_drop.id;
                     CONTINUE;
                 END IF;
                 UPDATE coldfront.kept_table SET stored_as = iceberg_table WHERE table_uuid = v_drop.table_uuid;

@@ -60,7 +60,9 @@ CREATE OR REPLACE TRIGGER announce INSTEAD OF INSERT OR UPDATE OR DELETE ON cold
     FOR EACH ROW EXECUTE FUNCTION coldfront._on_secret_change();
 
 -- Validates the arguments of an S3 credential and returns its payload.
-CREATE OR REPLACE FUNCTION coldfront._s3_secret(key text, secret text, endpoint text, region text, url_style text, use_ssl boolean) RETURNS jsonb
+CREATE OR REPLACE FUNCTION coldfront._s3_secret(key text, secret text, endpoint text, region text,
+                                                url_style text, use_ssl boolean)
+    RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF key IS NULL OR secret IS NULL THEN
@@ -69,7 +71,8 @@ BEGIN
     IF url_style NOT IN ('path', 'vhost') THEN
         RAISE EXCEPTION 'coldfront: url_style must be "path" or "vhost"' USING ERRCODE = '22023';
     END IF;
-    PERFORM coldfront._check_url('endpoint', endpoint, true, 'Pass the credentials in the arguments "key" and "secret".');
+    PERFORM coldfront._check_url('endpoint', endpoint, true,
+                                 'Pass the credentials in the arguments "key" and "secret".');
     RETURN jsonb_build_object('S3', jsonb_build_object(
         'key', key, 'secret', secret, 'endpoint', endpoint, 'region', region, 'url_style', url_style,
         'use_ssl', coalesce(use_ssl, endpoint IS NULL OR endpoint NOT LIKE 'http://%')));
@@ -82,7 +85,8 @@ CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._store_secret('storage', coldfront._s3_secret(key, secret, endpoint, region, url_style, use_ssl));
 $$;
-COMMENT ON FUNCTION coldfront.set_storage_secret(text, text, text, text, text, boolean) IS 'Sets the S3 credentials of the lake''s object store';
+COMMENT ON FUNCTION coldfront.set_storage_secret(text, text, text, text, text, boolean) IS
+    'Sets the S3 credentials of the lake''s object store';
 
 CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
     p_key_id coldfront.overload_text, p_secret text, p_endpoint text DEFAULT NULL, p_region text DEFAULT 'us-east-1',
@@ -109,7 +113,8 @@ BEGIN
     PERFORM coldfront._store_secret('storage', jsonb_build_object('Vended', jsonb_build_object('kind', kind)));
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_storage_secret_vended IS 'Uses the storage credentials that the catalog vends for each table';
+COMMENT ON FUNCTION coldfront.set_storage_secret_vended IS
+    'Uses the storage credentials that the catalog vends for each table';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_secret(
     client_id text, client_secret text, token_url text DEFAULT NULL, scope text DEFAULT NULL) RETURNS void
@@ -118,7 +123,8 @@ BEGIN
     IF client_id IS NULL OR client_secret IS NULL THEN
         RAISE EXCEPTION 'coldfront: client_id and client_secret must not be NULL' USING ERRCODE = '22004';
     END IF;
-    PERFORM coldfront._check_url('token_url', token_url, false, 'Pass the credentials in the arguments "client_id" and "client_secret".');
+    PERFORM coldfront._check_url('token_url', token_url, false,
+                                 'Pass the credentials in the arguments "client_id" and "client_secret".');
     PERFORM coldfront._store_secret('catalog', jsonb_build_object('OAuth2', jsonb_build_object(
         'client_id', client_id, 'client_secret', client_secret, 'token_url', token_url, 'scope', scope)));
 END

@@ -1,8 +1,8 @@
 -- Distinguishes a database from its copies. Only the owner of a table may remove its files; see lake/table_owner.sql.
 --
--- A database is identified as <system identifier>/<database OID>/<timeline>/<stamp of the data directory>, and its server by the
--- same string without the OID. Every kind of copy changes one of the parts. Failover and pg_upgrade do too, so the server that
--- results from them inherits the identities of its predecessors.
+-- A database is identified as <system identifier>/<database OID>/<timeline>/<stamp of the data directory>, and its
+-- server by the same string without the OID. Every kind of copy changes one of the parts. Failover and pg_upgrade do
+-- too, so the server that results from them inherits the identities of its predecessors.
 
 CREATE OR REPLACE FUNCTION coldfront._directory_stamp(p_directory text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_directory_stamp_wrapper';
@@ -16,19 +16,25 @@ INSERT INTO coldfront.server_identity (server, data_directory, predecessors)
 SELECT coldfront._server_id(), pg_catalog.current_setting('data_directory'), ARRAY[system_identifier::text]
   FROM pg_catalog.pg_control_system() WHERE NOT EXISTS (SELECT FROM coldfront.server_identity);
 
--- Whether all tables are in a warehouse inside the data directory. Roles and sessions can be configured to use other lakes.
+-- Whether all tables are in a warehouse inside the data directory.
+-- Roles and sessions can be configured to use other lakes.
 CREATE OR REPLACE FUNCTION coldfront._has_private_tables_only() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._warehouse_is_in_data_directory() AND NOT EXISTS (
-        SELECT parse_ident(iceberg_table) COLLATE "C" FROM coldfront.tiered_views
-        EXCEPT SELECT ARRAY[catalog_name, table_namespace, table_name]::text[] FROM coldfront_catalog.iceberg_tables
-                WHERE metadata_location LIKE '%/coldfront/warehouse/%' OR starts_with(metadata_location, coldfront._embedded_warehouse() || '/'));
+    SELECT coldfront._warehouse_is_in_data_directory()
+       AND NOT EXISTS (SELECT parse_ident(iceberg_table) COLLATE "C" FROM coldfront.tiered_views
+                       EXCEPT
+                       SELECT ARRAY[catalog_name, table_namespace, table_name]::text[]
+                         FROM coldfront_catalog.iceberg_tables
+                        WHERE metadata_location LIKE '%/coldfront/warehouse/%'
+                           OR starts_with(metadata_location, coldfront._embedded_warehouse() || '/'));
 $$;
 
 -- A subscription to all tables of another server adds that server's row.
 CREATE OR REPLACE FUNCTION coldfront._recorded_identity() RETURNS coldfront.server_identity
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT i.* FROM coldfront.server_identity AS i, pg_control_system() AS c ORDER BY starts_with(i.server, c.system_identifier || '/') DESC, i.ctid LIMIT 1;
+    SELECT i.*
+      FROM coldfront.server_identity AS i, pg_control_system() AS c
+     ORDER BY starts_with(i.server, c.system_identifier || '/') DESC, i.ctid LIMIT 1;
 $$;
 
 -- Returns the row of coldfront.server_identity as it has to be for the running server.
@@ -43,14 +49,17 @@ BEGIN
     IF v_old = v_new THEN
         RETURN v;
     END IF;
-    -- pg_upgrade changes the system identifier. A standby that stopped at a recovery target is a point-in-time recovery.
+    -- pg_upgrade changes the system identifier.
+    -- A standby that stopped at a recovery target is a point-in-time recovery.
     v_succeeds := v_old[1] <> v_new[1] OR (v_old[2] <> v_new[2] AND coldfront._was_standby()
         AND pg_read_file(format('pg_wal/%s.history', v_new[2]), true) ~ '(no recovery target specified|\t)\s*$');
     -- A server that is still running has not been replaced.
-    IF v_old[3] <> v_new[3] AND coldfront._directory_stamp(v.data_directory) = v_old[3] AND coldfront._primary_runs_in(v.data_directory) THEN
+    IF v_old[3] <> v_new[3] AND coldfront._directory_stamp(v.data_directory) = v_old[3]
+       AND coldfront._primary_runs_in(v.data_directory) THEN
         v_succeeds := false;
     END IF;
-    -- A physical copy has its own files if the warehouse is in the data directory, and keeps them when that is moved out.
+    -- A physical copy has its own files if the warehouse is in the data directory, and keeps them when that
+    -- is moved out.
     IF v_succeeds OR coldfront._has_private_tables_only() THEN
         v.predecessors := v.predecessors || v.server;
         v.has_marked := false;
@@ -66,8 +75,10 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._record_identity() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.server_identity AS i
-       SET (server, data_directory, predecessors, has_marked) = (c.server, c.data_directory, c.predecessors, c.has_marked)
-      FROM coldfront._current_identity() AS c WHERE i.server <> c.server AND i.server = (coldfront._recorded_identity()).server;
+       SET (server, data_directory, predecessors, has_marked)
+           = (c.server, c.data_directory, c.predecessors, c.has_marked)
+      FROM coldfront._current_identity() AS c
+     WHERE i.server <> c.server AND i.server = (coldfront._recorded_identity()).server;
 $$;
 
 -- A symbolic link can lead out of the data directory, so the paths are resolved before they are compared.

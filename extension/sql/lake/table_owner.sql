@@ -10,13 +10,17 @@
 
 CREATE OR REPLACE FUNCTION coldfront._database_id(p_name name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('%s/%s', c.system_identifier, d.oid) FROM pg_control_system() AS c, pg_database AS d WHERE d.datname = p_name;
+    SELECT format('%s/%s', c.system_identifier, d.oid)
+      FROM pg_control_system() AS c, pg_database AS d
+     WHERE d.datname = p_name;
 $$;
 
 -- Returns the UUID of the table that the catalog has under this name. See coldfront.tiered_views.table_uuid.
 CREATE OR REPLACE FUNCTION coldfront._lake_uuid(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT r ->> 'value' FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.table-uuid''', p_ref)) AS r;
+    SELECT r ->> 'value'
+      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.table-uuid''',
+                                  p_ref)) AS r;
 $$;
 
 -- Clears the table UUID recorded for a relation. Returns true if the catalog now has a different table of that name.
@@ -58,7 +62,9 @@ CREATE OR REPLACE FUNCTION coldfront._lake_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._await_relocation();
-    RETURN (SELECT nullif(r ->> 'value', '') FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.owner''', p_ref)) AS r);
+    RETURN (SELECT nullif(r ->> 'value', '')
+              FROM coldfront.query(format(
+                       'SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.owner''', p_ref)) AS r);
 EXCEPTION WHEN undefined_table THEN
     RETURN NULL;
 END
@@ -68,8 +74,13 @@ $$;
 -- created by another program. A copy in the same cluster as its original is recognized even before the token changes.
 CREATE OR REPLACE FUNCTION coldfront._is_foreign(p_ref text, p_token text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p_token IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.lake_token AS t WHERE t.iceberg_table = p_ref AND p_token = ANY (t.tokens)
-        AND NOT EXISTS (SELECT FROM pg_database AS d WHERE d.datname <> current_database() AND starts_with(t.noted_by || '/', coldfront._database_id(d.datname) || '/')));
+    SELECT p_token IS NOT NULL
+       AND NOT EXISTS (SELECT FROM coldfront.lake_token AS t
+                        WHERE t.iceberg_table = p_ref AND p_token = ANY (t.tokens)
+                          AND NOT EXISTS (SELECT FROM pg_database AS d
+                                           WHERE d.datname <> current_database()
+                                             AND starts_with(t.noted_by || '/',
+                                                             coldfront._database_id(d.datname) || '/')));
 $$;
 
 -- Returns a table's token, or raises an error if the table belongs to another database.
@@ -101,10 +112,14 @@ BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
     RAISE EXCEPTION 'coldfront: the Iceberg table of %.% belongs to another database',
         quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-        USING ERRCODE = '55000', DETAIL = 'This database is a copy or was restored from a backup. Each database would remove rows and files that the other needs.',
-            HINT = format('Run archiving and maintenance only in the other database, and drop the relation here with coldfront.drop_iceberg_table(%L, %L, false), which keeps the Iceberg table. '
-                'If this database replaces the other one, run SELECT coldfront.take_over(%1$L, %2$L) or coldfront-archiver take-over.',
-                v_entry.schema_name, v_entry.table_name);
+        USING ERRCODE = '55000',
+              DETAIL = 'This database is a copy or was restored from a backup. '
+                       'Each database would remove rows and files that the other needs.',
+              HINT = format('Run archiving and maintenance only in the other database, and drop the relation here '
+                            'with coldfront.drop_iceberg_table(%L, %L, false), which keeps the Iceberg table. '
+                            'If this database replaces the other one, run '
+                            'SELECT coldfront.take_over(%1$L, %2$L) or coldfront-archiver take-over.',
+                            v_entry.schema_name, v_entry.table_name);
 END
 $$;
 
@@ -121,7 +136,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._hold_lake_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_ref   text := (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
+    v_ref   text :=
+        (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
     v_token text := coldfront._refuse_foreign(v_ref);
 BEGIN
     IF coldfront._last_token(v_ref) IS DISTINCT FROM v_token THEN
@@ -135,7 +151,8 @@ CREATE OR REPLACE FUNCTION coldfront._give_token(p_ref text) RETURNS void
 BEGIN
     -- The latest token can change until the write lock is held.
     PERFORM coldfront._claim_iceberg_lock(p_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET %s', p_ref, coldfront._token_option(p_ref)));
+    PERFORM coldfront._exec_iceberg_with_claim(p_ref,
+                                               format('ALTER TABLE %s SET %s', p_ref, coldfront._token_option(p_ref)));
     UPDATE coldfront.lake_token SET tokens = tokens[cardinality(tokens):] WHERE iceberg_table = p_ref;
 END
 $$;
@@ -147,8 +164,10 @@ DECLARE
     v_other boolean := coldfront._unbind(p_ref);
     v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._lake_token(p_ref) END;
 BEGIN
-    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token) AND coldfront._owns_files(p_ref) THEN
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s SET (''coldfront.owner'' = '''')', p_ref));
+    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token)
+       AND coldfront._owns_files(p_ref) THEN
+        PERFORM coldfront._exec_iceberg_with_claim(p_ref,
+                                                   format('ALTER TABLE %s SET (''coldfront.owner'' = '''')', p_ref));
     ELSIF NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);
     END IF;
@@ -168,8 +187,10 @@ DECLARE
         AND (v_other OR coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) OR NOT coldfront._owns_files(p_ref));
 BEGIN
     IF v_other AND p_purge THEN
-        RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref USING ERRCODE = '55000',
-            HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, or drop the relation with p_purge = false, which keeps this Iceberg table.';
+        RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref
+            USING ERRCODE = '55000',
+                  HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
+                         'or drop the relation with p_purge = false, which keeps this Iceberg table.';
     ELSIF v_foreign AND p_purge THEN
         PERFORM coldfront._raise_foreign(p_ref);
     ELSIF v_foreign AND NOT v_other THEN

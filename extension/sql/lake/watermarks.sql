@@ -2,7 +2,8 @@
 
 CREATE OR REPLACE FUNCTION coldfront.last_watermark() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'last_watermark_wrapper';
-COMMENT ON FUNCTION coldfront.last_watermark IS 'Returns a token that covers all writes of this session''s last committed transaction';
+COMMENT ON FUNCTION coldfront.last_watermark IS
+    'Returns a token that covers all writes of this session''s last committed transaction';
 
 CREATE OR REPLACE FUNCTION coldfront.watermark_covers(watermark text, other text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'watermark_covers_wrapper';
@@ -18,7 +19,8 @@ BEGIN
     PERFORM coldfront._reach_watermark();
 END
 $$;
-COMMENT ON FUNCTION coldfront.at_least(text) IS 'Makes the rest of the transaction see at least the writes that the token covers';
+COMMENT ON FUNCTION coldfront.at_least(text) IS
+    'Makes the rest of the transaction see at least the writes that the token covers';
 
 CREATE OR REPLACE FUNCTION coldfront.head(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_wrapper';
@@ -26,19 +28,23 @@ COMMENT ON FUNCTION coldfront.head IS 'Returns the latest watermark of a relatio
 
 CREATE OR REPLACE FUNCTION coldfront.head_from_catalog(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_from_catalog_wrapper';
-COMMENT ON FUNCTION coldfront.head_from_catalog IS 'Returns the latest watermark of a relation from the catalog or, on a standby, from the primary';
+COMMENT ON FUNCTION coldfront.head_from_catalog IS
+    'Returns the latest watermark of a relation from the catalog or, on a standby, from the primary';
 
 CREATE OR REPLACE FUNCTION coldfront.served_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'served_watermark_wrapper';
-COMMENT ON FUNCTION coldfront.served_watermark IS 'Returns the watermark at which this session last read a relation, or NULL if it has not read it';
+COMMENT ON FUNCTION coldfront.served_watermark IS
+    'Returns the watermark at which this session last read a relation, or NULL if it has not read it';
 
 CREATE OR REPLACE FUNCTION coldfront.table_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'table_watermark_wrapper';
-COMMENT ON FUNCTION coldfront.table_watermark IS 'Returns a number that covers the committed cold rows of a relation and is valid on all servers';
+COMMENT ON FUNCTION coldfront.table_watermark IS
+    'Returns a number that covers the committed cold rows of a relation and is valid on all servers';
 
 CREATE OR REPLACE FUNCTION coldfront.at_least(p_relation regclass, watermark bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_at_least_number_wrapper';
-COMMENT ON FUNCTION coldfront.at_least(regclass, bigint) IS 'Makes later statements see a relation at least at a result of table_watermark';
+COMMENT ON FUNCTION coldfront.at_least(regclass, bigint) IS
+    'Makes later statements see a relation at least at a result of table_watermark';
 
 CREATE OR REPLACE FUNCTION coldfront._request_mark(p_delta oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_mark_wrapper';
@@ -46,5 +52,7 @@ CREATE OR REPLACE FUNCTION coldfront._request_mark(p_delta oid) RETURNS void
 -- A mesh peer calls this when one of its readers waits for a token of this server. It does not wait for the drains.
 CREATE OR REPLACE FUNCTION coldfront._request_drains(p_refs text[]) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT count(coldfront._request_mark(coldfront._delta(foreign_table))) FROM coldfront.tiered_views WHERE iceberg_table = ANY (p_refs);
+    SELECT count(coldfront._request_mark(coldfront._delta(foreign_table)))
+      FROM coldfront.tiered_views
+     WHERE iceberg_table = ANY (p_refs);
 $$;

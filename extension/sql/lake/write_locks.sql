@@ -29,7 +29,8 @@ CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void
 -- only if p_by_readers is set. Autovacuum is ignored, because it yields to a waiter after a second. A prepared
 -- transaction may never end, so its age is infinite. The function is SECURITY DEFINER because the archiver's role may
 -- not be allowed to see other sessions.
-CREATE OR REPLACE FUNCTION coldfront._longest_holder(p_relations oid[], p_by_readers boolean, OUT pid integer, OUT seconds double precision)
+CREATE OR REPLACE FUNCTION coldfront._longest_holder(p_relations oid[], p_by_readers boolean, OUT pid integer,
+                                                     OUT seconds double precision)
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT l.pid, CASE WHEN l.pid IS NULL THEN 'infinity' ELSE extract(epoch FROM clock_timestamp() - a.xact_start) END
       FROM pg_locks AS l LEFT JOIN pg_stat_activity AS a ON a.pid = l.pid
@@ -85,7 +86,9 @@ BEGIN
     IF EXISTS (SELECT FROM pg_locks WHERE mode = 'ShareUpdateExclusiveLock' AND granted AND pid <> pg_backend_pid()
                   AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
                   AND (relation = p_root OR relation IN (SELECT relid FROM pg_partition_tree(p_root)))) THEN
-        PERFORM set_config('lock_timeout', (setting::integer + 2000)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout';
+        PERFORM set_config('lock_timeout', (setting::integer + 2000)::text, true)
+           FROM pg_settings
+          WHERE name = 'deadlock_timeout';
         EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', p_root);
         PERFORM set_config('lock_timeout', v_lock_timeout, true);
     END IF;
@@ -134,16 +137,19 @@ CREATE OR REPLACE FUNCTION coldfront._lake_has_snapshot(p_ref text, p_snapshot b
 
 CREATE OR REPLACE FUNCTION coldfront.ensure_attached() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'ensure_attached_wrapper';
-COMMENT ON FUNCTION coldfront.ensure_attached IS 'Attaches the Iceberg catalog to the engine as "ice" if necessary, and checks that the catalog responds';
+COMMENT ON FUNCTION coldfront.ensure_attached IS
+    'Attaches the Iceberg catalog to the engine as "ice" if necessary, and checks that the catalog responds';
 
 -- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
 CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT c.oid FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name;
+    SELECT c.oid
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name;
 $$;
 
--- Locks the view of a decoupled table against DROP and ALTER TABLE. Everything that uses such a table locks the view before
--- its other locks, so that those statements wait for it instead of deadlocking.
+-- Locks the view of a decoupled table against DROP and ALTER TABLE. Everything that uses such a table locks the view
+-- before its other locks, so that those statements wait for it instead of deadlocking.
 CREATE OR REPLACE FUNCTION coldfront._use_view(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._share_relation(coldfront._view_of(p_entry)) WHERE p_entry.is_iceberg_only;

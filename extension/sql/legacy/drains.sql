@@ -3,16 +3,22 @@
 
 CREATE OR REPLACE FUNCTION coldfront._legacy_drain(p_ref text, p_node integer) RETURNS text[]
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT string_to_array(coldfront._compare_with_catalog(p_ref) -> 'lake' -> 'properties' ->> concat_ws('.', 'coldfront.drained', nullif(p_node, 0)), ':');
+    SELECT string_to_array(coldfront._compare_with_catalog(p_ref) -> 'lake' -> 'properties' ->> concat_ws(
+                               '.', 'coldfront.drained', nullif(p_node, 0)), ':');
 $$;
 
 -- Whether the database comes from a backup of 0.2.0 whose undrained rows the original has drained since.
 CREATE OR REPLACE FUNCTION coldfront._lacks_legacy_drain(p_ref text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN EXISTS (SELECT FROM coldfront.lake_state WHERE iceberg_table = p_ref)
-                     OR NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND coldfront._write_path(foreign_table) = 'wal') THEN false
-                ELSE EXISTS (SELECT FROM coldfront._legacy_drain(p_ref, coldfront._node()) AS d WHERE d IS NOT NULL
-                                AND NOT EXISTS (SELECT FROM coldfront.joint_commit WHERE iceberg_table = p_ref AND ordinal = 0 AND settled_by = d[1]::bigint)) END;
+                     OR NOT EXISTS (SELECT FROM coldfront.tiered_views
+                                     WHERE iceberg_table = p_ref AND coldfront._write_path(foreign_table) = 'wal')
+                THEN false
+                ELSE EXISTS (SELECT FROM coldfront._legacy_drain(p_ref, coldfront._node()) AS d
+                              WHERE d IS NOT NULL
+                                AND NOT EXISTS (SELECT FROM coldfront.joint_commit
+                                                 WHERE iceberg_table = p_ref AND ordinal = 0
+                                                   AND settled_by = d[1]::bigint)) END;
 $$;
 
 -- The update completes the drains that a crash interrupted. Only these need the catalog.
@@ -21,14 +27,18 @@ DECLARE
     v record;
 BEGIN
     FOR v IN SELECT DISTINCT j.iceberg_table, coldfront._delta(t.foreign_table) AS delta, d AS drain
-               FROM (SELECT * FROM coldfront.joint_commit WHERE settled_by < 0 AND coldfront._wal_table(iceberg_table) IS NOT NULL OFFSET 0) AS j
+               FROM (SELECT * FROM coldfront.joint_commit
+                      WHERE settled_by < 0 AND coldfront._wal_table(iceberg_table) IS NOT NULL OFFSET 0) AS j
                JOIN coldfront.tiered_views AS t ON t.iceberg_table = j.iceberg_table,
-                    pg_catalog.unnest(ARRAY[0, coldfront._node()]) AS node, coldfront._legacy_drain(j.iceberg_table, node) AS d
+                    pg_catalog.unnest(ARRAY[0, coldfront._node()]) AS node,
+                    coldfront._legacy_drain(j.iceberg_table, node) AS d
               WHERE d[1]::bigint = -j.settled_by LOOP
         EXECUTE format('DELETE FROM %s WHERE abs(rowid) <@ $1', v.delta)
-          USING (SELECT range_agg(int8range(split_part(r, '-', 1)::bigint, split_part(r, '-', -1)::bigint, '[]')) FROM string_to_table(v.drain[2], ',') AS r);
+          USING (SELECT range_agg(int8range(split_part(r, '-', 1)::bigint, split_part(r, '-', -1)::bigint, '[]'))
+                   FROM string_to_table(v.drain[2], ',') AS r);
         DELETE FROM coldfront.joint_commit WHERE iceberg_table = v.iceberg_table AND ordinal = 0;
-        INSERT INTO coldfront.joint_commit (iceberg_table, ordinal, settled_by) VALUES (v.iceberg_table, 0, v.drain[1]::bigint);
+        INSERT INTO coldfront.joint_commit (iceberg_table, ordinal, settled_by)
+        VALUES (v.iceberg_table, 0, v.drain[1]::bigint);
     END LOOP;
     DELETE FROM coldfront.joint_commit WHERE settled_by IS NULL OR settled_by < 0;
 END

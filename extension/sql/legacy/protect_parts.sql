@@ -8,7 +8,8 @@ BEGIN
         PERFORM coldfront._confine_parts(v_table), coldfront._mirror_row_security(v_table);
         -- PostgreSQL takes the privileges that a script sets for those of the extension, which dumps leave out.
         v_parts := ARRAY(SELECT coldfront._parts_of(v_table)::oid);
-        DELETE FROM pg_catalog.pg_init_privs WHERE classoid = 'pg_catalog.pg_class'::regclass AND objoid = ANY (v_parts);
+        DELETE FROM pg_catalog.pg_init_privs
+         WHERE classoid = 'pg_catalog.pg_class'::regclass AND objoid = ANY (v_parts);
         DELETE FROM pg_catalog.pg_shdepend USING pg_catalog.pg_database AS d
          WHERE (d.datname, dbid, deptype) = (pg_catalog.current_database(), d.oid, 'i')
            AND classid = 'pg_catalog.pg_class'::regclass AND objid = ANY (v_parts);

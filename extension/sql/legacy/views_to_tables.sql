@@ -1,7 +1,7 @@
--- Turns the view of a decoupled table or its foreign table into a real table, and the view of a tiered table into a partitioned
--- one. The relation keeps its OID, and with it its privileges, comments, row type and dependent objects. PostgreSQL has no
--- statement for that, so this changes its catalogs directly, and must be checked against every new major version.
--- Neither the lake nor the engine is needed.
+-- Turns the view of a decoupled table or its foreign table into a real table, and the view of a tiered table into a
+-- partitioned one. The relation keeps its OID, and with it its privileges, comments, row type and dependent objects.
+-- PostgreSQL has no statement for that, so this changes its catalogs directly, and must be checked against every new
+-- major version. Neither the lake nor the engine is needed.
 
 CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_adopt_delta_wrapper';
@@ -9,45 +9,64 @@ CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oi
 -- Returns why a view cannot be converted, or NULL.
 CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH parts (view, cold) AS (SELECT coldfront._view_of(p_entry), format('coldfront_cold.%I', p_entry.foreign_table)::regclass)
+    WITH parts (view, cold) AS (SELECT coldfront._view_of(p_entry),
+                                       format('coldfront_cold.%I', p_entry.foreign_table)::regclass)
     SELECT CASE WHEN NOT p_entry.is_iceberg_only THEN NULL
-                WHEN NOT p_entry.is_writable OR EXISTS (SELECT FROM pg_foreign_table WHERE ftrelid = cold AND 'padded=true' = ANY (ftoptions))
-                THEN 'another program or server has created its Iceberg table'
-                WHEN EXISTS (SELECT FROM coldfront._column_renames(view, coldfront._view_source(p_entry.foreign_table))) THEN 'its columns have other names in the lake'
-                ELSE coalesce((SELECT format('its view has the trigger %I', min(tgname)) FROM pg_trigger WHERE tgrelid = view HAVING count(*) > 0),
-                              (SELECT format('its view has the rule %I', min(rulename)) FROM pg_rewrite
-                                WHERE ev_class = view AND rulename NOT IN ('_RETURN', 'empty_rows') HAVING count(*) > 0)) END
+                WHEN NOT p_entry.is_writable
+                     OR EXISTS (SELECT FROM pg_foreign_table WHERE ftrelid = cold AND 'padded=true' = ANY (ftoptions))
+                    THEN 'another program or server has created its Iceberg table'
+                WHEN EXISTS (SELECT FROM coldfront._column_renames(view, coldfront._view_source(p_entry.foreign_table)))
+                    THEN 'its columns have other names in the lake'
+                ELSE coalesce((SELECT format('its view has the trigger %I', min(tgname))
+                                 FROM pg_trigger
+                                WHERE tgrelid = view
+                               HAVING count(*) > 0),
+                              (SELECT format('its view has the rule %I', min(rulename))
+                                 FROM pg_rewrite
+                                WHERE ev_class = view AND rulename NOT IN ('_RETURN', 'empty_rows')
+                               HAVING count(*) > 0)) END
       FROM parts;
 $$;
 
--- Gives a relation without storage the kind and the empty file of p_model. The model becomes a view, so that only one relation
--- removes that file. The file is named after the model, so the table must be rewritten.
+-- Gives a relation without storage the kind and the empty file of p_model. The model becomes a view, so that only one
+-- relation removes that file. The file is named after the model, so the table must be rewritten.
 CREATE OR REPLACE FUNCTION coldfront._take_storage(p_relation regclass, p_model regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE pg_class AS c
        SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
-         = (CASE c.oid WHEN p_model THEN 'v' ELSE m.relkind END, m.relam, m.relfilenode, m.reltablespace, m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
-      FROM pg_class AS m WHERE (c.oid, m.oid) IN ((p_relation::oid, p_model::oid), (p_model::oid, p_relation::oid));
+           = (CASE c.oid WHEN p_model THEN 'v' ELSE m.relkind END, m.relam, m.relfilenode, m.reltablespace,
+              m.relfrozenxid, m.relminmxid, m.relreplident, false, NULL)
+      FROM pg_class AS m
+     WHERE (c.oid, m.oid) IN ((p_relation::oid, p_model::oid), (p_model::oid, p_relation::oid));
 $$;
 
--- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same column numbers.
+-- Makes a view an empty heap table with the defaults and generated columns of p_model, which has the same
+-- column numbers.
 CREATE OR REPLACE FUNCTION coldfront._view_to_heap(p_view regclass, p_model regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_fields text := (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
-                       WHERE attrelid = 'pg_attribute'::regclass AND attnum > 0 AND attname NOT IN ('attrelid', 'attmissingval'));
+    v_fields text := (SELECT string_agg(quote_ident(attname), ', ')
+                        FROM pg_attribute
+                       WHERE attrelid = 'pg_attribute'::regclass AND attnum > 0
+                         AND attname NOT IN ('attrelid', 'attmissingval'));
 BEGIN
     WITH rules AS (DELETE FROM pg_rewrite WHERE ev_class = p_view RETURNING oid)
     DELETE FROM pg_depend USING rules WHERE (classid, objid) = ('pg_rewrite'::regclass, rules.oid);
-    EXECUTE format('INSERT INTO pg_attribute (attrelid, %1$s) SELECT $1, %1$s FROM pg_attribute WHERE attrelid = $2 AND attnum < 0', v_fields)
+    EXECUTE format('INSERT INTO pg_attribute (attrelid, %1$s) SELECT $1, %1$s FROM pg_attribute '
+                   'WHERE attrelid = $2 AND attnum < 0',
+                   v_fields)
       USING p_view, p_model;
     -- The view's own defaults have always taken precedence.
     WITH moved AS (UPDATE pg_attrdef SET adrelid = p_view
-                    WHERE adrelid = p_model AND adnum NOT IN (SELECT adnum FROM pg_attrdef WHERE adrelid = p_view) RETURNING oid, adnum),
+                    WHERE adrelid = p_model AND adnum NOT IN (SELECT adnum FROM pg_attrdef WHERE adrelid = p_view)
+                   RETURNING oid, adnum),
          ties AS (UPDATE pg_depend SET refobjid = p_view FROM moved
-                   WHERE (classid, objid, refclassid, refobjid) = ('pg_attrdef'::regclass, moved.oid, 'pg_class'::regclass, p_model))
+                   WHERE (classid, objid, refclassid, refobjid)
+                         = ('pg_attrdef'::regclass, moved.oid, 'pg_class'::regclass, p_model))
     UPDATE pg_attribute AS a
-       SET (atthasdef, attgenerated, attndims) = (a.attrelid = p_view AND (a.atthasdef OR m.atthasdef), CASE WHEN a.attrelid = p_view THEN m.attgenerated ELSE '' END, m.attndims)
+       SET (atthasdef, attgenerated, attndims)
+           = (a.attrelid = p_view AND (a.atthasdef OR m.atthasdef),
+              CASE WHEN a.attrelid = p_view THEN m.attgenerated ELSE '' END, m.attndims)
       FROM pg_attribute AS m
      WHERE m.attrelid = p_model AND m.attnum = a.attnum AND a.attnum > 0
        AND (a.attrelid = p_view OR (a.attrelid = p_model AND a.attnum IN (SELECT adnum FROM moved)));
@@ -61,51 +80,70 @@ CREATE OR REPLACE FUNCTION coldfront._move_definition(p_cold regclass, p_table r
 DECLARE
     v_item record;
 BEGIN
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name), false) FROM coldfront._columns(p_cold) WHERE not_null;
-    PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)', p_cold, p_table), false);
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname, coldfront._check_definition(oid, p_table)), true)
-       FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c' AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name), false)
+       FROM coldfront._columns(p_cold)
+      WHERE not_null;
+    PERFORM coldfront._on_heap_part(
+        p_table,
+        format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)',
+               p_cold, p_table), false);
+    PERFORM coldfront._on_heap_part(p_table,
+                                    format('ALTER TABLE %s ADD CONSTRAINT %I %s',
+                                           p_table, conname, coldfront._check_definition(oid, p_table)), true)
+       FROM pg_constraint
+      WHERE conrelid = p_cold AND contype = 'c'
+        AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
     FOR v_item IN SELECT * FROM coldfront._identities(p_table, p_cold) LOOP
         EXECUTE format('COMMENT ON SEQUENCE %1$s IS NULL; REVOKE USAGE ON SEQUENCE %1$s FROM PUBLIC', v_item.sequence);
         PERFORM coldfront._serial_to_identity(p_table, v_item."column", v_item.sequence);
     END LOOP;
     -- The table's name follows the first ON that is not part of a quoted name.
-    FOR v_item IN SELECT tgname, tgenabled, definition, length(substring(definition FROM '^(?:"[^"]*"|[^" ]| (?!ON ))* ON ')) AS head
-                    FROM pg_trigger, pg_get_triggerdef(oid) AS definition WHERE tgrelid = p_cold AND NOT tgisinternal LOOP
-        PERFORM coldfront._on_heap_part(p_table, overlay(v_item.definition PLACING p_table::text FROM v_item.head + 1 FOR length(p_cold::text)), true);
+    FOR v_item IN SELECT tgname, tgenabled, definition,
+                         length(substring(definition FROM '^(?:"[^"]*"|[^" ]| (?!ON ))* ON ')) AS head
+                    FROM pg_trigger, pg_get_triggerdef(oid) AS definition
+                   WHERE tgrelid = p_cold AND NOT tgisinternal LOOP
+        PERFORM coldfront._on_heap_part(p_table,
+                                        overlay(v_item.definition PLACING p_table::text FROM v_item.head
+                                                + 1 FOR length(p_cold::text)), true);
         UPDATE pg_trigger SET tgenabled = v_item.tgenabled WHERE (tgrelid, tgname) = (p_table, v_item.tgname);
         PERFORM coldfront._unguarded(format('DROP TRIGGER %I ON %s', v_item.tgname, p_cold));
     END LOOP;
 END
 $$;
 
--- Removes the constraints and defaults of a foreign table. The planner would go on trusting its constraints after the real
--- table has dropped them.
+-- Removes the constraints and defaults of a foreign table. The planner would go on trusting its constraints after the
+-- real table has dropped them.
 CREATE OR REPLACE FUNCTION coldfront._strip_definition(p_cold regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
-    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s', p_cold, name,
-                                       CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
-      FROM coldfront._columns(p_cold) WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
+    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s',
+                                       p_cold, name, CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
+      FROM coldfront._columns(p_cold)
+     WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 $$;
 
 -- An update of the extension would make a new table one of its members, which dumps leave out.
 CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    DELETE FROM pg_depend WHERE (classid, deptype) = ('pg_class'::regclass, 'e')
-       AND (objid = p_table OR objid IN (SELECT objid FROM pg_depend WHERE (classid, refobjid, deptype) = ('pg_class'::regclass, p_table, 'i')));
-    DELETE FROM pg_depend USING pg_type AS t WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = p_table;
+    DELETE FROM pg_depend
+     WHERE (classid, deptype) = ('pg_class'::regclass, 'e')
+       AND (objid = p_table
+            OR objid IN (
+                SELECT objid FROM pg_depend WHERE (classid, refobjid, deptype) = ('pg_class'::regclass, p_table, 'i')));
+    DELETE FROM pg_depend USING pg_type AS t
+     WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = p_table;
     DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_class'::regclass, p_table);
 $$;
 
--- Gives a new real table its delta. Up to release 0.2.0, a view on the write path "wal" had a delta with whole rows, which
--- move to the table, and a view on the path "lake" had none.
+-- Gives a new real table its delta. Up to release 0.2.0, a view on the write path "wal" had a delta with whole rows,
+-- which move to the table, and a view on the path "lake" had none.
 CREATE OR REPLACE FUNCTION coldfront._replace_delta(p_entry coldfront.tiered_views, p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_former regclass := coldfront._delta(p_entry.foreign_table);
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, 'coldfront_' || v_former::oid)) WHERE v_former IS NOT NULL;
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, 'coldfront_' || v_former::oid))
+      WHERE v_former IS NOT NULL;
     PERFORM coldfront._create_stubs(p_table);
     IF v_former IS NULL THEN
         PERFORM coldfront._mark_write_path(p_entry.foreign_table, 'lake');
@@ -121,10 +159,11 @@ BEGIN
 END
 $$;
 
--- Gives the view of a writable decoupled table its base table, unless it has one. The foreign table becomes that table, with
--- its OID and its definition, and a new one takes its name. The DDL guards must be suspended.
+-- Gives the view of a writable decoupled table its base table, unless it has one. The foreign table becomes that table,
+-- with its OID and its definition, and a new one takes its name. The DDL guards must be suspended.
 CREATE OR REPLACE FUNCTION coldfront._add_base_table(p_view regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
+    SET default_tablespace = '' AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_view);
     v_name  text := format('coldfront_cold.%I', v_entry.foreign_table);
@@ -141,31 +180,41 @@ BEGIN
         RETURN;
     END IF;
     v_table := v_name;
-    IF NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid) WHERE (ev_class, refobjid) = (p_view, v_table))
-            -- The delta of a real table has two indexes.
-            OR (SELECT count(*) FROM pg_index WHERE indrelid = coldfront._delta(v_entry.foreign_table)) > 1 THEN
-        RAISE EXCEPTION 'coldfront: the view % has lost its table', p_view USING ERRCODE = '55000', HINT = 'Restore it from a complete dump. See coldfront.check().';
+    IF NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid)
+                    WHERE (ev_class, refobjid) = (p_view, v_table))
+       -- The delta of a real table has two indexes.
+       OR (SELECT count(*) FROM pg_index WHERE indrelid = coldfront._delta(v_entry.foreign_table)) > 1 THEN
+        RAISE EXCEPTION 'coldfront: the view % has lost its table', p_view
+            USING ERRCODE = '55000', HINT = 'Restore it from a complete dump. See coldfront.check().';
     END IF;
     PERFORM coldfront._lock_relation(v_table);
-    PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_table) WHERE coldfront._delta(v_entry.foreign_table) IS NOT NULL;
+    PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_table)
+      WHERE coldfront._delta(v_entry.foreign_table) IS NOT NULL;
     EXECUTE format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_base', v_table);
     -- Writes that name the foreign table are redirected only if its columns have the same numbers.
     EXECUTE (SELECT format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront %s; %s', v_name,
-                        string_agg(CASE WHEN attisdropped THEN format('%I integer', attname)
-                                        ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname), coldfront._options_clause(attfdwoptions),
-                                                    coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
-                        (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
-                        string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ') FILTER (WHERE attisdropped))
-               FROM pg_attribute WHERE attrelid = v_table AND attnum > 0);
+                           string_agg(
+                               CASE WHEN attisdropped THEN format('%I integer', attname)
+                                    ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname),
+                                                coldfront._options_clause(attfdwoptions),
+                                                coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
+                           (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
+                           string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ')
+                               FILTER (WHERE attisdropped))
+               FROM pg_attribute
+              WHERE attrelid = v_table AND attnum > 0);
     v_cold := v_name;
     PERFORM coldfront._copy_properties(v_table, v_cold), coldfront._copy_statistics_settings(v_table, v_cold);
     EXECUTE format('COMMENT ON FOREIGN TABLE %s IS NULL', v_table);
     UPDATE pg_statistic SET starelid = v_cold WHERE starelid = v_table;
-    UPDATE pg_class AS c SET (relpages, reltuples) = (t.relpages, t.reltuples) FROM pg_class AS t WHERE (c.oid, t.oid) = (v_cold, v_table);
+    UPDATE pg_class AS c SET (relpages, reltuples) = (t.relpages, t.reltuples)
+      FROM pg_class AS t
+     WHERE (c.oid, t.oid) = (v_cold, v_table);
 
     EXECUTE format('CREATE TABLE %s () USING heap', v_model);
     DELETE FROM pg_foreign_table WHERE ftrelid = v_table;
-    DELETE FROM pg_depend WHERE (classid, objid, refclassid) = ('pg_class'::regclass, v_table, 'pg_foreign_server'::regclass);
+    DELETE FROM pg_depend
+     WHERE (classid, objid, refclassid) = ('pg_class'::regclass, v_table, 'pg_foreign_server'::regclass);
     UPDATE pg_attribute SET attfdwoptions = NULL WHERE attrelid = v_table AND attfdwoptions IS NOT NULL;
     PERFORM coldfront._take_storage(v_table, v_model::regclass);
     -- A publication of all tables needs a replica identity.
@@ -182,7 +231,8 @@ $$;
 
 -- The DDL guards must be suspended.
 CREATE OR REPLACE FUNCTION coldfront._convert_view(p_view regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning SET default_tablespace = '' AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
+    SET default_tablespace = '' AS $$
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_view);
     v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
@@ -196,10 +246,12 @@ BEGIN
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_cold);
     v_obstacle := coldfront._conversion_obstacle(v_entry);
     IF v_obstacle IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle USING ERRCODE = '0A000';
+        RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle
+            USING ERRCODE = '0A000';
     END IF;
     IF v_entry.is_iceberg_only THEN
-        EXECUTE format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', v_scratch, v_source);
+        EXECUTE format('CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
+                       v_scratch, v_source);
         v_model := format('coldfront_cold.%I', v_scratch);
         PERFORM coldfront._view_to_heap(p_view, v_model);
         EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model);

@@ -2,7 +2,9 @@
 
 CREATE OR REPLACE FUNCTION coldfront._note_compacted(p_ref text, p_version text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.compacted_version SELECT iceberg_table, p_version FROM coldfront.tiered_views WHERE iceberg_table = p_ref
+    INSERT INTO coldfront.compacted_version
+    SELECT iceberg_table, p_version FROM coldfront.tiered_views
+     WHERE iceberg_table = p_ref
        FOR KEY SHARE SKIP LOCKED
         ON CONFLICT (iceberg_table) DO UPDATE SET version = excluded.version;
 $$;
@@ -27,9 +29,11 @@ CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiere
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p_entry.is_writable
        AND EXISTS (SELECT FROM coldfront.lake_token
-                    WHERE iceberg_table = p_entry.iceberg_table AND tokens <> '{}' AND coldfront._is_this_database(noted_by))
+                    WHERE iceberg_table = p_entry.iceberg_table AND tokens <> '{}'
+                      AND coldfront._is_this_database(noted_by))
        AND EXISTS (SELECT FROM pg_foreign_table
-                    WHERE ftrelid = to_regclass(format('coldfront_cold.%I', p_entry.foreign_table)) AND 'padded=true' <> ALL (ftoptions))
+                    WHERE ftrelid = to_regclass(format('coldfront_cold.%I', p_entry.foreign_table))
+                      AND 'padded=true' <> ALL (ftoptions))
        AND NOT EXISTS (SELECT FROM coldfront.maintenance_config
                         WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name) AND NOT enabled);
 $$;
@@ -37,7 +41,8 @@ $$;
 -- Returns the properties of a new Iceberg table. Tables of earlier releases lack the second, and so keep their history.
 CREATE OR REPLACE FUNCTION coldfront._new_table_options(p_ref text) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('(%L = %L, %L = %L)', 'coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true');
+    SELECT format('(%L = %L, %L = %L)', 'coldfront.owner', coldfront._last_token(p_ref),
+                  'coldfront.history.managed', 'true');
 $$;
 
 -- Any user can choose an application name, so only the sessions of privileged roles count.
@@ -69,25 +74,29 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-    SELECT v.iceberg_table, array_agg(t.task), coalesce(n.version, '')
-      FROM coldfront.tiered_views AS v
-      LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
-      LEFT JOIN coldfront.compacted_version AS seen ON seen.iceberg_table = v.iceberg_table
-      CROSS JOIN coldfront._table_version(v.iceberg_table) AS n (version)
-      CROSS JOIN LATERAL (SELECT coalesce(extract(epoch FROM c.snapshot_age)::float8, v_window) / 7,
-                                 CASE WHEN seen.version = coalesce(n.version, '') THEN v_day ELSE 0 END) AS p (expiry, compaction)
-      CROSS JOIN LATERAL (VALUES ('compact', c.compact_schedule, p.compaction),
-                                 ('rewrite-manifests', c.manifests_schedule, greatest(p.compaction, 10 * v_nap)),
-                                 ('expire', c.expire_schedule, p.expiry),
-                                 ('metadata', c.metadata_schedule, greatest(p.expiry, 3600)),
-                                 ('orphans', c.orphans_schedule, v_day)) AS t (task, schedule, period)
-      LEFT JOIN coldfront.maintenance_run AS r ON (r.schema_name, r.table_name, r.task) = (v.schema_name, v.table_name, t.task)
-     WHERE coldfront._is_self_maintained(v) AND t.schedule IS DISTINCT FROM ''
-       AND extract(epoch FROM now() - coalesce(r.finished_at, v.created_at)) >= least(v_day, greatest(
-               CASE WHEN r.failed THEN 10 * v_nap ELSE t.period END,
-               -- A task that takes long pauses for longer, and a new table is left alone at first.
-               coalesce(4 * extract(epoch FROM r.finished_at - r.started_at), v_nap)))
-     GROUP BY v.iceberg_table, n.version ORDER BY min(r.finished_at) NULLS FIRST;
+        SELECT v.iceberg_table, array_agg(t.task), coalesce(n.version, '')
+          FROM coldfront.tiered_views AS v
+          LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
+          LEFT JOIN coldfront.compacted_version AS seen ON seen.iceberg_table = v.iceberg_table
+         CROSS JOIN coldfront._table_version(v.iceberg_table) AS n (version)
+         CROSS JOIN LATERAL (SELECT coalesce(extract(epoch FROM c.snapshot_age)::float8, v_window) / 7,
+                                    CASE WHEN seen.version = coalesce(n.version, '') THEN v_day ELSE 0 END)
+                    AS p (expiry, compaction)
+         CROSS JOIN LATERAL (VALUES ('compact', c.compact_schedule, p.compaction),
+                                    ('rewrite-manifests', c.manifests_schedule, greatest(p.compaction, 10 * v_nap)),
+                                    ('expire', c.expire_schedule, p.expiry),
+                                    ('metadata', c.metadata_schedule, greatest(p.expiry, 3600)),
+                                    ('orphans', c.orphans_schedule, v_day)) AS t (task, schedule, period)
+          LEFT JOIN coldfront.maintenance_run AS r
+            ON (r.schema_name, r.table_name, r.task) = (v.schema_name, v.table_name, t.task)
+         WHERE coldfront._is_self_maintained(v) AND t.schedule IS DISTINCT FROM ''
+           AND extract(epoch FROM now() - coalesce(r.finished_at, v.created_at))
+               >= least(v_day,
+                        greatest(CASE WHEN r.failed THEN 10 * v_nap ELSE t.period END,
+                                 -- A task that takes long pauses for longer, and a new table is left alone at first.
+                                 coalesce(4 * extract(epoch FROM r.finished_at - r.started_at), v_nap)))
+         GROUP BY v.iceberg_table, n.version
+         ORDER BY min(r.finished_at) NULLS FIRST;
 END
 $$;
 
@@ -96,31 +105,41 @@ CREATE OR REPLACE FUNCTION coldfront._fail_due_maintenance(p_cause text) RETURNS
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO coldfront.maintenance_run (schema_name, table_name, task, started_at, finished_at, outcome, failed)
     SELECT v.schema_name, v.table_name, unnest(d.tasks), now(), now(), p_cause, true
-      FROM coldfront._due_maintenance() AS d JOIN coldfront.tiered_views AS v USING (iceberg_table)
+      FROM coldfront._due_maintenance() AS d
+      JOIN coldfront.tiered_views AS v USING (iceberg_table)
         ON CONFLICT (schema_name, table_name, task) DO UPDATE
-       SET started_at = excluded.started_at, finished_at = excluded.finished_at, outcome = excluded.outcome, failed = true;
+       SET started_at = excluded.started_at, finished_at = excluded.finished_at, outcome = excluded.outcome,
+           failed = true;
 $$;
 
 -- Returns the ways in which pg_hba.conf seems to let a program of the server log in, best first: as the bootstrap
 -- superuser without a password, or as p_role with one. Guessing instead would fill the log with failed logins.
 CREATE OR REPLACE FUNCTION coldfront._program_logins(p_account text, p_role text) RETURNS TABLE (host text, role text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH place (rank, host, ip) AS (
-        (SELECT 1, btrim(d, ' "'), NULL::inet FROM string_to_table(current_setting('unix_socket_directories'), ',') AS d
-          WHERE btrim(d, ' "') LIKE '/%' LIMIT 1)
-        UNION ALL SELECT 2, host(a), a FROM unnest('{127.0.0.1, ::1}'::inet[]) AS a WHERE current_setting('listen_addresses') <> '')
+    WITH place (rank, host, ip) AS ((SELECT 1, btrim(d, ' "'), NULL::inet
+                                       FROM string_to_table(current_setting('unix_socket_directories'), ',') AS d
+                                      WHERE btrim(d, ' "') LIKE '/%' LIMIT 1)
+                                    UNION ALL
+                                    SELECT 2, host(a), a FROM unnest('{127.0.0.1, ::1}'::inet[]) AS a
+                                     WHERE current_setting('listen_addresses') <> '')
     SELECT p.host, u.role
-      FROM place AS p, (VALUES (pg_get_userbyid(10)::text), (p_role)) AS u (role), LATERAL (
-           SELECT h.auth_method, h.options FROM pg_hba_file_rules AS h
-            WHERE h.error IS NULL AND h.user_name && ARRAY['all', u.role] AND h.database && ARRAY['all', current_database()::text]
-              AND CASE WHEN p.ip IS NULL OR h.type = 'local' THEN p.ip IS NULL AND h.type = 'local'
-                       WHEN h.type IN ('hostgssenc', CASE current_setting('ssl') WHEN 'on' THEN 'hostnossl' ELSE 'hostssl' END) THEN false
-                       WHEN h.netmask IS NULL THEN h.address IN ('all', 'samehost', 'samenet', 'localhost')
-                       WHEN family(h.netmask::inet) = family(p.ip) THEN p.ip & h.netmask::inet = h.address::inet & h.netmask::inet END
-            ORDER BY h.rule_number LIMIT 1) AS r
+      FROM place AS p, (VALUES (pg_get_userbyid(10)::text), (p_role)) AS u (role),
+           LATERAL (
+               SELECT h.auth_method, h.options FROM pg_hba_file_rules AS h
+                WHERE h.error IS NULL AND h.user_name && ARRAY['all', u.role]
+                  AND h.database && ARRAY['all', current_database()::text]
+                  AND CASE WHEN p.ip IS NULL OR h.type = 'local' THEN p.ip IS NULL AND h.type = 'local'
+                           WHEN h.type IN ('hostgssenc',
+                                           CASE current_setting('ssl') WHEN 'on' THEN 'hostnossl' ELSE 'hostssl' END)
+                               THEN false
+                           WHEN h.netmask IS NULL THEN h.address IN ('all', 'samehost', 'samenet', 'localhost')
+                           WHEN family(h.netmask::inet) = family(p.ip)
+                               THEN p.ip & h.netmask::inet = h.address::inet & h.netmask::inet END
+                ORDER BY h.rule_number LIMIT 1) AS r
      WHERE CASE WHEN u.role = p_role THEN r.auth_method IN ('scram-sha-256', 'md5', 'password')
                 ELSE (SELECT rolcanlogin FROM pg_roles WHERE oid = 10)
-                     AND (r.auth_method = 'trust' OR r.auth_method = 'peer' AND (u.role = p_account OR r.options IS NOT NULL)) END
+                     AND (r.auth_method = 'trust'
+                          OR r.auth_method = 'peer' AND (u.role = p_account OR r.options IS NOT NULL)) END
      ORDER BY u.role = p_role, p.rank, p.ip;
 $$;
 
@@ -137,9 +156,11 @@ BEGIN
         END IF;
     ELSIF NOT v_role.rolsuper THEN
         -- Whoever created the role may be a member of it, and would become a superuser.
-        RAISE EXCEPTION 'coldfront: role % is reserved for automatic maintenance and must be renamed or dropped', p_role USING ERRCODE = '42939';
+        RAISE EXCEPTION 'coldfront: role % is reserved for automatic maintenance and must be renamed or dropped', p_role
+            USING ERRCODE = '42939';
     ELSE
-        EXECUTE format('%s ROLE %I SUPERUSER LOGIN PASSWORD %L', CASE WHEN FOUND THEN 'ALTER' ELSE 'CREATE' END, p_role, p_verifier);
+        EXECUTE format('%s ROLE %I SUPERUSER LOGIN PASSWORD %L',
+                       CASE WHEN FOUND THEN 'ALTER' ELSE 'CREATE' END, p_role, p_verifier);
     END IF;
 END
 $$;
@@ -147,8 +168,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront.set_automatic_expiry(p_relation regclass, p_enabled boolean) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_ref text := (SELECT v.iceberg_table FROM coldfront.tiered_views AS v JOIN pg_namespace AS n ON n.nspname = v.schema_name
-                     JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, v.table_name) WHERE c.oid = p_relation AND v.is_writable);
+    v_ref text := (SELECT v.iceberg_table
+                     FROM coldfront.tiered_views AS v
+                     JOIN pg_namespace AS n ON n.nspname = v.schema_name
+                     JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, v.table_name)
+                    WHERE c.oid = p_relation AND v.is_writable);
 BEGIN
     IF v_ref IS NULL THEN
         RAISE EXCEPTION 'coldfront: % is not a writable cold table', p_relation
@@ -159,57 +183,86 @@ BEGIN
         'set_properties', jsonb_build_object('coldfront.history.managed', p_enabled::text))));
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_automatic_expiry IS 'Sets whether the old snapshots of a table move to history files and expire automatically';
+COMMENT ON FUNCTION coldfront.set_automatic_expiry IS
+    'Sets whether the old snapshots of a table move to history files and expire automatically';
 
 -- Returns the number of a table's data files, their size in bytes, and its sequence number.
 CREATE OR REPLACE FUNCTION coldfront._lake_growth(p_ref text) RETURNS bigint[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_growth_wrapper';
 
 -- The part of coldfront.check() that reports a readable table that grows without bound, or expires too early.
-CREATE OR REPLACE FUNCTION coldfront._check_growth(p_entry coldfront.tiered_views) RETURNS TABLE (severity text, problem text, remedy text)
+CREATE OR REPLACE FUNCTION coldfront._check_growth(p_entry coldfront.tiered_views)
+    RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name      text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
     v_growth    bigint[] := coldfront._lake_growth(p_entry.iceberg_table);
     v_is_own    boolean := coldfront._is_self_maintained(p_entry);
     -- A table with many partitions has many files even after compaction.
-    v_compacted bigint := (SELECT s.files FROM coldfront.maintenance_state AS s JOIN coldfront.maintenance_run AS r USING (schema_name, table_name)
-                            WHERE (schema_name, table_name, r.task, r.failed) = (p_entry.schema_name, p_entry.table_name, 'compact', false));
+    v_compacted bigint := (SELECT s.files
+                             FROM coldfront.maintenance_state AS s
+                             JOIN coldfront.maintenance_run AS r USING (schema_name, table_name)
+                            WHERE (schema_name, table_name, r.task, r.failed)
+                                  = (p_entry.schema_name, p_entry.table_name, 'compact', false));
 BEGIN
-    IF v_growth[3] >= 100 AND v_growth[1] >= 100 + 2 * coalesce(v_compacted, 0) AND v_growth[2] < v_growth[1] * 1024 ^ 2 THEN
-        RETURN QUERY SELECT 'warning', format('%s has %s small files that have not been compacted, which slows down its queries', v_name, v_growth[1]),
-            CASE WHEN v_is_own AND NOT current_setting('coldfront.auto_maintenance')::boolean
-                 THEN E'ALTER SYSTEM SET coldfront.auto_maintenance = on;\nSELECT pg_reload_conf();'
-                 ELSE 'coldfront-compactor run --table ' || coldfront._shell_quote(v_name) END;
+    IF v_growth[3] >= 100 AND v_growth[1] >= 100 + 2 * coalesce(v_compacted, 0)
+       AND v_growth[2] < v_growth[1] * 1024 ^ 2 THEN
+        RETURN QUERY SELECT 'warning',
+                            format('%s has %s small files that have not been compacted, which slows down its queries',
+                                   v_name, v_growth[1]),
+                            CASE WHEN v_is_own AND NOT current_setting('coldfront.auto_maintenance')::boolean
+                                 THEN E'ALTER SYSTEM SET coldfront.auto_maintenance = on;\nSELECT pg_reload_conf();'
+                                 ELSE 'coldfront-compactor run --table ' || coldfront._shell_quote(v_name) END;
     END IF;
     RETURN QUERY
-    SELECT 'warning', format('snapshot_age of %s is shorter than coldfront.recovery_window, so recovery reaches back only %s', v_name, c.snapshot_age),
-           format('UPDATE coldfront.maintenance_config SET snapshot_age = NULL WHERE (schema_name, table_name) = (%L, %L);', c.schema_name, c.table_name)
-      FROM coldfront.maintenance_config AS c
-     WHERE (c.schema_name, c.table_name) = (p_entry.schema_name, p_entry.table_name)
-       -- An age of zero is an unmistakable request to keep no history.
-       AND c.snapshot_age > interval '0' AND c.snapshot_age < coldfront._recovery_window();
-    IF v_is_own AND NOT EXISTS (SELECT FROM coldfront.query(format(
-           'SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.history.managed''', p_entry.iceberg_table))) THEN
-        RETURN QUERY SELECT 'warning', format('snapshots of %s do not expire automatically because an earlier release created it, so its metadata keeps growing', v_name),
-            format('SELECT coldfront.set_automatic_expiry(%L, true);', v_name);
+        SELECT 'warning',
+               format('snapshot_age of %s is shorter than coldfront.recovery_window, so recovery reaches back only %s',
+                      v_name, c.snapshot_age),
+               format('UPDATE coldfront.maintenance_config SET snapshot_age = NULL '
+                      'WHERE (schema_name, table_name) = (%L, %L);',
+                      c.schema_name, c.table_name)
+          FROM coldfront.maintenance_config AS c
+         WHERE (c.schema_name, c.table_name) = (p_entry.schema_name, p_entry.table_name)
+           -- An age of zero is an unmistakable request to keep no history.
+           AND c.snapshot_age > interval '0' AND c.snapshot_age < coldfront._recovery_window();
+    IF v_is_own
+       AND NOT EXISTS (SELECT
+                         FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) '
+                                                     'WHERE key = ''coldfront.history.managed''',
+                                                     p_entry.iceberg_table))) THEN
+        RETURN QUERY SELECT 'warning',
+                            format('snapshots of %s do not expire automatically because an earlier release created it, '
+                                   'so its metadata keeps growing', v_name),
+                            format('SELECT coldfront.set_automatic_expiry(%L, true);', v_name);
     END IF;
 END
 $$;
 
--- Returns the tables over which the background worker should run the archiver. It never does so in a copy of the database.
+-- Returns the tables over which the background worker should run the archiver.
+-- It never does so in a copy of the database.
 CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name name, table_name name)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT schema_name, table_name
-      FROM coldfront.partition_config AS c LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name) LEFT JOIN coldfront.archive_failure AS f USING (schema_name, table_name),
-           LATERAL (SELECT bool_or(NOT coldfront._is_this_database(k.noted_by)) AS is_copy, bool_or(p.phase <> 'done') AS is_unfinished, sum(p.finished_at - p.started_at) AS took
-                      FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t, coldfront._entry_of(t) AS e
-                      JOIN coldfront.lake_token AS k USING (iceberg_table) LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)) AS s,
-           LATERAL (SELECT 10 * setting::integer * interval '1 second' FROM pg_settings WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
-     WHERE c.is_automatic AND c.enabled AND s.is_copy IS NOT TRUE AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
+      FROM coldfront.partition_config AS c
+      LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
+      LEFT JOIN coldfront.archive_failure AS f USING (schema_name, table_name),
+           LATERAL (SELECT bool_or(NOT coldfront._is_this_database(k.noted_by)) AS is_copy,
+                           bool_or(p.phase <> 'done') AS is_unfinished, sum(p.finished_at - p.started_at) AS took
+                      FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t,
+                           coldfront._entry_of(t) AS e
+                      JOIN coldfront.lake_token AS k USING (iceberg_table)
+                      LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)) AS s,
+           LATERAL (SELECT 10 * setting::integer * interval '1 second'
+                      FROM pg_settings
+                     WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
+     WHERE c.is_automatic AND c.enabled AND s.is_copy IS NOT TRUE
+       AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
        -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time.
-       AND (now() - l.finished_at < CASE WHEN f.error IS NOT NULL THEN pause WHEN s.is_unfinished THEN '0'
-                                         ELSE least(greatest(pause, 100 * s.took), ('1 ' || coldfront._period_unit(c.period))::interval) END) IS NOT TRUE
+       AND (now() - l.finished_at
+            < CASE WHEN f.error IS NOT NULL THEN pause
+                   WHEN s.is_unfinished THEN '0'
+                   ELSE least(greatest(pause, 100 * s.took),
+                              ('1 ' || coldfront._period_unit(c.period))::interval) END) IS NOT TRUE
      ORDER BY l.finished_at NULLS FIRST;
 $$;
 

@@ -5,7 +5,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_maintenance() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- The foreign table has the column names that the lake uses.
-    v_relation regclass := (SELECT to_regclass(format('coldfront_cold.%I', t.foreign_table)) FROM coldfront.tiered_views AS t
+    v_relation regclass := (SELECT to_regclass(format('coldfront_cold.%I', t.foreign_table))
+                              FROM coldfront.tiered_views AS t
                              WHERE (t.schema_name, t.table_name) = (NEW.schema_name, NEW.table_name));
     v_column   text;
     v_schedule text;
@@ -15,32 +16,40 @@ BEGIN
             USING ERRCODE = '42P01', HINT = 'Cold tables are listed in coldfront.tiered_views.';
     END IF;
     SELECT c INTO v_column FROM unnest(NEW.sort_by) AS c
-     WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = v_relation AND attname = c AND attnum > 0 AND NOT attisdropped);
+     WHERE NOT EXISTS (SELECT FROM pg_attribute
+                        WHERE attrelid = v_relation AND attname = c AND attnum > 0 AND NOT attisdropped);
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: %.% has no column % to sort by', quote_ident(NEW.schema_name), quote_ident(NEW.table_name),
-            coalesce(quote_ident(v_column), 'NULL') USING ERRCODE = '42703', HINT = 'Specify the column names of the Iceberg table in sort_by, without quotes.';
+        RAISE EXCEPTION 'coldfront: %.% has no column % to sort by',
+            quote_ident(NEW.schema_name), quote_ident(NEW.table_name), coalesce(quote_ident(v_column), 'NULL')
+            USING ERRCODE = '42703', HINT = 'Specify the column names of the Iceberg table in sort_by, without quotes.';
     END IF;
     -- This checks only the syntax. The compactor checks the range of each field.
     SELECT s INTO v_schedule
-      FROM unnest(ARRAY[NEW.compact_schedule, NEW.manifests_schedule, NEW.expire_schedule, NEW.orphans_schedule, NEW.metadata_schedule]) AS s
-     WHERE s !~* '^(|@[a-z]+|[0-9*,/-]+( +[0-9*,/-]+){2} +[0-9*?,/-]+ +[0-9a-z*,/-]+ +[a-z*?,-]+(/[0-9]+[a-z,-]*)*( +[0-9*,/-]+)?)$';
+      FROM unnest(ARRAY[NEW.compact_schedule, NEW.manifests_schedule, NEW.expire_schedule, NEW.orphans_schedule,
+                        NEW.metadata_schedule]) AS s
+     WHERE s !~* '^(|@[a-z]+|[0-9*,/-]+( +[0-9*,/-]+){2} +[0-9*?,/-]+ +[0-9a-z*,/-]+ '
+                 '+[a-z*?,-]+(/[0-9]+[a-z,-]*)*( +[0-9*,/-]+)?)$';
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: invalid compactor schedule "%"', v_schedule USING ERRCODE = '22023',
-            HINT = 'Specify second, minute, hour, day, month and weekday name, as in "0 30 2 * * Sun". To disable the task, use the empty string.';
+        RAISE EXCEPTION 'coldfront: invalid compactor schedule "%"', v_schedule
+            USING ERRCODE = '22023',
+                  HINT = 'Specify second, minute, hour, day, month and weekday name, as in "0 30 2 * * Sun". '
+                         'To disable the task, use the empty string.';
     END IF;
     RETURN NEW;
 END
 $$;
-CREATE OR REPLACE TRIGGER check_maintenance BEFORE INSERT
-    OR UPDATE OF sort_by, compact_schedule, manifests_schedule, expire_schedule, orphans_schedule, metadata_schedule
-    ON coldfront.maintenance_config FOR EACH ROW
-    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
+CREATE OR REPLACE TRIGGER check_maintenance BEFORE INSERT OR UPDATE OF sort_by, compact_schedule, manifests_schedule,
+    expire_schedule, orphans_schedule, metadata_schedule ON coldfront.maintenance_config FOR EACH ROW
+    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on'
+          OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_maintenance();
 
 -- Returns the snapshots that must not expire, because an unfinished archive attempt refers to them.
 CREATE OR REPLACE FUNCTION coldfront._pinned_snapshots(p_ref text) RETURNS SETOF bigint
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT a.snapshot_id::bigint FROM coldfront.archive_attempt AS a JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+    SELECT a.snapshot_id::bigint
+      FROM coldfront.archive_attempt AS a
+      JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
      WHERE v.iceberg_table = p_ref AND a.snapshot_id IS NOT NULL;
 $$;
 

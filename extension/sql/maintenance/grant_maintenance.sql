@@ -5,14 +5,22 @@ CREATE OR REPLACE FUNCTION coldfront._managed_relations(p_tables regclass[] DEFA
     RETURNS TABLE (relation regclass, level integer, schema_name name, owner name, is_superuser boolean)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT c.oid::regclass, t.level, n.nspname, r.rolname, r.rolsuper
-      FROM (SELECT to_regclass(format('%I.%I', v.schema_name, v.hot_table)) FROM coldfront.tiered_views AS v WHERE v.hot_table IS NOT NULL
-            UNION SELECT to_regclass(format('%I.%I', p.schema_name, p.table_name)) FROM coldfront.partition_config AS p
-                   WHERE NOT EXISTS (SELECT FROM coldfront.tiered_views AS v WHERE v.schema_name = p.schema_name AND v.table_name = p.table_name)
-            UNION SELECT unnest(p_tables)) AS m (root)
-      CROSS JOIN LATERAL (SELECT relid, level FROM pg_partition_tree(m.root)
-                          -- A table without partitions has no tree. If a superuser owns it, the server archives it.
-                          UNION SELECT m.root, 0 FROM pg_class JOIN pg_roles AS o ON o.oid = relowner
-                                 WHERE pg_class.oid = m.root AND relkind = 'r' AND NOT o.rolsuper) AS t
+      FROM (SELECT to_regclass(format('%I.%I', v.schema_name, v.hot_table))
+              FROM coldfront.tiered_views AS v
+             WHERE v.hot_table IS NOT NULL
+            UNION
+            SELECT to_regclass(format('%I.%I', p.schema_name, p.table_name))
+              FROM coldfront.partition_config AS p
+             WHERE NOT EXISTS (SELECT FROM coldfront.tiered_views AS v
+                                WHERE v.schema_name = p.schema_name AND v.table_name = p.table_name)
+            UNION
+            SELECT unnest(p_tables)) AS m (root)
+     CROSS JOIN LATERAL (SELECT relid, level FROM pg_partition_tree(m.root)
+                         -- A table without partitions has no tree. If a superuser owns it, the server archives it.
+                         UNION
+                         SELECT m.root, 0
+                           FROM pg_class JOIN pg_roles AS o ON o.oid = relowner
+                          WHERE pg_class.oid = m.root AND relkind = 'r' AND NOT o.rolsuper) AS t
       JOIN pg_class AS c ON c.oid = t.relid
       JOIN pg_namespace AS n ON n.oid = c.relnamespace
       JOIN pg_roles AS r ON r.oid = c.relowner;
@@ -23,7 +31,8 @@ CREATE OR REPLACE FUNCTION coldfront._may_create(p_role name, p_schema name) RET
     SELECT has_schema_privilege(p_role, p_schema, 'USAGE') AND has_schema_privilege(p_role, p_schema, 'CREATE');
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.grant_maintenance(p_role text, VARIADIC p_tables regclass[] DEFAULT '{}') RETURNS void
+CREATE OR REPLACE FUNCTION coldfront.grant_maintenance(p_role text, VARIADIC p_tables regclass[] DEFAULT '{}')
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_super boolean := (SELECT rolsuper FROM pg_roles WHERE rolname = p_role);
@@ -36,9 +45,11 @@ BEGIN
         RETURN;
     END IF;
     FOR v_owner IN SELECT * FROM coldfront._managed_relations(p_tables) WHERE is_superuser ORDER BY level LIMIT 1 LOOP
-        RAISE EXCEPTION 'coldfront: % is owned by superuser %, whose privileges cannot be granted to role %', v_owner.relation,
-            quote_ident(v_owner.owner), quote_ident(p_role) USING ERRCODE = '42501',
-            HINT = 'Use ALTER TABLE … OWNER TO to transfer the table and its partitions to an ordinary role, or run the archiver and the compactor as a superuser.';
+        RAISE EXCEPTION 'coldfront: % is owned by superuser %, whose privileges cannot be granted to role %',
+            v_owner.relation, quote_ident(v_owner.owner), quote_ident(p_role)
+            USING ERRCODE = '42501',
+                  HINT = 'Use ALTER TABLE … OWNER TO to transfer the table and its partitions to an ordinary role, '
+                         'or run the archiver and the compactor as a superuser.';
     END LOOP;
     EXECUTE format('GRANT coldfront_admin, pg_read_all_settings TO %I WITH INHERIT TRUE', p_role);
     EXECUTE format('GRANT SELECT ON coldfront.storage_secret TO %I', p_role);
@@ -54,4 +65,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.grant_maintenance IS
-    'Grants a role the privileges that the archiver and the compactor need on all managed tables and on the listed tables';
+    'Grants a role the privileges that the archiver and the compactor need on all managed tables and on '
+    'the listed tables';

@@ -5,12 +5,14 @@
 
 CREATE OR REPLACE FUNCTION coldfront._bakery_armed() RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_bakery_armed_wrapper';
-COMMENT ON FUNCTION coldfront._bakery_armed IS 'Returns true if write locks are coordinated with other servers; raises an error if a required setting is missing';
+COMMENT ON FUNCTION coldfront._bakery_armed IS
+    'Returns true if write locks are coordinated with other servers; raises an error if a required setting is missing';
 
 -- EXECUTE on this function confers the privileges of the role in coldfront.loopback_dsn.
 CREATE OR REPLACE FUNCTION coldfront._loopback(p_sql text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_loopback_wrapper';
-COMMENT ON FUNCTION coldfront._loopback IS 'Runs a statement in a separate transaction and returns the first column of its first row';
+COMMENT ON FUNCTION coldfront._loopback IS
+    'Runs a statement in a separate transaction and returns the first column of its first row';
 
 CREATE OR REPLACE FUNCTION coldfront._node_of(p_ticket bigint) RETURNS integer
     LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_node_of_wrapper';
@@ -54,7 +56,8 @@ BEGIN
     END IF;
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'coldfront: could not respond to the request of server % for the write lock on %: %', NEW.node, NEW.iceberg_table, SQLERRM
+    RAISE WARNING 'coldfront: could not respond to the request of server % for the write lock on %: %',
+        NEW.node, NEW.iceberg_table, SQLERRM
         USING HINT = 'That server repeats its request every second.';
     RETURN NULL;
 END

@@ -5,9 +5,12 @@
 CREATE OR REPLACE FUNCTION coldfront._is_at_home(p_news coldfront.mesh_relations) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN coalesce((SELECT coldfront._ask_peer(name, dsn, format('SELECT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = %L AND NOT is_iceberg_only)',
-                                                                  p_news.iceberg_table), '2s')::boolean
-                       FROM coldfront._mesh_addresses() WHERE node = (p_news.description ->> 'home')::integer), false);
+    RETURN coalesce((SELECT coldfront._ask_peer(name, dsn,
+                                                format('SELECT EXISTS (SELECT FROM coldfront.tiered_views '
+                                                       'WHERE iceberg_table = %L AND NOT is_iceberg_only)',
+                                                       p_news.iceberg_table), '2s')::boolean
+                       FROM coldfront._mesh_addresses()
+                      WHERE node = (p_news.description ->> 'home')::integer), false);
 EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN
     RETURN true;
 END
@@ -18,28 +21,40 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._inherit_cold_rows(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v WHERE (schema_name, table_name) = (p_schema, p_table) AND is_iceberg_only AND NOT is_writable);
-    v_news  coldfront.mesh_relations := (SELECT m FROM coldfront.mesh_relations AS m WHERE iceberg_table = v_entry.iceberg_table ORDER BY version DESC LIMIT 1);
+    v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v
+                                        WHERE (schema_name, table_name) = (p_schema, p_table) AND is_iceberg_only
+                                          AND NOT is_writable);
+    v_news  coldfront.mesh_relations := (SELECT m FROM coldfront.mesh_relations AS m
+                                          WHERE iceberg_table = v_entry.iceberg_table
+                                          ORDER BY version DESC LIMIT 1);
     v_view  text := format('%I.%I', p_schema, p_table);
 BEGIN
     IF v_news.description ->> 'home' IS NULL THEN
         RETURN;
     ELSIF coldfront._is_at_home(v_news) THEN
-        RAISE EXCEPTION 'coldfront: cannot take over % because it is a tiered table of server %', v_view, v_news.description ->> 'home'
-            USING ERRCODE = '55000', HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
+        RAISE EXCEPTION 'coldfront: cannot take over % because it is a tiered table of server %',
+            v_view, v_news.description ->> 'home'
+            USING ERRCODE = '55000',
+                  HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
     END IF;
     PERFORM coldfront._lock_relation(v_view::regclass);
     -- The cutoff is removed and no row is deleted, because rows beyond it may be the only copy of the lost hot rows.
     PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %s AS SELECT %s FROM coldfront_cold.%I', v_view,
-        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = v_view::regclass AND attnum > 0), v_entry.foreign_table));
+                                        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum)
+                                           FROM pg_attribute
+                                          WHERE attrelid = v_view::regclass AND attnum > 0),
+                                        v_entry.foreign_table));
     PERFORM coldfront._unguarded(format('DROP TRIGGER read_only ON coldfront_cold.%I', v_entry.foreign_table));
     EXECUTE format('COMMENT ON VIEW %s IS NULL', v_view);
     DELETE FROM coldfront.maintenance_config WHERE (schema_name, table_name) = (p_schema, p_table);
     -- The first statement lets this server publish the table, and the second does so at COMMIT.
-    UPDATE coldfront.mesh_relations SET description = description - 'home', trouble = NULL WHERE iceberg_table = v_entry.iceberg_table;
+    UPDATE coldfront.mesh_relations SET description = description - 'home', trouble = NULL
+     WHERE iceberg_table = v_entry.iceberg_table;
     UPDATE coldfront.tiered_views SET is_writable = true WHERE iceberg_table = v_entry.iceberg_table;
     PERFORM coldfront._unguarded(format('SELECT coldfront._add_base_table(%L)', v_view));
-    RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %', v_view, v_news.description ->> 'home'
-        USING HINT = 'Add its defaults, constraints and write privileges again. It also has the rows of any archive pass that was interrupted.';
+    RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %',
+        v_view, v_news.description ->> 'home'
+        USING HINT = 'Add its defaults, constraints and write privileges again. '
+                     'It also has the rows of any archive pass that was interrupted.';
 END
 $$;

@@ -23,9 +23,12 @@ BEGIN
         BEGIN
             -- A test copy is often given credentials of its own.
             CONTINUE WHEN coldfront._is_replaced_at(v_peer.node);
-            PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn, format('SELECT coldfront._set_storage_secrets(%L, true)', jsonb_build_object(p_purpose, p_payload)));
+            PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn,
+                                        format('SELECT coldfront._set_storage_secrets(%L, true)',
+                                               jsonb_build_object(p_purpose, p_payload)));
         EXCEPTION WHEN OTHERS THEN
-            RAISE WARNING 'coldfront: could not send the new credentials to server %: %', quote_ident(v_peer.name), SQLERRM
+            RAISE WARNING 'coldfront: could not send the new credentials to server %: %',
+                quote_ident(v_peer.name), SQLERRM
                 USING HINT = 'Set the credentials on that server too.';
         END;
     END LOOP;

@@ -5,11 +5,15 @@
 CREATE OR REPLACE FUNCTION coldfront._describe_sequences(p_relation regclass) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN (SELECT jsonb_agg(jsonb_build_object('schema', n.nspname, 'name', c.relname, 'column', s."column", 'type', format_type(q.seqtypid, NULL),
-                                 'grants', coldfront._grants(s.sequence))
-                             || CASE WHEN coldfront._is_identity(s.sequence) THEN '{"is_identity": true}' ELSE '{}' END::jsonb ORDER BY s."column", c.relname)
-              FROM coldfront._sequences_of(p_relation) AS s JOIN pg_sequence AS q ON q.seqrelid = s.sequence
-              JOIN pg_class AS c ON c.oid = s.sequence JOIN pg_namespace AS n ON n.oid = c.relnamespace);
+    RETURN (SELECT jsonb_agg(jsonb_build_object('schema', n.nspname, 'name', c.relname,
+                                                'column', s."column", 'type', format_type(q.seqtypid, NULL),
+                                                'grants', coldfront._grants(s.sequence))
+                             || CASE WHEN coldfront._is_identity(s.sequence) THEN '{"is_identity": true}'
+                                     ELSE '{}' END::jsonb ORDER BY s."column", c.relname)
+              FROM coldfront._sequences_of(p_relation) AS s
+              JOIN pg_sequence AS q ON q.seqrelid = s.sequence
+              JOIN pg_class AS c ON c.oid = s.sequence
+              JOIN pg_namespace AS n ON n.oid = c.relnamespace);
 END
 $$;
 
@@ -29,7 +33,8 @@ BEGIN
         ELSIF v_is ->> 'type' = 'bigint' THEN
             EXECUTE format('CREATE SEQUENCE %s START %s', v_name, coldfront._node() * 1000000000000);
         ELSE
-            RAISE EXCEPTION 'column "%" uses sequence %, whose type % is too small to give each server its own range', v_is ->> 'column', v_name, v_is ->> 'type'
+            RAISE EXCEPTION 'column "%" uses sequence %, whose type % is too small to give each server its own range',
+                v_is ->> 'column', v_name, v_is ->> 'type'
                 USING ERRCODE = '55000';
         END IF;
     END LOOP;
@@ -48,14 +53,16 @@ DECLARE
     v_missing text[];
 BEGIN
     PERFORM coldfront._hand_over_sequences(v_view);
-    FOR v_is IN SELECT s FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) AS s WHERE NOT v_now @> jsonb_build_array(s) LOOP
+    FOR v_is IN SELECT s FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) AS s
+                 WHERE NOT v_now @> jsonb_build_array(s) LOOP
         v_name := format('%I.%I', v_is ->> 'schema', v_is ->> 'name');
         IF v_is ? 'is_identity' THEN
             PERFORM coldfront._mark_identity(v_name::regclass);
         END IF;
         v_missing := v_missing || coldfront._agree_on_grants(v_name, v_is -> 'grants');
         EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_name);
-        EXECUTE format('ALTER SEQUENCE %s OWNER TO %I', v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view));
+        EXECUTE format('ALTER SEQUENCE %s OWNER TO %I',
+                       v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view));
         EXECUTE format('ALTER SEQUENCE %s OWNED BY %s.%I', v_name, v_view, v_is ->> 'column');
     END LOOP;
     RETURN v_missing;
@@ -64,27 +71,37 @@ $$;
 
 -- Returns the sequences of a table that are behind values of their own range in the lake, with the highest such value.
 -- A rebuilt server starts its range again, and a failover can lose the last advances of a sequence.
-CREATE OR REPLACE FUNCTION coldfront._lagging_sequences(p_ref text, p_replicas_only boolean, OUT relation regclass, OUT sequence regclass, OUT used bigint, OUT range_end bigint)
-    RETURNS SETOF record LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION coldfront._lagging_sequences(p_ref text, p_replicas_only boolean, OUT relation regclass,
+                                                        OUT sequence regclass, OUT used bigint, OUT range_end bigint)
+    RETURNS SETOF record
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     c_range constant bigint := 1000000000000;
     v       record;
 BEGIN
-    FOR v IN SELECT e.foreign_table, r AS relation, s.sequence, s."column", q.seqstart, least(q.seqmax, q.seqstart::numeric - q.seqstart % c_range + c_range - 1) AS range_end
+    FOR v IN SELECT e.foreign_table, r AS relation, s.sequence, s."column", q.seqstart,
+                    least(q.seqmax, q.seqstart::numeric - q.seqstart % c_range + c_range - 1) AS range_end
                FROM coldfront.tiered_views AS e, to_regclass(format('%I.%I', e.schema_name, e.table_name)) AS r,
                     pg_attribute AS a, pg_sequence AS q,
                     LATERAL (SELECT * FROM coldfront._sequences_of(r)
-                             UNION ALL SELECT pg_get_serial_sequence(r::text, attname)::regclass, attname FROM pg_attribute
-                                        WHERE attrelid = r AND attidentity <> '' AND NOT attisdropped) AS s
+                             UNION ALL
+                             SELECT pg_get_serial_sequence(r::text, attname)::regclass, attname
+                               FROM pg_attribute
+                              WHERE attrelid = r AND attidentity <> '' AND NOT attisdropped) AS s
               WHERE e.iceberg_table = p_ref AND e.is_iceberg_only AND q.seqrelid = s.sequence AND q.seqincrement > 0
                 -- A relation of another kind could run a user's code.
-                AND EXISTS (SELECT FROM pg_class WHERE (relnamespace, relname, relkind) = ('coldfront_cold'::regnamespace, e.foreign_table, 'f'))
+                AND EXISTS (SELECT FROM pg_class
+                             WHERE (relnamespace, relname, relkind)
+                                   = ('coldfront_cold'::regnamespace, e.foreign_table, 'f'))
                 AND (q.seqstart = coldfront._node() * c_range OR NOT p_replicas_only)
-                AND (a.attrelid, a.attname) = (r, s."column") AND a.atttypid = 'bigint'::regtype AND a.attgenerated = '' LOOP
+                AND (a.attrelid, a.attname) = (r, s."column") AND a.atttypid = 'bigint'::regtype
+                AND a.attgenerated = '' LOOP
         SELECT v.relation, v.sequence, v.range_end INTO relation, sequence, range_end;
         -- On a healthy server the lower limit prunes every file.
-        EXECUTE format('SELECT max(%1$I) FROM coldfront_cold.%2$I WHERE %1$I BETWEEN %3$s AND %4$s', v."column", v.foreign_table,
-                       coalesce(pg_sequence_last_value(v.sequence)::numeric + 1, v.seqstart), v.range_end) INTO used;
+        EXECUTE format('SELECT max(%1$I) FROM coldfront_cold.%2$I WHERE %1$I BETWEEN %3$s AND %4$s',
+                       v."column", v.foreign_table,
+                       coalesce(pg_sequence_last_value(v.sequence)::numeric + 1, v.seqstart), v.range_end)
+           INTO used;
         IF used > coalesce(pg_sequence_last_value(v.sequence), 0) THEN
             RETURN NEXT;
         END IF;
@@ -98,8 +115,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._skip_used_values(p_ref text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM setval(sequence, least(used::numeric + 1000000, range_end)::bigint) FROM coldfront._lagging_sequences(p_ref, false);
-EXCEPTION WHEN undefined_table OR invalid_schema_name OR object_not_in_prerequisite_state OR data_corrupted OR undefined_file THEN
-    RAISE WARNING 'coldfront: could not compare the sequences of % with its rows: %', p_ref, SQLERRM USING HINT = 'Run coldfront.check() before you insert rows.';
+    PERFORM setval(sequence, least(used::numeric + 1000000, range_end)::bigint)
+       FROM coldfront._lagging_sequences(p_ref, false);
+EXCEPTION WHEN undefined_table OR invalid_schema_name OR object_not_in_prerequisite_state OR data_corrupted
+               OR undefined_file THEN
+    RAISE WARNING 'coldfront: could not compare the sequences of % with its rows: %', p_ref, SQLERRM
+        USING HINT = 'Run coldfront.check() before you insert rows.';
 END
 $$;

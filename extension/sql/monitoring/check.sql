@@ -24,18 +24,24 @@ DECLARE
 BEGIN
     -- All other checks need the library.
     IF current_setting('shared_preload_libraries') !~ '(^|[ ,/"])coldfront("|,|$| )' THEN
-        RETURN QUERY SELECT 'error', 'server', 'the server does not load coldfront, so no cold table can be used',
-            format(E'ALTER SYSTEM SET shared_preload_libraries = %s;\n%s', (
-                SELECT string_agg(quote_literal(btrim(library, ' "')), ', ') FROM unnest(
-                    string_to_array(nullif(current_setting('shared_preload_libraries'), ''), ',') || ARRAY['coldfront']) AS library),
-                coldfront._restart_command());
+        RETURN QUERY
+            SELECT 'error', 'server', 'the server does not load coldfront, so no cold table can be used',
+                   format(E'ALTER SYSTEM SET shared_preload_libraries = %s;\n%s',
+                          (SELECT string_agg(quote_literal(btrim(library, ' "')), ', ')
+                             FROM unnest(string_to_array(nullif(current_setting('shared_preload_libraries'), ''), ',')
+                                         || ARRAY['coldfront']) AS library),
+                          coldfront._restart_command());
         RETURN;
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
-    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files', 'restore', 'limits', 'roles', 'publications', 'replication', 'mesh', 'durability', 'topology', 'space', 'clock'] LOOP
+    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files',
+                                  'restore', 'limits', 'roles', 'publications', 'replication', 'mesh',
+                                  'durability', 'topology', 'space', 'clock'] LOOP
         BEGIN
-            RETURN QUERY EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f', v_part, '_check_' || v_part,
-                CASE WHEN v_part IN ('lake', 'tables', 'files') THEN quote_nullable(v_wait) END);
+            RETURN QUERY
+                EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',
+                               v_part, '_check_' || v_part,
+                               CASE WHEN v_part IN ('lake', 'tables', 'files') THEN quote_nullable(v_wait) END);
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_part = 'lake' AND v_rows > 0 THEN
                 v_wait := NULL;
@@ -47,12 +53,14 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON FUNCTION coldfront.check IS 'Reports configuration problems and the commands that fix them; returns no rows if there are none';
+COMMENT ON FUNCTION coldfront.check IS
+    'Reports configuration problems and the commands that fix them; returns no rows if there are none';
 
 -- The lake is either embedded, or a REST catalog, which needs both settings.
 CREATE OR REPLACE FUNCTION coldfront._lake_is_configured() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lake_is_embedded() OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.lakekeeper_endpoint'));
+    SELECT coldfront._lake_is_embedded()
+        OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.lakekeeper_endpoint'));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._shell_quote(p_text text) RETURNS text
@@ -79,11 +87,16 @@ BEGIN
         v_library := 'an older version';
     END;
     IF v_library <> v_installed THEN
-        RETURN QUERY SELECT 'error', format('the server still runs %s of coldfront, but %s is installed', v_library, v_installed), coldfront._restart_command();
+        RETURN QUERY
+            SELECT 'error',
+                   format('the server still runs %s of coldfront, but %s is installed', v_library, v_installed),
+                   coldfront._restart_command();
     END IF;
     IF v_objects <> v_installed THEN
-        RETURN QUERY SELECT 'error', format('the extension in this database is at version %s, but %s is installed', v_objects, v_installed),
-            'ALTER EXTENSION coldfront UPDATE;';
+        RETURN QUERY SELECT 'error',
+                            format('the extension in this database is at version %s, but %s is installed',
+                                   v_objects, v_installed),
+                            'ALTER EXTENSION coldfront UPDATE;';
     END IF;
 END
 $$;
@@ -93,38 +106,57 @@ CREATE OR REPLACE FUNCTION coldfront._likeness(p_a text, p_b text) RETURNS numer
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH a AS (SELECT DISTINCT substr(p_a, i, 2) FROM generate_series(1, length(p_a) - 1) AS i),
          b AS (SELECT DISTINCT substr(p_b, i, 2) FROM generate_series(1, length(p_b) - 1) AS i)
-    SELECT 2.0 * (SELECT count(*) FROM (TABLE a INTERSECT TABLE b) AS both_have) / ((SELECT count(*) FROM a) + (SELECT count(*) FROM b));
+    SELECT 2.0 * (SELECT count(*) FROM (TABLE a INTERSECT TABLE b) AS both_have)
+           / ((SELECT count(*) FROM a) + (SELECT count(*) FROM b));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', format('no lake is configured: %s is empty', s.name), format('ALTER DATABASE %I SET %s = %L;', current_database(), s.name, s.example)
-      FROM (VALUES ('coldfront.warehouse', '<name of the warehouse in the catalog>'), ('coldfront.lakekeeper_endpoint', 'http://<host>:<port>')) AS s (name, example)
+    SELECT 'error', format('no lake is configured: %s is empty', s.name),
+           format('ALTER DATABASE %I SET %s = %L;', current_database(), s.name, s.example)
+      FROM (VALUES ('coldfront.warehouse', '<name of the warehouse in the catalog>'),
+                   ('coldfront.lakekeeper_endpoint', 'http://<host>:<port>')) AS s (name, example)
      WHERE current_setting(s.name) = '' AND NOT coldfront._lake_is_configured()
     UNION ALL
     -- An unrecognized setting does not prevent startup; the server only logs a warning.
-    SELECT 'error', format('unrecognized setting %s in line %s of %s%s', f.name, f.sourceline, f.sourcefile, '; perhaps you meant ' || k.name),
-           format(E'sed -i ''%ss/%s/%s/'' %s\npg_ctl reload -D %s', f.sourceline, replace(f.name, '.', '\.'), coalesce(k.name, '# &'),
+    SELECT 'error',
+           format('unrecognized setting %s in line %s of %s%s',
+                  f.name, f.sourceline, f.sourcefile, '; perhaps you meant ' || k.name),
+           format(E'sed -i ''%ss/%s/%s/'' %s\npg_ctl reload -D %s', f.sourceline,
+                  replace(f.name, '.', '\.'), coalesce(k.name, '# &'),
                   coldfront._shell_quote(f.sourcefile), coldfront._shell_quote(current_setting('data_directory')))
       FROM pg_file_settings AS f
-      LEFT JOIN LATERAL (SELECT s.name, coldfront._likeness(lower(f.name), s.name) AS likeness FROM pg_settings AS s
-                          WHERE s.name LIKE 'coldfront.%' ORDER BY 2 DESC LIMIT 1) AS k ON k.likeness > 0.7
+      LEFT JOIN LATERAL (SELECT s.name, coldfront._likeness(lower(f.name), s.name) AS likeness
+                           FROM pg_settings AS s
+                          WHERE s.name LIKE 'coldfront.%'
+                          ORDER BY 2 DESC LIMIT 1) AS k ON k.likeness > 0.7
      WHERE f.name LIKE '%.%' AND (f.name ILIKE 'coldfront.%' OR k.name IS NOT NULL)
        AND NOT EXISTS (SELECT FROM pg_settings AS s WHERE lower(s.name) = lower(f.name))
     UNION ALL
-    SELECT 'error', format('the value of %s in line %s of %s is invalid and was ignored', f.name, f.sourceline, f.sourcefile),
+    SELECT 'error',
+           format('the value of %s in line %s of %s is invalid and was ignored', f.name, f.sourceline, f.sourcefile),
            CASE WHEN f.name = 'coldfront.lakekeeper_endpoint' AND f.setting ~ '^https?://[^@?]+/v1/?$'
-                THEN format(E'ALTER SYSTEM SET %s = %L;\nSELECT pg_reload_conf();', f.name, regexp_replace(f.setting, '/v1/?$', ''))
-                ELSE format(E'sed -i ''%ss/^/# /'' %s\npg_ctl reload -D %s', f.sourceline, coldfront._shell_quote(f.sourcefile),
+                THEN format(E'ALTER SYSTEM SET %s = %L;\nSELECT pg_reload_conf();', f.name,
+                            regexp_replace(f.setting, '/v1/?$', ''))
+                ELSE format(E'sed -i ''%ss/^/# /'' %s\npg_ctl reload -D %s',
+                            f.sourceline, coldfront._shell_quote(f.sourcefile),
                             coldfront._shell_quote(current_setting('data_directory'))) END
-      FROM pg_file_settings AS f WHERE f.name LIKE 'coldfront.%' AND f.error IS NOT NULL
+      FROM pg_file_settings AS f
+     WHERE f.name LIKE 'coldfront.%' AND f.error IS NOT NULL
        AND NOT EXISTS (SELECT FROM pg_settings AS s WHERE s.name = f.name AND s.pending_restart)
     UNION ALL
-    SELECT 'warning', format('the change to %s takes effect at the next start of the server', string_agg(s.name, ', ' ORDER BY s.name)), coldfront._restart_command()
-      FROM pg_settings AS s WHERE s.pending_restart AND (s.name LIKE 'coldfront.%' OR s.name = 'shared_preload_libraries') HAVING count(*) > 0
+    SELECT 'warning',
+           format('the change to %s takes effect at the next start of the server',
+                  string_agg(s.name, ', ' ORDER BY s.name)),
+           coldfront._restart_command()
+      FROM pg_settings AS s
+     WHERE s.pending_restart AND (s.name LIKE 'coldfront.%' OR s.name = 'shared_preload_libraries')
+    HAVING count(*) > 0
     UNION ALL
     SELECT 'error', format('cold tables require database encoding UTF8, not %s', getdatabaseencoding()),
-           format('CREATE DATABASE %I ENCODING ''UTF8'' LOCALE_PROVIDER builtin BUILTIN_LOCALE ''C.UTF-8'' TEMPLATE template0;', current_database() || '_utf8')
+           format('CREATE DATABASE %I ENCODING ''UTF8'' LOCALE_PROVIDER builtin BUILTIN_LOCALE ''C.UTF-8'' '
+                  'TEMPLATE template0;',
+                  current_database() || '_utf8')
      WHERE getdatabaseencoding() <> 'UTF8';
 $$;
 
@@ -133,11 +165,14 @@ CREATE OR REPLACE FUNCTION coldfront._check_programs() RETURNS TABLE (severity t
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', format('the server is configured to run the %s, which %s', p.name, c.lacks),
            E'ALTER SYSTEM SET coldfront.config_file = ''<configuration file>'';\nSELECT pg_reload_conf();'
-      FROM (SELECT string_agg(btrim(name), ' and the ' ORDER BY btrim(name)) AS name FROM string_to_table(current_setting('coldfront.supervise'), ',') AS name
+      FROM (SELECT string_agg(btrim(name), ' and the ' ORDER BY btrim(name)) AS name
+              FROM string_to_table(current_setting('coldfront.supervise'), ',') AS name
              WHERE btrim(name) IN ('archiver', 'compactor')) AS p
-      CROSS JOIN (SELECT CASE WHEN current_setting('coldfront.config_file') = '' THEN 'needs a schedule: coldfront.config_file is empty'
-                              WHEN pg_stat_file(current_setting('coldfront.config_file'), true) IS NULL
-                              THEN format('needs a schedule: file %s (coldfront.config_file) does not exist', current_setting('coldfront.config_file')) END AS lacks) AS c
+     CROSS JOIN (SELECT CASE WHEN current_setting('coldfront.config_file') = ''
+                                 THEN 'needs a schedule: coldfront.config_file is empty'
+                             WHEN pg_stat_file(current_setting('coldfront.config_file'), true) IS NULL
+                                 THEN format('needs a schedule: file %s (coldfront.config_file) does not exist',
+                                             current_setting('coldfront.config_file')) END AS lacks) AS c
      WHERE p.name IS NOT NULL AND c.lacks IS NOT NULL;
 $$;
 
@@ -145,44 +180,72 @@ $$;
 -- which no other role needs, or by their current connections.
 CREATE OR REPLACE FUNCTION coldfront._check_roles() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH program AS (
-        SELECT r.oid, r.rolname FROM pg_roles AS r
-         WHERE NOT r.rolsuper AND r.oid IN (
-            SELECT a.grantee FROM pg_class AS c, aclexplode(c.relacl) AS a WHERE c.oid = 'coldfront.storage_secret'::regclass AND a.privilege_type = 'SELECT'
-            UNION SELECT usesysid FROM pg_stat_activity
-                   WHERE datname = current_database() AND application_name IN ('coldfront-archiver', 'coldfront-compactor'))),
-    lacking AS (
-        SELECT p.rolname, 'membership in ' || g.name AS what FROM program AS p, (VALUES ('coldfront_admin'), ('pg_read_all_settings')) AS g (name)
-         WHERE NOT pg_has_role(p.oid, g.name, 'USAGE')
-        UNION ALL SELECT rolname, 'SELECT on coldfront.storage_secret' FROM program WHERE NOT has_table_privilege(oid, 'coldfront.storage_secret', 'SELECT')
-        UNION ALL SELECT p.rolname, format('membership in %I, which owns %s', o.owner, min(o.relation::text)) FROM program AS p, coldfront._managed_relations() AS o
-         WHERE NOT o.is_superuser AND NOT (pg_has_role(p.oid, o.owner, 'USAGE') AND pg_has_role(p.oid, o.owner, 'SET')) GROUP BY p.rolname, o.owner
-        UNION ALL SELECT p.rolname, format('USAGE and CREATE on schema %I for %I, which owns %s', o.schema_name, o.owner, min(o.relation::text))
-          FROM program AS p, coldfront._managed_relations() AS o WHERE NOT coldfront._may_create(o.owner, o.schema_name) GROUP BY p.rolname, o.schema_name, o.owner)
-    SELECT 'error', format('role %I of the archiver and the compactor lacks %s', rolname, string_agg(DISTINCT what, '; ')),
+    WITH program AS (SELECT r.oid, r.rolname FROM pg_roles AS r
+                      WHERE NOT r.rolsuper
+                        AND r.oid IN (
+                                SELECT a.grantee FROM pg_class AS c, aclexplode(c.relacl) AS a
+                                 WHERE c.oid = 'coldfront.storage_secret'::regclass AND a.privilege_type = 'SELECT'
+                                UNION
+                                SELECT usesysid FROM pg_stat_activity
+                                 WHERE datname = current_database()
+                                   AND application_name IN ('coldfront-archiver', 'coldfront-compactor'))),
+         lacking AS (SELECT p.rolname, 'membership in ' || g.name AS what
+                       FROM program AS p, (VALUES ('coldfront_admin'), ('pg_read_all_settings')) AS g (name)
+                      WHERE NOT pg_has_role(p.oid, g.name, 'USAGE')
+                     UNION ALL
+                     SELECT rolname, 'SELECT on coldfront.storage_secret'
+                       FROM program
+                      WHERE NOT has_table_privilege(oid, 'coldfront.storage_secret', 'SELECT')
+                     UNION ALL
+                     SELECT p.rolname, format('membership in %I, which owns %s', o.owner, min(o.relation::text))
+                       FROM program AS p, coldfront._managed_relations() AS o
+                      WHERE NOT o.is_superuser
+                        AND NOT (pg_has_role(p.oid, o.owner, 'USAGE') AND pg_has_role(p.oid, o.owner, 'SET'))
+                      GROUP BY p.rolname, o.owner
+                     UNION ALL
+                     SELECT p.rolname,
+                            format('USAGE and CREATE on schema %I for %I, which owns %s',
+                                   o.schema_name, o.owner, min(o.relation::text))
+                       FROM program AS p, coldfront._managed_relations() AS o
+                      WHERE NOT coldfront._may_create(o.owner, o.schema_name)
+                      GROUP BY p.rolname, o.schema_name, o.owner)
+    SELECT 'error',
+           format('role %I of the archiver and the compactor lacks %s', rolname, string_agg(DISTINCT what, '; ')),
            format('SELECT coldfront.grant_maintenance(%L);', rolname)
-      FROM lacking GROUP BY rolname
+      FROM lacking
+     GROUP BY rolname
     UNION ALL
-    SELECT 'error', format('%s %s to superuser %I, but the archiver''s role %I is not a superuser', min(o.relation::text),
-                           CASE count(DISTINCT o.relation) WHEN 1 THEN 'belongs' ELSE format('and %s others belong', count(DISTINCT o.relation) - 1) END, o.owner, min(p.rolname)),
+    SELECT 'error',
+           format('%s %s to superuser %I, but the archiver''s role %I is not a superuser', min(o.relation::text),
+                  CASE count(DISTINCT o.relation) WHEN 1 THEN 'belongs'
+                                                  ELSE format('and %s others belong',
+                                                              count(DISTINCT o.relation) - 1) END,
+                  o.owner, min(p.rolname)),
            string_agg(DISTINCT format('ALTER TABLE %s OWNER TO <role of the application>;', o.relation), E'\n')
-      FROM coldfront._managed_relations() AS o, program AS p WHERE o.is_superuser GROUP BY o.owner;
+      FROM coldfront._managed_relations() AS o, program AS p
+     WHERE o.is_superuser
+     GROUP BY o.owner;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_publications() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'warning', format('publication %I sends only the hot rows of %I.%I, and subscribers need a table named %I to receive them',
-                             p.pubname, v.schema_name, v.table_name, v.hot_table),
+    SELECT 'warning',
+           format(
+               'publication %I sends only the hot rows of %I.%I, and subscribers need a table named %I to receive them',
+               p.pubname, v.schema_name, v.table_name, v.hot_table),
            format('ALTER PUBLICATION %I DROP TABLE %I.%I;', p.pubname, v.schema_name, v.hot_table)
       FROM coldfront.tiered_views AS v
-      JOIN pg_publication_rel AS r ON r.prrelid = to_regclass(quote_ident(v.schema_name) || '.' || quote_ident(v.hot_table))
+      JOIN pg_publication_rel AS r
+        ON r.prrelid = to_regclass(quote_ident(v.schema_name) || '.' || quote_ident(v.hot_table))
       JOIN pg_publication AS p ON p.oid = r.prpubid
     UNION ALL
     SELECT 'warning', * FROM coldfront._publication_problems(NULL, NULL)
     UNION ALL
     -- The primary learns of this slot late or never, but it always decodes the changes of a published table.
-    SELECT 'warning', format('replication slot %I on this standby can miss writes to %s, which is not published, so '
-                             'publish it on the primary', s.slot_name, t.heap_part),
+    SELECT 'warning',
+           format('replication slot %I on this standby can miss writes to %s, which is not published, so '
+                  'publish it on the primary',
+                  s.slot_name, t.heap_part),
            format('CREATE PUBLICATION <name> FOR TABLE %s;', t.heap_part)
       FROM pg_replication_slots AS s, coldfront.tiered_views AS v,
            coldfront._heap_part(v.foreign_table) AS t (heap_part)
@@ -195,37 +258,50 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_replication() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     -- The compactor can keep the files that a standby query reads only if the primary knows about that query.
-    SELECT 'warning', 'hot_standby_feedback is off on this standby, so the compactor may remove files that its queries are reading',
+    SELECT 'warning',
+           'hot_standby_feedback is off on this standby, '
+           'so the compactor may remove files that its queries are reading',
            E'ALTER SYSTEM SET hot_standby_feedback = on;\nSELECT pg_reload_conf();'
-     WHERE pg_is_in_recovery() AND current_setting('hot_standby_feedback') = 'off' AND EXISTS (SELECT FROM coldfront.tiered_views)
+     WHERE pg_is_in_recovery() AND current_setting('hot_standby_feedback') = 'off'
+       AND EXISTS (SELECT FROM coldfront.tiered_views)
     UNION ALL
     SELECT 'warning', format('inactive replication slot %I retains %s of WAL', s.slot_name, pg_size_pretty(b.behind)),
            format('SELECT pg_drop_replication_slot(%L);', s.slot_name)
       FROM pg_replication_slots AS s
-      CROSS JOIN LATERAL (SELECT pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, s.restart_lsn) AS behind) AS b
-     WHERE NOT s.active AND NOT s.temporary AND s.slot_name !~ '^coldfront_\d+_\d+$' AND b.behind > pg_size_bytes(current_setting('max_wal_size'));
+     CROSS JOIN LATERAL (SELECT pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+                                                     ELSE pg_current_wal_lsn() END,
+                                                s.restart_lsn) AS behind) AS b
+     WHERE NOT s.active AND NOT s.temporary AND s.slot_name !~ '^coldfront_\d+_\d+$'
+       AND b.behind > pg_size_bytes(current_setting('max_wal_size'));
 $$;
 
 -- Checks the free space for PostgreSQL's data, the engine's journal and spill files, and a local warehouse.
 CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH place AS (
-        SELECT d.path, coldfront._disk_space(d.path) AS bytes
-          FROM (SELECT current_setting('data_directory') UNION SELECT regexp_replace(current_setting('coldfront.engine_socket'), '/[^/]*$', '')) AS d (path)
-         WHERE (pg_stat_file(d.path, true)).size IS NOT NULL)
-    SELECT 'error', format('the disk of %s has only %s free', min(path), pg_size_pretty(bytes[1])), format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
-      FROM place WHERE bytes[1] < 1024 ^ 3 GROUP BY bytes
+    WITH place AS (SELECT d.path, coldfront._disk_space(d.path) AS bytes
+                     FROM (SELECT current_setting('data_directory')
+                           UNION
+                           SELECT regexp_replace(current_setting('coldfront.engine_socket'), '/[^/]*$', '')) AS d (path)
+                    WHERE (pg_stat_file(d.path, true)).size IS NOT NULL)
+    SELECT 'error', format('the disk of %s has only %s free', min(path), pg_size_pretty(bytes[1])),
+           format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
+      FROM place
+     WHERE bytes[1] < 1024 ^ 3
+     GROUP BY bytes
     UNION ALL
-    SELECT 'error', format('the disk of the warehouse %s is full or nearly full: %s are free', w.path, pg_size_pretty(bytes[1])),
+    SELECT 'error',
+           format('the disk of the warehouse %s is full or nearly full: %s are free', w.path, pg_size_pretty(bytes[1])),
            E'coldfront-compactor run --all --task expire\ncoldfront-compactor run --all --task orphans'
       FROM coldfront._embedded_warehouse() AS w (path),
            coldfront._disk_space(CASE WHEN starts_with(w.path, '/') AND coldfront._may_write(w.path)
                                       THEN CASE WHEN (pg_stat_file(w.path, true)).isdir THEN w.path END END) AS bytes
      WHERE bytes[1] < least(1024 ^ 3, bytes[2] / 10)
     UNION ALL
-    SELECT 'warning', format('coldfront.engine_spill_limit_mb allows the engine %s on a disk of %s, so large queries may fill it',
-                             pg_size_pretty(l.bytes), pg_size_pretty(p.bytes[2])),
-           format(E'ALTER SYSTEM SET coldfront.engine_spill_limit_mb = %L;\nSELECT pg_reload_conf();', (p.bytes[2] / 4 >> 20) || 'MB')
+    SELECT 'warning',
+           format('coldfront.engine_spill_limit_mb allows the engine %s on a disk of %s, so large queries may fill it',
+                  pg_size_pretty(l.bytes), pg_size_pretty(p.bytes[2])),
+           format(E'ALTER SYSTEM SET coldfront.engine_spill_limit_mb = %L;\nSELECT pg_reload_conf();',
+                  (p.bytes[2] / 4 >> 20) || 'MB')
       FROM place AS p, (SELECT pg_size_bytes(current_setting('coldfront.engine_spill_limit_mb')) AS bytes) AS l
      WHERE p.path <> current_setting('data_directory') AND l.bytes > p.bytes[2];
 $$;
@@ -233,8 +309,14 @@ $$;
 -- The clock determines which partitions are due, and the age of snapshots and orphan files.
 CREATE OR REPLACE FUNCTION coldfront._check_clock() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', format('the system clock has moved backward from %s to %s', max(t.at), now()), 'timedatectl set-ntp true'
-      FROM (SELECT max(finished_at) FROM coldfront.maintenance_run UNION ALL SELECT max(updated_at) FROM coldfront.archive_watermark
-            UNION ALL SELECT max(created_at) FROM coldfront.tiered_views UNION ALL SELECT pg_postmaster_start_time()) AS t (at)
+    SELECT 'error', format('the system clock has moved backward from %s to %s', max(t.at), now()),
+           'timedatectl set-ntp true'
+      FROM (SELECT max(finished_at) FROM coldfront.maintenance_run
+            UNION ALL
+            SELECT max(updated_at) FROM coldfront.archive_watermark
+            UNION ALL
+            SELECT max(created_at) FROM coldfront.tiered_views
+            UNION ALL
+            SELECT pg_postmaster_start_time()) AS t (at)
     HAVING max(t.at) > now() + interval '1 minute';
 $$;

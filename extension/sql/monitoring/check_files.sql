@@ -2,7 +2,8 @@
 
 -- Reports what coldfront-compactor verify has recorded, and looks for the files of the current snapshots until p_wait
 -- has elapsed. p_wait is NULL if the lake is unavailable.
-CREATE OR REPLACE FUNCTION coldfront._check_files(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
+CREATE OR REPLACE FUNCTION coldfront._check_files(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_end   timestamptz := clock_timestamp() + p_wait;
@@ -10,27 +11,33 @@ DECLARE
     v_limit interval;
     v_found jsonb;
 BEGIN
-    FOR v_entry IN SELECT iceberg_table AS ref, format('%I.%I', schema_name, table_name) AS name FROM coldfront.tiered_views ORDER BY 2 LOOP
+    FOR v_entry IN SELECT iceberg_table AS ref, format('%I.%I', schema_name, table_name) AS name
+                     FROM coldfront.tiered_views
+                    ORDER BY 2 LOOP
         -- A large table leaves half of the time to those after it.
         v_limit := (v_end - clock_timestamp()) / 2;
         v_found := NULL;
         IF v_limit > interval '1 ms' THEN
             BEGIN
-                SELECT jsonb_agg(f) INTO v_found FROM coldfront._find_damage(v_entry.ref, coldfront._metadata_location(v_entry.ref), v_limit) AS f;
+                SELECT jsonb_agg(f) INTO v_found
+                  FROM coldfront._find_damage(v_entry.ref, coldfront._metadata_location(v_entry.ref), v_limit) AS f;
             EXCEPTION WHEN OTHERS THEN
                 NULL; -- The parts "lake" and "tables" report a table that cannot be opened.
             END;
         END IF;
-        RETURN QUERY
-            SELECT CASE WHEN f.is_current THEN 'error' ELSE 'warning' END,
-                   format('%s %s of %s%s %s (%s in total). Restore such files, or give them up with coldfront-compactor discard-file',
-                          f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END, v_entry.name, f.problem, count(*) OVER ()),
-                   'coldfront-compactor verify --table ' || coldfront._shell_quote(v_entry.name)
-              FROM (SELECT DISTINCT ON (path) * FROM (
-                        SELECT * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)
-                        UNION ALL SELECT * FROM coldfront.damaged_file WHERE iceberg_table = v_entry.ref AND NOT is_discarded) AS a
-                     ORDER BY path, found_at NULLS FIRST) AS f
-             ORDER BY f.is_current DESC, f.path LIMIT 1;
+        RETURN QUERY SELECT CASE WHEN f.is_current THEN 'error' ELSE 'warning' END,
+                            format('%s %s of %s%s %s (%s in total). '
+                                   'Restore such files, or give them up with coldfront-compactor discard-file',
+                                   f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END,
+                                   v_entry.name, f.problem, count(*) OVER ()),
+                            'coldfront-compactor verify --table ' || coldfront._shell_quote(v_entry.name)
+                       FROM (SELECT DISTINCT ON (path) *
+                               FROM (SELECT * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)
+                                     UNION ALL
+                                     SELECT * FROM coldfront.damaged_file
+                                      WHERE iceberg_table = v_entry.ref AND NOT is_discarded) AS a
+                              ORDER BY path, found_at NULLS FIRST) AS f
+                      ORDER BY f.is_current DESC, f.path LIMIT 1;
     END LOOP;
 END
 $$;
@@ -38,16 +45,23 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_restore() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    c_restore_again constant text := 'pg_restore --clean --if-exists --dbname ' || coldfront._shell_quote(current_database()) || ' <complete dump>';
+    c_restore_again constant text := 'pg_restore --clean --if-exists --dbname '
+                                     || coldfront._shell_quote(current_database()) || ' <complete dump>';
 BEGIN
     RETURN QUERY
-        SELECT 'error', format('%s was restored without its registry entry, so it cannot be used', c.oid::regclass), c_restore_again
-          FROM pg_class AS c WHERE c.relnamespace = 'coldfront_cold'::regnamespace AND c.relkind = 'f'
+        SELECT 'error', format('%s was restored without its registry entry, so it cannot be used', c.oid::regclass),
+               c_restore_again
+          FROM pg_class AS c
+         WHERE c.relnamespace = 'coldfront_cold'::regnamespace AND c.relkind = 'f'
            AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE foreign_table = c.relname)
         UNION ALL
-        SELECT 'error', format('%I.%I is registered, but its view or its foreign table was not restored', schema_name, table_name), c_restore_again
+        SELECT 'error',
+               format('%I.%I is registered, but its view or its foreign table was not restored',
+                      schema_name, table_name),
+               c_restore_again
           FROM coldfront.tiered_views
-         WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL OR to_regclass(format('coldfront_cold.%I', foreign_table)) IS NULL;
+         WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL
+            OR to_regclass(format('coldfront_cold.%I', foreign_table)) IS NULL;
 END
 $$;
 
@@ -55,7 +69,8 @@ $$;
 -- reads a cold table needs about four files.
 CREATE OR REPLACE FUNCTION coldfront._check_limits() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'warning', format('the hard limit of %s open files is too low for the engine to serve %s sessions', hard, sessions),
+    SELECT 'warning',
+           format('the hard limit of %s open files is too low for the engine to serve %s sessions', hard, sessions),
            'Set LimitNOFILE=65536 in the server''s systemd unit, or raise its ulimit -Hn, and restart the server.'
       FROM substring(pg_read_file('/proc/self/limits', true) FROM 'Max open files +\d+ +(\d+)') AS hard,
            current_setting('max_connections') AS sessions

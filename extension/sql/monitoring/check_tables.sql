@@ -2,21 +2,24 @@
 -- compactor keep up.
 
 -- Returns true if a table has a partition for rows with this timestamp.
-CREATE OR REPLACE FUNCTION coldfront._has_partition_for(p_config coldfront.partition_config, p_at timestamptz) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._has_partition_for(p_config coldfront.partition_config, p_at timestamptz)
+    RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_root  regclass := coldfront._hot_table(p_config.schema_name, p_config.table_name);
     v_type  text := (SELECT key_type FROM coldfront._range_key(v_root));
     v_found boolean;
 BEGIN
-    EXECUTE format('SELECT EXISTS (SELECT FROM coldfront._leaves($1) WHERE is_default OR (coalesce(lower_bound::%1$s <= $2::%1$s, true) AND coalesce(upper_bound::%1$s > $2::%1$s, true)))', v_type)
+    EXECUTE format('SELECT EXISTS (SELECT FROM coldfront._leaves($1) WHERE is_default OR (coalesce(lower_bound::%1$s '
+                   '<= $2::%1$s, true) AND coalesce(upper_bound::%1$s > $2::%1$s, true)))', v_type)
        INTO v_found USING v_root, coldfront._key_at(p_at, v_type, p_config);
     RETURN v_found;
 END
 $$;
 
 -- Looks up each table in the catalog, stopping once p_wait has elapsed.
-CREATE OR REPLACE FUNCTION coldfront._check_lake_tables(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
+CREATE OR REPLACE FUNCTION coldfront._check_lake_tables(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_end   timestamptz := clock_timestamp() + p_wait;
@@ -35,7 +38,10 @@ BEGIN
         ELSIF v_error.state IN ('58030', 'XX001') THEN
             -- The files of this table cannot be read, which says nothing about the others.
             RETURN QUERY SELECT * FROM coldfront._check_lost_table(v_entry);
-            RETURN QUERY SELECT 'error', concat_ws(': ', format('%I.%I', v_entry.schema_name, v_entry.table_name), v_error.message, nullif(v_error.detail, '')), v_error.hint
+            RETURN QUERY SELECT 'error',
+                                concat_ws(': ', format('%I.%I', v_entry.schema_name, v_entry.table_name),
+                                          v_error.message, nullif(v_error.detail, '')),
+                                v_error.hint
                           WHERE NOT FOUND;
         ELSIF v_error.state IS NOT NULL THEN
             RETURN QUERY SELECT 'error', concat_ws(': ', v_error.message, nullif(v_error.detail, '')), v_error.hint;
@@ -44,30 +50,49 @@ BEGIN
             v_seen := v_seen + 1;
             RETURN QUERY SELECT * FROM coldfront._check_commits(v_entry, p_wait);
             IF v_entry.is_writable THEN
-                v_error := coldfront._error_of(format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()', v_entry.iceberg_table), p_wait);
+                v_error := coldfront._error_of(
+                    format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()',
+                           v_entry.iceberg_table), p_wait);
                 IF v_error.state IS NULL THEN
-                    v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)', v_entry.iceberg_table), p_wait);
+                    v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)',
+                                                          v_entry.iceberg_table), p_wait);
                 END IF;
-                RETURN QUERY SELECT 'error', format('%s, of which this one is a copy. If this database replaces the original, take the table over', v_error.message),
-                    format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name) WHERE v_error.state = '55000';
-                RETURN QUERY SELECT * FROM coldfront._check_growth(v_entry) WHERE v_error.state IS NULL AND NOT pg_is_in_recovery();
+                RETURN QUERY
+                    SELECT 'error',
+                           format('%s, of which this one is a copy. '
+                                  'If this database replaces the original, take the table over',
+                                  v_error.message),
+                           format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name)
+                     WHERE v_error.state = '55000';
+                RETURN QUERY SELECT * FROM coldfront._check_growth(v_entry)
+                              WHERE v_error.state IS NULL AND NOT pg_is_in_recovery();
             END IF;
         END IF;
         IF clock_timestamp() > v_end THEN
-            RETURN QUERY SELECT 'warning', format('the catalog is slow, so tables after %I.%I were not checked', v_entry.schema_name, v_entry.table_name),
-                'SELECT * FROM coldfront.check(''10 minutes'');';
+            RETURN QUERY SELECT 'warning',
+                                format('the catalog is slow, so tables after %I.%I were not checked',
+                                       v_entry.schema_name, v_entry.table_name),
+                                'SELECT * FROM coldfront.check(''10 minutes'');';
             EXIT;
         END IF;
     END LOOP;
 
     -- If all tables are missing, this is probably the wrong catalog or an outdated copy of it.
     IF v_seen = 0 AND v_lost IS NOT NULL THEN
-        RETURN QUERY SELECT 'error', format('the catalog contains none of this database''s tables, such as %s; it may be the wrong catalog', v_lost[1].iceberg_table),
-            format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';', current_database());
+        RETURN QUERY
+            SELECT 'error',
+                   format(
+                       'the catalog contains none of this database''s tables, such as %s; it may be the wrong catalog',
+                       v_lost[1].iceberg_table),
+                   format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';',
+                          current_database());
     ELSE
-        RETURN QUERY SELECT 'error', format('Iceberg table %s of %I.%I is missing from the catalog. Restore it there, or drop the relation and lose its cold rows',
-                                            l.iceberg_table, l.schema_name, l.table_name),
-            format('SELECT coldfront.drop_iceberg_table(%L, %L, true);', l.schema_name, l.table_name) FROM unnest(v_lost) AS l;
+        RETURN QUERY SELECT 'error',
+                            format('Iceberg table %s of %I.%I is missing from the catalog. '
+                                   'Restore it there, or drop the relation and lose its cold rows',
+                                   l.iceberg_table, l.schema_name, l.table_name),
+                            format('SELECT coldfront.drop_iceberg_table(%L, %L, true);', l.schema_name, l.table_name)
+                       FROM unnest(v_lost) AS l;
     END IF;
 END
 $$;
@@ -75,26 +100,36 @@ $$;
 -- Finds views that do not read their table, which can result from a restore that continued after an error.
 CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', format('the view %I.%I does not read its table in the lake, so its rows are missing', e.schema_name, e.table_name),
-           format('CREATE OR REPLACE VIEW %I.%I AS %s;', e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
+    SELECT 'error',
+           format('the view %I.%I does not read its table in the lake, so its rows are missing',
+                  e.schema_name, e.table_name),
+           format('CREATE OR REPLACE VIEW %I.%I AS %s;',
+                  e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
       FROM coldfront.tiered_views AS e
-     WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
+     WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL
+       AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
        AND NOT coldfront._is_real(coldfront._view_of(e)) AND e.is_iceberg_only
-       AND NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
-                        WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass AND d.refobjid = coldfront._view_source(e.foreign_table))
+       AND NOT EXISTS (SELECT FROM pg_rewrite AS r
+                         JOIN pg_depend AS d
+                           ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
+                        WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass
+                          AND d.refobjid = coldfront._view_source(e.foreign_table))
      ORDER BY e.schema_name, e.table_name;
 $$;
 
 -- p_wait is NULL if the lake is unavailable.
-CREATE OR REPLACE FUNCTION coldfront._check_tables(p_wait interval) RETURNS TABLE (severity text, problem text, remedy text)
+CREATE OR REPLACE FUNCTION coldfront._check_tables(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config coldfront.partition_config;
     v_next   timestamptz;
 BEGIN
     RETURN QUERY SELECT * FROM coldfront._check_views();
-    RETURN QUERY SELECT 'error', format('tiered table %s is still a view of an earlier release, so it cannot be changed', t), format('ALTER TABLE %s SET ACCESS METHOD iceberg;', t)
-                   FROM coldfront._tiered_views_left() AS v, coldfront._view_of(v) AS t;
+    RETURN QUERY
+        SELECT 'error', format('tiered table %s is still a view of an earlier release, so it cannot be changed', t),
+               format('ALTER TABLE %s SET ACCESS METHOD iceberg;', t)
+          FROM coldfront._tiered_views_left() AS v, coldfront._view_of(v) AS t;
     IF p_wait IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._check_lake_tables(p_wait);
     END IF;
@@ -103,38 +138,53 @@ BEGIN
     END IF;
     RETURN QUERY
         SELECT 'warning', format('the archiver failed on %I.%I: %s', s.schema_name, s.table_name, s.trouble),
-               format('coldfront-archiver run --table %s', coldfront._shell_quote(format('%I.%I', s.schema_name, s.table_name)))
-          FROM coldfront.archive_status() AS s WHERE s.trouble IS NOT NULL AND s.enabled
+               format('coldfront-archiver run --table %s',
+                      coldfront._shell_quote(format('%I.%I', s.schema_name, s.table_name)))
+          FROM coldfront.archive_status() AS s
+         WHERE s.trouble IS NOT NULL AND s.enabled
         UNION ALL
-        SELECT 'warning', format('the compactor failed on %I.%I: %s: %s', r.schema_name, r.table_name, r.task, r.outcome),
-               format('coldfront-compactor run --table %s --task %s', coldfront._shell_quote(format('%I.%I', r.schema_name, r.table_name)), r.task)
-          FROM coldfront.maintenance_run AS r WHERE r.failed
+        SELECT 'warning',
+               format('the compactor failed on %I.%I: %s: %s', r.schema_name, r.table_name, r.task, r.outcome),
+               format('coldfront-compactor run --table %s --task %s',
+                      coldfront._shell_quote(format('%I.%I', r.schema_name, r.table_name)), r.task)
+          FROM coldfront.maintenance_run AS r
+         WHERE r.failed
         UNION ALL
         SELECT 'error', format('rows of %I.%I are not reaching the lake: %s', d.schema_name, d.table_name, d.trouble),
                format('SELECT coldfront.drain(%L);', format('%I.%I', d.schema_name, d.table_name))
-          FROM (SELECT schema_name, table_name, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble FROM coldfront.tiered_views) AS d
+          FROM (SELECT schema_name, table_name, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble
+                  FROM coldfront.tiered_views) AS d
          WHERE d.trouble IS NOT NULL
         UNION ALL
-        SELECT 'warning', format('the compactor has not processed %s for a week, so files and snapshots are accumulating',
-                                 string_agg(format('%I.%I', v.schema_name, v.table_name), ', ' ORDER BY v.schema_name, v.table_name)),
+        SELECT 'warning',
+               format('the compactor has not processed %s for a week, so files and snapshots are accumulating',
+                      string_agg(format('%I.%I', v.schema_name, v.table_name), ', '
+                                 ORDER BY v.schema_name, v.table_name)),
                'coldfront-compactor run --all'
-          FROM coldfront.tiered_views AS v JOIN coldfront.maintenance_status() AS m USING (schema_name, table_name)
-         WHERE m.enabled AND greatest(v.created_at, m.last_run) < now() - interval '7 days' AND NOT coldfront._lake_is_embedded()
+          FROM coldfront.tiered_views AS v
+          JOIN coldfront.maintenance_status() AS m USING (schema_name, table_name)
+         WHERE m.enabled AND greatest(v.created_at, m.last_run) < now() - interval '7 days'
+           AND NOT coldfront._lake_is_embedded()
         HAVING count(*) > 0;
 
-    FOR v_config IN SELECT * FROM coldfront.partition_config WHERE enabled AND time_column IS NULL ORDER BY schema_name, table_name LOOP
+    FOR v_config IN SELECT * FROM coldfront.partition_config
+                     WHERE enabled AND time_column IS NULL
+                     ORDER BY schema_name, table_name LOOP
         v_next := now() + least(v_config.premake, 1) * ('1 ' || coldfront._period_unit(v_config.period))::interval;
         BEGIN
             IF NOT coldfront._has_partition_for(v_config, now()) THEN
                 severity := 'error';
-                problem := format('%I.%I has no partition for the current time, so new rows are rejected', v_config.schema_name, v_config.table_name);
+                problem := format('%I.%I has no partition for the current time, so new rows are rejected',
+                                  v_config.schema_name, v_config.table_name);
             ELSIF NOT coldfront._has_partition_for(v_config, v_next) THEN
                 severity := 'warning';
-                problem := format('%I.%I has no partition for %s yet', v_config.schema_name, v_config.table_name, v_next::date);
+                problem := format('%I.%I has no partition for %s yet',
+                                  v_config.schema_name, v_config.table_name, v_next::date);
             ELSE
                 CONTINUE;
             END IF;
-            remedy := format('coldfront-archiver run --table %s', coldfront._shell_quote(format('%I.%I', v_config.schema_name, v_config.table_name)));
+            remedy := format('coldfront-archiver run --table %s',
+                             coldfront._shell_quote(format('%I.%I', v_config.schema_name, v_config.table_name)));
             RETURN NEXT;
         EXCEPTION WHEN OTHERS THEN
             CONTINUE; -- archive_status reports the problem with this table.

@@ -7,36 +7,54 @@ DECLARE
     v_warehouse text := coldfront._embedded_warehouse();
     v_move      text;
 BEGIN
-    RETURN QUERY SELECT 'warning', format('the dropped table %s could not be removed from the lake: %s. The removal is retried; to leave the table in the lake instead',
-                                          d.iceberg_table, d.error), format('DELETE FROM coldfront.pending_drop WHERE id = %L;', d.id)
-                   FROM coldfront.pending_drop AS d WHERE d.error IS NOT NULL;
-    RETURN QUERY SELECT 'warning', format('the files of the dropped table %I.%I were not removed after the recovery window: %s', k.schema_name, k.table_name, k.error),
-                        format('SELECT coldfront.purge_dropped_table(%L, %L, %L);', k.schema_name, k.table_name, k.table_uuid)
-                   FROM coldfront.kept_table AS k WHERE k.error IS NOT NULL;
+    RETURN QUERY SELECT 'warning',
+                        format('the dropped table %s could not be removed from the lake: %s. The removal is retried; '
+                               'to leave the table in the lake instead',
+                               d.iceberg_table, d.error),
+                        format('DELETE FROM coldfront.pending_drop WHERE id = %L;', d.id)
+                   FROM coldfront.pending_drop AS d
+                  WHERE d.error IS NOT NULL;
+    RETURN QUERY
+        SELECT 'warning',
+               format('the files of the dropped table %I.%I were not removed after the recovery window: %s',
+                      k.schema_name, k.table_name, k.error),
+               format('SELECT coldfront.purge_dropped_table(%L, %L, %L);', k.schema_name, k.table_name, k.table_uuid)
+          FROM coldfront.kept_table AS k
+         WHERE k.error IS NOT NULL;
     IF NOT coldfront._warehouse_is_in_data_directory() THEN
         RETURN;
     END IF;
     -- Only the tables of a default warehouse are relocated. Any other warehouse has to stay reachable by its path.
     v_move := format(CASE WHEN v_warehouse = coldfront._default_warehouse()
-                          THEN E'ALTER SYSTEM SET coldfront.warehouse = ''<new directory>'';\npg_ctl stop -D %1$s\nmv -T %2$s <new directory>\npg_ctl start -D %1$s'
-                          ELSE E'pg_ctl stop -D %1$s\nmv -T %2$s <new directory>\nln -s <new directory> %2$s\npg_ctl start -D %1$s' END,
+                          THEN E'ALTER SYSTEM SET coldfront.warehouse = ''<new directory>'';\n'
+                                'pg_ctl stop -D %1$s\nmv -T %2$s <new directory>\npg_ctl start -D %1$s'
+                          ELSE E'pg_ctl stop -D %1$s\nmv -T %2$s <new directory>\n'
+                                'ln -s <new directory> %2$s\npg_ctl start -D %1$s' END,
                      coldfront._shell_quote(v_data), coldfront._shell_quote(v_warehouse));
-    RETURN QUERY SELECT 'warning', format('the warehouse %s is inside the data directory: standbys, WAL archives and pg_upgrade do not receive its files, '
-                                          'and removing the data directory removes the cold rows', v_warehouse), v_move
+    RETURN QUERY SELECT 'warning',
+                        format('the warehouse %s is inside the data directory: standbys, WAL archives and pg_upgrade '
+                               'do not receive its files, and removing the data directory removes the cold rows',
+                               v_warehouse), v_move
                   WHERE EXISTS (SELECT FROM coldfront_catalog.iceberg_tables);
     RETURN QUERY
         WITH RECURSIVE tree (path) AS (
             SELECT v_warehouse
             UNION ALL
-            SELECT path || '/' || name FROM tree, pg_ls_dir(CASE WHEN (pg_stat_file(path, true)).isdir THEN path END, true, false) AS name
+            SELECT path || '/' || name
+              FROM tree, pg_ls_dir(CASE WHEN (pg_stat_file(path, true)).isdir THEN path END, true, false) AS name
              WHERE NOT starts_with(name, 'pgsql_tmp'))
-        SELECT 'error', format('pg_basebackup fails, because the path of %s in the data directory is longer than 99 bytes', path), v_move
-          FROM tree WHERE octet_length(path) - octet_length(v_data) - 1 > 99 LIMIT 1;
+        SELECT 'error',
+               format('pg_basebackup fails, because the path of %s in the data directory is longer than 99 bytes',
+                      path), v_move
+          FROM tree
+         WHERE octet_length(path) - octet_length(v_data) - 1 > 99 LIMIT 1;
 END
 $$;
 
--- Explains why a table of the embedded lake cannot be read; no row if its metadata file is intact or cannot be examined.
-CREATE OR REPLACE FUNCTION coldfront._check_lost_table(p coldfront.tiered_views) RETURNS TABLE (severity text, problem text, remedy text)
+-- Explains why a table of the embedded lake cannot be read; no row if its metadata file is intact or cannot
+-- be examined.
+CREATE OR REPLACE FUNCTION coldfront._check_lost_table(p coldfront.tiered_views)
+    RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_file text := coldfront._metadata_location(p.iceberg_table);
@@ -47,13 +65,18 @@ BEGIN
     END IF;
     severity := 'error';
     IF v_old <> coldfront._embedded_warehouse() AND (pg_stat_file(v_file, true)).size > 0 THEN
-        problem := format('the files of %I.%I are still in %s. Copy them to the warehouse of this server, and reconnect; or go back to the newest state '
-                          'that this server has with coldfront.salvage_table(%1$L, %2$L)', p.schema_name, p.table_name, v_old);
-        remedy := format('cp -aT %s %s', coldfront._shell_quote(v_old), coldfront._shell_quote(coldfront._embedded_warehouse()));
+        problem := format(
+            'the files of %I.%I are still in %s. Copy them to the warehouse of this server, and reconnect; '
+            'or go back to the newest state that this server has with coldfront.salvage_table(%1$L, %2$L)',
+            p.schema_name, p.table_name, v_old);
+        remedy := format('cp -aT %s %s', coldfront._shell_quote(v_old),
+                         coldfront._shell_quote(coldfront._embedded_warehouse()));
     ELSE
-        problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, or go back to the newest intact state with '
-                          'coldfront.salvage_table(%2$L, %3$L); or discard the cold rows', v_file, p.schema_name, p.table_name);
-        remedy := format(CASE WHEN p.is_writable THEN 'SELECT coldfront.drop_iceberg_table(%L, %L, true);' ELSE 'SELECT coldfront.release_iceberg_table(%L, %L);' END,
+        problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, or go back to the newest '
+                          'intact state with coldfront.salvage_table(%2$L, %3$L); or discard the cold rows',
+                          v_file, p.schema_name, p.table_name);
+        remedy := format(CASE WHEN p.is_writable THEN 'SELECT coldfront.drop_iceberg_table(%L, %L, true);'
+                              ELSE 'SELECT coldfront.release_iceberg_table(%L, %L);' END,
                          p.schema_name, p.table_name);
     END IF;
     RETURN NEXT;

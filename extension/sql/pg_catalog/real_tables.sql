@@ -1,14 +1,15 @@
 -- Changes to real tables and their parts that ALTER TABLE cannot make, or not without a rewrite or a lock.
 
--- Other engines need the values of generated columns, so those of a new table are stored. That is not possible if the table
--- has rows, or inherits the column.
+-- Other engines need the values of generated columns, so those of a new table are stored. That is not possible if the
+-- table has rows, or inherits the column.
 CREATE OR REPLACE FUNCTION coldfront._check_real_columns(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_virtual name;
 BEGIN
     UPDATE pg_attribute SET attgenerated = 's'
-     WHERE attrelid = p_table AND attgenerated = 'v' AND attinhcount = 0 AND pg_relation_size(p_table) = 0 AND coldfront._entry_of(p_table) IS NULL;
+     WHERE attrelid = p_table AND attgenerated = 'v' AND attinhcount = 0 AND pg_relation_size(p_table) = 0
+       AND coldfront._entry_of(p_table) IS NULL;
     SELECT min(name) INTO v_virtual FROM coldfront._columns(p_table) WHERE is_virtual;
     IF v_virtual IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: table % cannot have the virtual generated column "%"', p_table, v_virtual
@@ -23,14 +24,19 @@ BEGIN
     PERFORM coldfront._lock_for_cutoff(p_table);
     -- This changes nothing, but fails if a cursor or a deferred trigger of this session uses the table.
     EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
-    UPDATE pg_class AS c SET relam = m.oid, reloptions = array_append(reloptions, 'has_cold_rows=true') FROM pg_am AS m WHERE c.oid = p_table AND m.amname = 'iceberg';
-    INSERT INTO pg_depend SELECT 'pg_class'::regclass, p_table, 0, tableoid, oid, 0, 'n' FROM pg_am WHERE amname = 'iceberg';
+    UPDATE pg_class AS c SET relam = m.oid, reloptions = array_append(reloptions, 'has_cold_rows=true')
+      FROM pg_am AS m
+     WHERE c.oid = p_table AND m.amname = 'iceberg';
+    INSERT INTO pg_depend
+    SELECT 'pg_class'::regclass, p_table, 0, tableoid, oid, 0, 'n'
+      FROM pg_am
+     WHERE amname = 'iceberg';
 END
 $$;
 
 -- Gives the parts the row security of their table, unless they have policies of their own. That closes them to direct
--- access, and does not affect access through the table. On a foreign table, which ALTER TABLE would reject, it only hides
--- the statistics. A delta has no values, and extension/src/hooks/permissions.rs guards it.
+-- access, and does not affect access through the table. On a foreign table, which ALTER TABLE would reject, it only
+-- hides the statistics. A delta has no values, and extension/src/hooks/permissions.rs guards it.
 --
 -- FORCE does not extend to the tiers of a partitioned table. It does not extend to other partitions either, and the
 -- archiver and the validation of foreign keys must see all rows.
@@ -59,15 +65,19 @@ BEGIN
     PERFORM coldfront._agree_on_names(p_view);
     -- The view must not keep the statement from dropping a column or changing its type. It gets a new query afterward.
     DELETE FROM pg_depend USING pg_rewrite AS r
-     WHERE (classid, objid, refclassid, refobjid) = (r.tableoid, r.oid, 'pg_class'::regclass, v_table) AND (r.ev_class, r.rulename) = (p_view, '_RETURN');
-    EXECUTE format('ALTER VIEW %s RENAME TO %I', p_view, coldfront._aside_name(v_entry.schema_name, v_entry.table_name));
+     WHERE (classid, objid, refclassid, refobjid) = (r.tableoid, r.oid, 'pg_class'::regclass, v_table)
+       AND (r.ev_class, r.rulename) = (p_view, '_RETURN');
+    EXECUTE format('ALTER VIEW %s RENAME TO %I',
+                   p_view, coldfront._aside_name(v_entry.schema_name, v_entry.table_name));
     EXECUTE format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name);
     EXECUTE format('ALTER TABLE %s RENAME TO %I', v_table, v_entry.table_name);
     FOR v_item IN SELECT s.*, a.attnum, i.sequence IS NOT NULL AS is_identity
-                    FROM coldfront._sequences_of(p_view) AS s LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence)
+                    FROM coldfront._sequences_of(p_view) AS s
+                    LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence)
                     JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (v_table, s."column") LOOP
         EXECUTE format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v_item."column");
-        UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v_item.attnum) WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v_item.sequence, p_view);
+        UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v_item.attnum)
+         WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v_item.sequence, p_view);
         PERFORM coldfront._serial_to_identity(v_table, v_item."column", v_item.sequence) WHERE v_item.is_identity;
     END LOOP;
     RETURN v_table;

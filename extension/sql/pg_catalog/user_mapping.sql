@@ -2,7 +2,8 @@
 
 -- The mapping is dropped automatically with its server.
 UPDATE pg_catalog.pg_depend SET deptype = 'a'
- WHERE classid = 'pg_catalog.pg_user_mapping'::pg_catalog.regclass AND refclassid = 'pg_catalog.pg_foreign_server'::pg_catalog.regclass
+ WHERE classid = 'pg_catalog.pg_user_mapping'::pg_catalog.regclass
+   AND refclassid = 'pg_catalog.pg_foreign_server'::pg_catalog.regclass
    AND refobjid = (SELECT oid FROM pg_catalog.pg_foreign_server WHERE srvname = 'coldfront') AND deptype = 'n'
    AND objid IN (SELECT oid FROM pg_catalog.pg_user_mapping WHERE umuser = 0);
 
@@ -12,7 +13,9 @@ CREATE OR REPLACE FUNCTION coldfront._keep_secret(p_purpose text, p_payload json
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_purpose NOT IN ('storage', 'catalog', 'properties') THEN
-        RAISE EXCEPTION 'coldfront: credential purpose must be "storage", "catalog" or "properties", not %', quote_literal(p_purpose) USING ERRCODE = '23514';
+        RAISE EXCEPTION 'coldfront: credential purpose must be "storage", "catalog" or "properties", not %',
+            quote_literal(p_purpose)
+            USING ERRCODE = '23514';
     END IF;
     UPDATE pg_user_mapping
        SET umoptions = nullif(ARRAY(SELECT o FROM unnest(umoptions) AS o WHERE NOT starts_with(o, p_purpose || '=')

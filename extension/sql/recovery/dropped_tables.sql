@@ -10,7 +10,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._purge_time(p coldfront.kept_table) RETURNS timestamptz
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.dropped_at + coldfront._recovery_window()
-     WHERE p.expires AND p.lake IS NOT DISTINCT FROM coldfront._rest_lake_key() AND coldfront._is_this_database(p.dropped_by);
+     WHERE p.expires AND p.lake IS NOT DISTINCT FROM coldfront._rest_lake_key()
+       AND coldfront._is_this_database(p.dropped_by);
 $$;
 
 CREATE OR REPLACE VIEW coldfront.dropped_tables AS
@@ -20,13 +21,15 @@ CREATE OR REPLACE VIEW coldfront.dropped_tables AS
 COMMENT ON VIEW coldfront.dropped_tables IS 'Dropped tables that still have their files';
 GRANT SELECT ON coldfront.dropped_tables TO coldfront_admin;
 
--- Returns the committed table that the catalog has under a name. Returns no row if there is none or its metadata is lost.
+-- Returns the committed table that the catalog has under a name.
+-- Returns no row if there is none or its metadata is lost.
 CREATE OR REPLACE FUNCTION coldfront._identify(p_ref text) RETURNS TABLE (uuid text, token text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT coldfront._lake_is_embedded() THEN
         RETURN QUERY SELECT r ->> 'uuid', r ->> 'token'
-                       FROM coldfront._upkeep(jsonb_build_object('task', 'identify', 'table', p_ref)) AS r WHERE r <> 'null';
+                       FROM coldfront._upkeep(jsonb_build_object('task', 'identify', 'table', p_ref)) AS r
+                      WHERE r <> 'null';
     ELSIF coldfront._metadata_location(p_ref) IS NOT NULL AND NOT coldfront._is_lost(p_ref) THEN
         RETURN QUERY SELECT coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref);
     END IF;
@@ -43,18 +46,21 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._find_lake_table(p_ref text, p_uuid text, OUT ref text, OUT token text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT r, i.token
-      FROM unnest(ARRAY[coldfront._dropped_name(p_ref, p_uuid), p_ref, coldfront._alternative_name(p_ref, p_uuid)]) AS r,
+      FROM unnest(ARRAY[coldfront._dropped_name(p_ref, p_uuid), p_ref,
+                        coldfront._alternative_name(p_ref, p_uuid)]) AS r,
            coldfront._identify(r) AS i
      WHERE i.uuid = p_uuid LIMIT 1;
 $$;
 
 -- Renames a table within its namespace, and returns false if the catalog refuses. In a REST catalog this takes effect
 -- immediately and is not rolled back.
-CREATE OR REPLACE FUNCTION coldfront._rename_lake_table(p_from text, p_to text, p_uuid text, p_token text) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._rename_lake_table(p_from text, p_to text, p_uuid text, p_token text)
+    RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT coldfront._lake_is_embedded() THEN
-        RETURN coldfront._upkeep(jsonb_build_object('task', 'rename', 'table', p_from, 'to', p_to, 'uuid', p_uuid, 'token', p_token));
+        RETURN coldfront._upkeep(
+            jsonb_build_object('task', 'rename', 'table', p_from, 'to', p_to, 'uuid', p_uuid, 'token', p_token));
     END IF;
     UPDATE coldfront_catalog.iceberg_tables AS t SET table_name = (parse_ident(p_to))[3] FROM parse_ident(p_from) AS n
      WHERE (t.catalog_name, t.table_namespace, t.table_name) = (n[1], n[2], n[3]);
@@ -63,12 +69,15 @@ END
 $$;
 
 -- Records that the table which now has a relation's Iceberg name keeps its files.
-CREATE OR REPLACE FUNCTION coldfront._keep_table(p coldfront.tiered_views, p_uuid text, p_token text, p_expires boolean, p_obstacle text)
-    RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION coldfront._keep_table(p coldfront.tiered_views, p_uuid text, p_token text,
+                                                 p_expires boolean, p_obstacle text)
+    RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM coldfront.kept_table WHERE table_uuid = p_uuid;
-    INSERT INTO coldfront.kept_table (table_uuid, schema_name, table_name, iceberg_table, stored_as, token, lake, expires, obstacle)
-    VALUES (p_uuid, p.schema_name, p.table_name, p.iceberg_table, coldfront._dropped_name(p.iceberg_table, p_uuid), p_token,
-            coldfront._rest_lake_key(), p_expires, p_obstacle);
+    INSERT INTO coldfront.kept_table (table_uuid, schema_name, table_name, iceberg_table, stored_as, token,
+                                      lake, expires, obstacle)
+    VALUES (p_uuid, p.schema_name, p.table_name, p.iceberg_table, coldfront._dropped_name(p.iceberg_table, p_uuid),
+            p_token, coldfront._rest_lake_key(), p_expires, p_obstacle);
 $$;
 
 -- The window begins at the commit, because every earlier recovery target still has the table.
@@ -89,10 +98,12 @@ BEGIN
     IF coldfront._drops_lake_table(p_ref) OR coldfront._is_being_dropped(p_ref)
             OR EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref) THEN
         RETURN false;
-    ELSIF NOT EXISTS (SELECT FROM coldfront.kept_table WHERE iceberg_table = p_ref AND lake = coldfront._rest_lake_key()) THEN
+    ELSIF NOT EXISTS (SELECT FROM coldfront.kept_table
+                       WHERE iceberg_table = p_ref AND lake = coldfront._rest_lake_key()) THEN
         RETURN true;
     END IF;
-    SELECT * INTO v_kept FROM coldfront.kept_table WHERE table_uuid = (SELECT uuid FROM coldfront._identify(p_ref)) FOR UPDATE;
+    SELECT * INTO v_kept FROM coldfront.kept_table
+     WHERE table_uuid = (SELECT uuid FROM coldfront._identify(p_ref)) FOR UPDATE;
     IF NOT FOUND THEN
         RETURN true;
     ELSIF NOT coldfront._is_this_database(v_kept.dropped_by) THEN
@@ -156,7 +167,8 @@ BEGIN
             USING ERRCODE = '42P07', HINT = 'Rename that table in the catalog, and try again.';
     ELSIF v_other.uuid IS NOT NULL THEN
         v_aside := coldfront._dropped_name(v_entry.iceberg_table, v_other.uuid);
-        PERFORM coldfront._keep_table(v_entry, v_other.uuid, v_other.token, false, 'It was created after this database was copied.');
+        PERFORM coldfront._keep_table(v_entry, v_other.uuid, v_other.token, false,
+                                      'It was created after this database was copied.');
         PERFORM coldfront._restore_lake_name(v_entry.iceberg_table, v_other.uuid, v_aside);
         RAISE WARNING 'coldfront: renamed the newer Iceberg table % to %', v_entry.iceberg_table, v_aside
             USING HINT = 'It is listed in coldfront.dropped_tables, and is kept until you purge it.';
@@ -174,14 +186,17 @@ DECLARE
 BEGIN
     UPDATE coldfront.kept_table SET expires = false, error = NULL WHERE stored_as = p_ref RETURNING * INTO v_kept;
     IF FOUND AND p_writable THEN
-        INSERT INTO coldfront.lake_token VALUES (p_ref, array_remove(ARRAY[v_kept.token], NULL), v_kept.dropped_by) ON CONFLICT DO NOTHING;
+        INSERT INTO coldfront.lake_token
+        VALUES (p_ref, array_remove(ARRAY[v_kept.token], NULL), v_kept.dropped_by)
+            ON CONFLICT DO NOTHING;
         DELETE FROM coldfront.kept_table WHERE table_uuid = v_kept.table_uuid;
     END IF;
 END
 $$;
 
 -- Locks and returns the dropped table that a user has named. It must belong to this database and be unused.
-CREATE OR REPLACE FUNCTION coldfront._lock_kept_table(p_schema text, p_table text, p_uuid text) RETURNS coldfront.kept_table
+CREATE OR REPLACE FUNCTION coldfront._lock_kept_table(p_schema text, p_table text, p_uuid text)
+    RETURNS coldfront.kept_table
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name text := concat(quote_ident(p_schema), '.', quote_ident(p_table));
@@ -189,7 +204,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
     SELECT * INTO v_kept FROM coldfront.kept_table
-     WHERE (schema_name, table_name) = (p_schema, p_table) AND table_uuid = coalesce(p_uuid, table_uuid) ORDER BY dropped_at DESC LIMIT 1;
+     WHERE (schema_name, table_name) = (p_schema, p_table) AND table_uuid = coalesce(p_uuid, table_uuid)
+     ORDER BY dropped_at DESC LIMIT 1;
     -- The transaction that dropped the table holds its write lock until it has sent the rename.
     PERFORM coldfront._claim_iceberg_lock(v_kept.iceberg_table) WHERE FOUND;
     -- The background worker locks these rows in the same order.
@@ -198,15 +214,19 @@ BEGIN
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: dropped table % does not exist', v_name USING ERRCODE = '42P01',
             HINT = 'The dropped tables that still have their files are listed in coldfront.dropped_tables.';
-    ELSIF EXISTS (SELECT FROM coldfront.pending_drop WHERE table_uuid = v_kept.table_uuid AND dropped_in = pg_current_xact_id()) THEN
+    ELSIF EXISTS (SELECT FROM coldfront.pending_drop
+                   WHERE table_uuid = v_kept.table_uuid AND dropped_in = pg_current_xact_id()) THEN
         RAISE EXCEPTION 'coldfront: table % was dropped in this transaction', v_name USING ERRCODE = '55000',
             HINT = 'Commit or roll back the transaction first.';
-    ELSIF NOT coldfront._is_this_database(v_kept.dropped_by) OR v_kept.lake IS DISTINCT FROM coldfront._rest_lake_key() THEN
-        RAISE EXCEPTION 'coldfront: dropped table % belongs to another database or catalog', v_name USING ERRCODE = '55000',
-            HINT = 'If this database replaces the other one, or the catalog has a new address, run SELECT coldfront.take_over_dropped_tables().';
+    ELSIF NOT coldfront._is_this_database(v_kept.dropped_by)
+          OR v_kept.lake IS DISTINCT FROM coldfront._rest_lake_key() THEN
+        RAISE EXCEPTION 'coldfront: dropped table % belongs to another database or catalog', v_name
+            USING ERRCODE = '55000',
+                  HINT = 'If this database replaces the other one, or the catalog has a new address, run '
+                         'SELECT coldfront.take_over_dropped_tables().';
     ELSIF EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = v_kept.table_uuid) THEN
-        RAISE EXCEPTION 'coldfront: the Iceberg table of dropped table % has been adopted', v_name USING ERRCODE = '55006',
-            HINT = 'Release it first with coldfront.release_iceberg_table().';
+        RAISE EXCEPTION 'coldfront: the Iceberg table of dropped table % has been adopted', v_name
+            USING ERRCODE = '55006', HINT = 'Release it first with coldfront.release_iceberg_table().';
     END IF;
     RETURN v_kept;
 END
@@ -237,30 +257,36 @@ BEGIN
     ELSIF p.lake IS NULL THEN
         PERFORM coldfront._drop_lake_table(p.stored_as, false);
     END IF;
-    RAISE NOTICE 'coldfront: removed no files of dropped table %.%, because it is missing or another database has taken it over',
+    RAISE NOTICE
+        'coldfront: removed no files of dropped table %.%, because it is missing or another database has taken it over',
         quote_ident(p.schema_name), quote_ident(p.table_name);
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.purge_dropped_table(p_schema text, p_table text, p_uuid text DEFAULT NULL) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront.purge_dropped_table(p_schema text, p_table text, p_uuid text DEFAULT NULL)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_kept coldfront.kept_table := coldfront._lock_kept_table(p_schema, p_table, p_uuid);
 BEGIN
-    IF p_uuid IS NULL AND (SELECT count(*) FROM coldfront.kept_table WHERE (schema_name, table_name) = (p_schema, p_table)) > 1 THEN
-        RAISE EXCEPTION 'coldfront: more than one dropped table is named %.%', quote_ident(p_schema), quote_ident(p_table)
+    IF p_uuid IS NULL
+       AND (SELECT count(*) FROM coldfront.kept_table WHERE (schema_name, table_name) = (p_schema, p_table)) > 1 THEN
+        RAISE EXCEPTION 'coldfront: more than one dropped table is named %.%',
+            quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '42P09', HINT = 'Pass the table_uuid from coldfront.dropped_tables as p_uuid.';
     END IF;
     PERFORM coldfront._purge_kept_table(v_kept, coldfront._locate_kept_table(v_kept));
 END
 $$;
-COMMENT ON FUNCTION coldfront.purge_dropped_table IS 'Removes the files of a dropped table without waiting for the recovery window';
+COMMENT ON FUNCTION coldfront.purge_dropped_table IS
+    'Removes the files of a dropped table without waiting for the recovery window';
 
 CREATE OR REPLACE FUNCTION coldfront.take_over_dropped_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._reject_on_standby();
     UPDATE coldfront.kept_table AS k SET dropped_by = DEFAULT, lake = coldfront._rest_lake_key()
-     WHERE k.lake IS NOT DISTINCT FROM coldfront._rest_lake_key() OR (coldfront._find_lake_table(k.iceberg_table, k.table_uuid)).ref IS NOT NULL;
+     WHERE k.lake IS NOT DISTINCT FROM coldfront._rest_lake_key()
+        OR (coldfront._find_lake_table(k.iceberg_table, k.table_uuid)).ref IS NOT NULL;
     SELECT coldfront._mark_owner(stored_as) FROM coldfront.kept_table WHERE lake IS NULL;
 $$;
 COMMENT ON FUNCTION coldfront.take_over_dropped_tables IS
@@ -270,7 +296,8 @@ COMMENT ON FUNCTION coldfront.take_over_dropped_tables IS
 CREATE OR REPLACE FUNCTION coldfront._expired_tables() RETURNS SETOF coldfront.kept_table
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM coldfront.kept_table AS k
-     WHERE k.dropped_at <= (SELECT now() - coldfront._recovery_window()) AND k.retry_at <= now() AND coldfront._purge_time(k) <= now()
+     WHERE k.dropped_at <= (SELECT now() - coldfront._recovery_window())
+       AND k.retry_at <= now() AND coldfront._purge_time(k) <= now()
        AND NOT EXISTS (SELECT FROM coldfront.pending_drop AS d WHERE d.table_uuid = k.table_uuid)
      LIMIT 20;
 $$;
@@ -282,9 +309,11 @@ DECLARE
     v_ref  text;
 BEGIN
     -- Another server of a mesh may have adopted a table.
-    UPDATE coldfront.kept_table SET expires = false WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront.tiered_views);
+    UPDATE coldfront.kept_table SET expires = false
+     WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront.tiered_views);
     FOR v_kept IN SELECT * FROM coldfront.kept_table
-                   WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront._expired_tables()) FOR UPDATE SKIP LOCKED LOOP
+                   WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront._expired_tables())
+                     FOR UPDATE SKIP LOCKED LOOP
         BEGIN
             v_ref := coldfront._locate_kept_table(v_kept);
             IF v_ref NOT IN (v_kept.stored_as, coldfront._dropped_name(v_kept.iceberg_table, v_kept.table_uuid)) THEN
@@ -292,7 +321,8 @@ BEGIN
             END IF;
             PERFORM coldfront._purge_kept_table(v_kept, v_ref);
         EXCEPTION WHEN OTHERS THEN
-            UPDATE coldfront.kept_table SET error = SQLERRM, retry_at = now() + interval '5 minutes' WHERE table_uuid = v_kept.table_uuid;
+            UPDATE coldfront.kept_table SET error = SQLERRM, retry_at = now() + interval '5 minutes'
+             WHERE table_uuid = v_kept.table_uuid;
             -- If the catalog or the engine is down, the other tables would fail too.
             EXIT WHEN SQLSTATE IN ('08001', '58000');
         END;

@@ -78,9 +78,12 @@ BEGIN
     DELETE FROM coldfront.tiered_views WHERE foreign_table = (SELECT relname FROM pg_class WHERE oid = p_foreign)
     RETURNING * INTO v_entry;
     IF FOUND THEN
-        DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
+        DELETE FROM coldfront.partition_config
+         WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
         DELETE FROM coldfront.restore_step WHERE iceberg_table = v_entry.iceberg_table;
-        PERFORM coldfront._unguarded(format('DROP TABLE %s', t)) FROM coldfront._base_table(v_entry.foreign_table) AS t WHERE t IS NOT NULL;
+        PERFORM coldfront._unguarded(format('DROP TABLE %s', t))
+           FROM coldfront._base_table(v_entry.foreign_table) AS t
+          WHERE t IS NOT NULL;
         PERFORM coldfront._drop_delta(v_entry.foreign_table, true);
         PERFORM coldfront._forget_lake_table(v_entry.iceberg_table);
         PERFORM coldfront._note_step(v_entry.iceberg_table, 'clean',
@@ -143,16 +146,21 @@ BEGIN
     IF coldfront._is_name_taken(v_ref) THEN
         v_name[3] := v_name[3] || '_' || left(gen_random_uuid()::text, 8);
         v_ref := coldfront._table_ref(v_name[2], v_name[3]);
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)', p_foreign, v_name[3]));
+        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
+                                            p_foreign, v_name[3]));
     END IF;
     -- These options describe the original's files.
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)', p_foreign, attname, option_name))
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
+                                        p_foreign, attname, option_name))
        FROM pg_attribute, pg_options_to_table(attfdwoptions)
       WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced');
     PERFORM coldfront._note_token(v_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(v_ref, format('CREATE TABLE %s (%s) WITH %s', v_ref,
-        coldfront._lake_definition(v_names, v_types, ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))),
-        coldfront._new_table_options(v_ref)));
+    PERFORM coldfront._exec_iceberg_with_claim(
+        v_ref,
+        format('CREATE TABLE %s (%s) WITH %s', v_ref,
+               coldfront._lake_definition(v_names, v_types,
+                                          ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))),
+               coldfront._new_table_options(v_ref)));
     RETURN v_ref;
 END
 $$;
@@ -199,16 +207,22 @@ BEGIN
     v_uuid := coldfront._lake_uuid(v_new);
     UPDATE coldfront.tiered_views SET iceberg_table = v_new, table_uuid = v_uuid WHERE foreign_table = v_foreign;
     -- A partial dump may lack the registry, which a decoupled table does not need for anything but its name.
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, table_uuid)
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
+                                        table_uuid)
     SELECT n.nspname, c.relname, v_new, v_foreign, true, v_uuid
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace, pg_foreign_table AS f
-     WHERE (c.relkind = 'v' OR coldfront._is_real(c.oid)) AND f.ftrelid = p_foreign AND format('relation=%s.%s', n.nspname, c.relname) = ANY (f.ftoptions)
-       AND NOT EXISTS (SELECT FROM pg_class AS h WHERE h.relkind = 'p' AND h.relnamespace = n.oid AND (
-               h.relname = coldfront._hot_name(c.relname) OR h.oid IN (
-                   SELECT refobjid FROM pg_depend, pg_rewrite AS r WHERE (classid, objid) = (r.tableoid, r.oid) AND r.ev_class = c.oid)))
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace,
+           pg_foreign_table AS f
+     WHERE (c.relkind = 'v' OR coldfront._is_real(c.oid)) AND f.ftrelid = p_foreign
+       AND format('relation=%s.%s', n.nspname, c.relname) = ANY (f.ftoptions)
+       AND NOT EXISTS (SELECT FROM pg_class AS h
+                        WHERE h.relkind = 'p' AND h.relnamespace = n.oid
+                          AND (h.relname = coldfront._hot_name(c.relname)
+                               OR h.oid IN (SELECT refobjid FROM pg_depend, pg_rewrite AS r
+                                             WHERE (classid, objid) = (r.tableoid, r.oid) AND r.ev_class = c.oid)))
         ON CONFLICT DO NOTHING;
-    PERFORM coldfront._note_step(v_old, 'rows', jsonb_build_object(
-        'oid', p_foreign::oid, 'iceberg_table', v_new, 'table_uuid', v_uuid, 'created_at', now(), 'statement', statement_timestamp()));
+    PERFORM coldfront._note_step(v_old, 'rows',
+                                 jsonb_build_object('oid', p_foreign::oid, 'iceberg_table', v_new, 'table_uuid', v_uuid,
+                                                    'created_at', now(), 'statement', statement_timestamp()));
     -- This makes the rows bypass the delta.
     PERFORM coldfront._changes_are_unseen(v_new);
 END
@@ -218,7 +232,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._insert_batch(p_foreign regclass, p_batch text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE
-    v_columns text := (SELECT string_agg(quote_ident(name), ', ') FROM coldfront._columns(p_foreign) WHERE NOT generated);
+    v_columns text :=
+        (SELECT string_agg(quote_ident(name), ', ') FROM coldfront._columns(p_foreign) WHERE NOT generated);
 BEGIN
     EXECUTE format('INSERT INTO %s %s SELECT %s FROM unnest($1::%1$s[])', p_foreign, '(' || v_columns || ')', v_columns)
       USING p_batch;
@@ -226,7 +241,8 @@ END
 $$;
 
 -- Consumes a row of coldfront.dumped_rows.
-CREATE OR REPLACE FUNCTION coldfront._restore_batch(p_foreign_table name, p_layout jsonb, p_batch text[]) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._restore_batch(p_foreign_table name, p_layout jsonb, p_batch text[])
+    RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_foreign  regclass := to_regclass(format('coldfront_cold.%I', p_foreign_table));
@@ -260,7 +276,9 @@ BEGIN
     IF NOT FOUND OR coldfront._is_being_restored(p.iceberg_table, 'layout') THEN
         RETURN;
     ELSIF v_kept.lake IS NULL THEN
-        PERFORM coldfront._note_step(p.iceberg_table, 'clean', jsonb_build_object('metadata_location', coldfront._forget_catalog_row(v_kept.stored_as)))
+        PERFORM coldfront._note_step(p.iceberg_table, 'clean',
+                                     jsonb_build_object('metadata_location',
+                                                        coldfront._forget_catalog_row(v_kept.stored_as)))
           WHERE v_kept.stored_as <> p.iceberg_table;
     ELSIF coldfront._is_this_database(v_kept.dropped_by) THEN
         PERFORM coldfront._reinstate_lake_table(p.schema_name, p.table_name);
@@ -281,13 +299,16 @@ DECLARE
     v_other    coldfront.tiered_views;
 BEGIN
     SELECT * INTO v_other FROM coldfront.tiered_views
-     WHERE foreign_table = p.foreign_table OR iceberg_table = p.iceberg_table OR (schema_name, table_name) = (p.schema_name, p.table_name);
+     WHERE foreign_table = p.foreign_table OR iceberg_table = p.iceberg_table
+        OR (schema_name, table_name) = (p.schema_name, p.table_name);
     IF FOUND AND NOT coldfront._is_being_restored(p.iceberg_table, 'rows') THEN
         RAISE WARNING 'coldfront: %.% is not restored, because it conflicts with the existing table %.%',
             p.schema_name, p.table_name, v_other.schema_name, v_other.table_name;
         -- The dump's setval() would make the delta repeat its row numbers.
-        PERFORM coldfront._unguarded(format('ALTER SEQUENCE %s RENAME TO %I', pg_get_serial_sequence(d::text, 'rowid'), 'rowid_' || gen_random_uuid()))
-           FROM coldfront._delta(v_other.foreign_table) AS d WHERE d IS NOT NULL;
+        PERFORM coldfront._unguarded(format('ALTER SEQUENCE %s RENAME TO %I',
+                                            pg_get_serial_sequence(d::text, 'rowid'), 'rowid_' || gen_random_uuid()))
+           FROM coldfront._delta(v_other.foreign_table) AS d
+          WHERE d IS NOT NULL;
         RETURN false;
     END IF;
     PERFORM coldfront._note_step(p.iceberg_table, 'tiered_views');
@@ -312,10 +333,13 @@ BEGIN
     IF p_table = 'iceberg_tables' THEN
         v_exists := EXISTS (SELECT FROM coldfront_catalog.iceberg_tables, parse_ident(p_ref) AS n
                              WHERE (catalog_name, table_namespace, table_name) = (n[1], n[2], n[3]))
-            -- The table was undropped after the dump.
-            OR EXISTS (SELECT FROM coldfront.tiered_views WHERE coldfront._dropped_name(iceberg_table, table_uuid) = p_ref AND iceberg_table <> p_ref);
+                    -- The table was undropped after the dump.
+                    OR EXISTS (SELECT FROM coldfront.tiered_views
+                                WHERE coldfront._dropped_name(iceberg_table, table_uuid) = p_ref
+                                  AND iceberg_table <> p_ref);
     ELSE
-        EXECUTE format('SELECT EXISTS (SELECT FROM coldfront.%I WHERE iceberg_table = $1)', p_table) INTO v_exists USING p_ref;
+        EXECUTE format('SELECT EXISTS (SELECT FROM coldfront.%I WHERE iceberg_table = $1)', p_table)
+           INTO v_exists USING p_ref;
     END IF;
     IF v_exists OR EXISTS (SELECT FROM coldfront.restore_step JOIN pg_foreign_table ON ftrelid = (detail ->> 'oid')::oid
                             WHERE iceberg_table = p_ref AND step = 'rows') THEN
@@ -326,7 +350,8 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._restores_namespace(p coldfront_catalog.iceberg_namespace_properties) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._restores_namespace(p coldfront_catalog.iceberg_namespace_properties)
+    RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO coldfront_catalog.iceberg_namespace_properties SELECT p.* ON CONFLICT DO NOTHING;
     SELECT false;
@@ -351,7 +376,8 @@ BEGIN
         PERFORM coldfront._begin_restore(v_foreign);
         RETURN NULL;
     ELSIF p_table = coldfront._base_table(v_name) THEN
-        RETURN CASE WHEN coldfront._restored_rows(v_foreign) IS NULL THEN format('coldfront._refuse_existing_relation(%L) IS NOT NULL', v_foreign) END;
+        RETURN CASE WHEN coldfront._restored_rows(v_foreign) IS NULL
+                    THEN format('coldfront._refuse_existing_relation(%L) IS NOT NULL', v_foreign) END;
     ELSIF p_table = coldfront._delta(v_name) THEN
         -- This waits for a concurrent _begin_restore, which truncates the delta.
         EXECUTE format('LOCK %s IN ROW EXCLUSIVE MODE', p_table);
@@ -367,10 +393,14 @@ BEGIN
     RETURN CASE
         WHEN v_name = 'dumped_rows' THEN 'coldfront._restore_batch(foreign_table, layout, batch)'
         WHEN v_name = 'tiered_views' THEN 'coldfront._restores_entry(ROW(tiered_views.*))'
-        WHEN v_name = 'iceberg_namespace_properties' THEN 'coldfront._restores_namespace(ROW(iceberg_namespace_properties.*))'
+        WHEN v_name = 'iceberg_namespace_properties'
+            THEN 'coldfront._restores_namespace(ROW(iceberg_namespace_properties.*))'
         WHEN v_name = 'kept_table' THEN 'coldfront._restores_dropped_table(table_uuid)'
         WHEN v_name = 'iceberg_tables'
-            THEN $c$catalog_name <> 'ice' OR coldfront._restores_reference('iceberg_tables', coldfront._table_ref(table_namespace, table_name))$c$
-        WHEN v_name IN ('lake_token', 'joint_commit', 'lake_state') THEN format('coldfront._restores_reference(%L, iceberg_table)', v_name) END;
+            THEN $c$catalog_name <> 'ice'
+                    OR coldfront._restores_reference('iceberg_tables',
+                                                     coldfront._table_ref(table_namespace, table_name))$c$
+        WHEN v_name IN ('lake_token', 'joint_commit', 'lake_state')
+            THEN format('coldfront._restores_reference(%L, iceberg_table)', v_name) END;
 END
 $$;

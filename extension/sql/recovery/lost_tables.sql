@@ -1,5 +1,5 @@
--- Makes a table of the embedded lake readable again after its current metadata file was lost, for example because WAL was replayed
--- beyond the backup of the warehouse. Committed changes are given up, so this never happens automatically.
+-- Makes a table of the embedded lake readable again after its current metadata file was lost, for example because WAL
+-- was replayed beyond the backup of the warehouse. Committed changes are given up, so this never happens automatically.
 
 CREATE OR REPLACE FUNCTION coldfront.salvage_table(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -11,27 +11,36 @@ BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
+        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry), coldfront._await_relocation();
     PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
     IF NOT coldfront._is_lost(v_entry.iceberg_table) THEN
-        RAISE EXCEPTION 'coldfront: cannot salvage %, because it has not lost a metadata file of the embedded lake', v_name USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: cannot salvage %, because it has not lost a metadata file of the embedded lake',
+            v_name
+            USING ERRCODE = '55000';
     END IF;
-    v_found := coldfront._upkeep(jsonb_build_object('task', 'newest_intact', 'metadata', coldfront._metadata_location(v_entry.iceberg_table),
+    v_found := coldfront._upkeep(jsonb_build_object('task', 'newest_intact',
+                                                    'metadata', coldfront._metadata_location(v_entry.iceberg_table),
                                                     'uuid', coalesce(v_entry.table_uuid, '')));
     IF v_found = 'null' THEN
-        RAISE EXCEPTION 'coldfront: could not find an intact state of % in the warehouse directory', v_name USING ERRCODE = '58P01',
-            HINT = format('Restore its files, or discard its cold rows with coldfront.drop_iceberg_table(%L, %L, true).', p_schema, p_table);
+        RAISE EXCEPTION 'coldfront: could not find an intact state of % in the warehouse directory', v_name
+            USING ERRCODE = '58P01',
+                  HINT = format(
+                      'Restore its files, or discard its cold rows with coldfront.drop_iceberg_table(%L, %L, true).',
+                      p_schema, p_table);
     END IF;
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
       WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);
     IF coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN
         PERFORM coldfront.set_aside_conflicts(v_name::regclass);
     END IF;
-    RAISE WARNING 'coldfront: % was reset to an earlier state with % files; the changes that reached the lake after that state are lost',
+    RAISE WARNING 'coldfront: % was reset to an earlier state with % files; '
+                  'the changes that reached the lake after that state are lost',
         v_name, jsonb_array_length(v_found -> 'files');
     RETURN v_found ->> 'metadata';
 END
 $$;
-COMMENT ON FUNCTION coldfront.salvage_table IS 'Resets a table whose metadata file is lost to the newest state that the warehouse still has';
+COMMENT ON FUNCTION coldfront.salvage_table IS
+    'Resets a table whose metadata file is lost to the newest state that the warehouse still has';

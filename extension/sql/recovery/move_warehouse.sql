@@ -2,7 +2,8 @@
 -- it may be gone, or belong to a store with other credentials.
 
 -- Raises an error, or with p_allow_missing a warning, if a relocated table lacks a file of any snapshot.
-CREATE OR REPLACE FUNCTION coldfront._require_complete_copy(p_ref text, p_metadata text, p_allow_missing boolean) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._require_complete_copy(p_ref text, p_metadata text, p_allow_missing boolean)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_problem text;
@@ -17,7 +18,8 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.relocate_warehouse(p_from text, p_allow_missing boolean DEFAULT false) RETURNS bigint
+CREATE OR REPLACE FUNCTION coldfront.relocate_warehouse(p_from text, p_allow_missing boolean DEFAULT false)
+    RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_from  text := rtrim(regexp_replace(p_from, '^file:/+', '/'), '/');
@@ -28,32 +30,42 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF v_to IS NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot relocate the tables of a REST catalog' USING ERRCODE = '0A000',
-            DETAIL = 'The REST protocol cannot change the paths in existing snapshots.',
-            HINT = 'Move the tables to the embedded catalog, relocate them there, and register them in the REST catalog again.';
+        RAISE EXCEPTION 'coldfront: cannot relocate the tables of a REST catalog'
+            USING ERRCODE = '0A000', DETAIL = 'The REST protocol cannot change the paths in existing snapshots.',
+                  HINT = 'Move the tables to the embedded catalog, relocate them there, '
+                         'and register them in the REST catalog again.';
     ELSIF v_from IS NULL OR v_from !~ '^(/|[a-z0-9]+://).' OR v_from = v_to THEN
-        RAISE EXCEPTION 'coldfront: p_from must be the absolute path or the URL of the former warehouse' USING ERRCODE = '22023',
-            HINT = 'Set coldfront.warehouse to the new location first.';
+        RAISE EXCEPTION 'coldfront: p_from must be the absolute path or the URL of the former warehouse'
+            USING ERRCODE = '22023', HINT = 'Set coldfront.warehouse to the new location first.';
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        RAISE EXCEPTION 'coldfront: cannot relocate tables at isolation level REPEATABLE READ or SERIALIZABLE' USING ERRCODE = '0A000';
+        RAISE EXCEPTION 'coldfront: cannot relocate tables at isolation level REPEATABLE READ or SERIALIZABLE'
+            USING ERRCODE = '0A000';
     END IF;
     PERFORM coldfront._await_relocation(), coldfront._lock_relocation();
     -- Sessions that still use the old warehouse must not commit, or add its paths to a delta, during the relocation.
-    PERFORM coldfront._lock_relation(to_regclass(format('coldfront_cold.%I', foreign_table))) FROM coldfront.tiered_views;
+    PERFORM coldfront._lock_relation(to_regclass(format('coldfront_cold.%I', foreign_table)))
+       FROM coldfront.tiered_views;
     FOR v_table IN SELECT t.* FROM coldfront_catalog.iceberg_tables AS t
-                    WHERE t.iceberg_type IS DISTINCT FROM 'VIEW' AND coldfront._is_left_behind(t.metadata_location, v_from) FOR UPDATE LOOP
+                    WHERE t.iceberg_type IS DISTINCT FROM 'VIEW'
+                      AND coldfront._is_left_behind(t.metadata_location, v_from)
+                      FOR UPDATE LOOP
         v_ref := coldfront._table_ref(v_table.table_namespace, v_table.table_name);
         BEGIN
             PERFORM coldfront._relocate(v_table, v_table.metadata_location, v_from, p_allow_missing);
-            PERFORM coldfront._require_complete_copy(v_ref, metadata_location, p_allow_missing) FROM coldfront_catalog.iceberg_tables
-              WHERE (catalog_name, table_namespace, table_name) = (v_table.catalog_name, v_table.table_namespace, v_table.table_name);
+            PERFORM coldfront._require_complete_copy(v_ref, metadata_location, p_allow_missing)
+               FROM coldfront_catalog.iceberg_tables
+              WHERE (catalog_name, table_namespace, table_name)
+                    = (v_table.catalog_name, v_table.table_namespace, v_table.table_name);
             UPDATE coldfront.damaged_file SET path = v_to || substr(path, length(v_from) + 1)
              WHERE iceberg_table = v_ref AND starts_with(path, v_from || '/');
             v_count := v_count + 1;
         EXCEPTION WHEN io_error THEN
             IF p_allow_missing IS NOT TRUE THEN
-                RAISE EXCEPTION 'coldfront: could not relocate table %: %', v_ref, SQLERRM USING ERRCODE = '58030',
-                    HINT = format('Copy the remaining files from %s to %s, and try again. If they are lost, pass p_allow_missing => true.', v_from, v_to);
+                RAISE EXCEPTION 'coldfront: could not relocate table %: %', v_ref, SQLERRM
+                    USING ERRCODE = '58030',
+                          HINT = format('Copy the remaining files from %s to %s, and try again. '
+                                        'If they are lost, pass p_allow_missing => true.',
+                                        v_from, v_to);
             END IF;
             RAISE WARNING 'coldfront: could not relocate table %: %', v_ref, SQLERRM;
         END;

@@ -7,18 +7,35 @@ CREATE OR REPLACE FUNCTION coldfront._column_actions(p_database jsonb, p_lake js
     WITH current AS (
         SELECT jsonb_path_query_first(p_database, path) AS ours, jsonb_path_query_first(p_lake, path) AS theirs
           FROM CAST('$.schemas[*] ? (@."schema-id" == $."current-schema-id")' AS jsonpath) AS path),
-    merged AS (
-        SELECT jsonb_agg(CASE WHEN p_keeps_lake THEN coalesce(t.value || jsonb_build_object('name', coalesce(o.value, t.value) -> 'name'), o.value || '{"required": false}') ELSE o.value END
-                         ORDER BY o.ordinality, t.ordinality) AS fields
-          FROM jsonb_array_elements((SELECT ours -> 'fields' FROM current)) WITH ORDINALITY AS o
-          FULL JOIN jsonb_array_elements((SELECT theirs -> 'fields' FROM current)) WITH ORDINALITY AS t ON t.value -> 'id' = o.value -> 'id'
-         WHERE o.value IS NOT NULL OR (p_keeps_lake AND NOT (SELECT ours -> 'fields' FROM current) @> jsonb_build_array(jsonb_build_object('name', t.value -> 'name'))))
-    SELECT jsonb_build_array(jsonb_build_object('metadata', jsonb_build_object('action', 'add-schema', 'schema', ours || jsonb_build_object('fields', fields))),
-                             '{"metadata": {"action": "set-current-schema", "schema-id": -1}}'::jsonb)
-           || CASE WHEN p_keeps_lake THEN '[]' ELSE jsonb_build_array(
-                  jsonb_build_object('metadata', jsonb_build_object('action', 'set-default-spec', 'spec-id', p_database -> 'default-spec-id')),
-                  jsonb_build_object('metadata', jsonb_build_object('action', 'set-default-sort-order', 'sort-order-id', p_database -> 'default-sort-order-id'))) END
-      FROM current, merged WHERE fields <> theirs -> 'fields' AND ours IS NOT NULL;
+         merged AS (
+             SELECT jsonb_agg(
+                        CASE WHEN p_keeps_lake
+                             THEN coalesce(t.value || jsonb_build_object('name', coalesce(o.value, t.value) -> 'name'),
+                                           o.value || '{"required": false}')
+                             ELSE o.value END ORDER BY o.ordinality, t.ordinality) AS fields
+               FROM jsonb_array_elements((SELECT ours -> 'fields' FROM current)) WITH ORDINALITY AS o
+               FULL JOIN jsonb_array_elements((SELECT theirs -> 'fields' FROM current)) WITH ORDINALITY AS t
+                 ON t.value -> 'id' = o.value -> 'id'
+              WHERE o.value IS NOT NULL
+                 OR (p_keeps_lake
+                     AND NOT (SELECT ours -> 'fields' FROM current)
+                         @> jsonb_build_array(jsonb_build_object('name', t.value -> 'name'))))
+    SELECT jsonb_build_array(
+               jsonb_build_object('metadata',
+                                  jsonb_build_object('action', 'add-schema',
+                                                     'schema', ours || jsonb_build_object('fields', fields))),
+               '{"metadata": {"action": "set-current-schema", "schema-id": -1}}'::jsonb)
+           || CASE WHEN p_keeps_lake THEN '[]'
+                   ELSE jsonb_build_array(
+                       jsonb_build_object('metadata',
+                                          jsonb_build_object('action', 'set-default-spec',
+                                                             'spec-id', p_database -> 'default-spec-id')),
+                       jsonb_build_object(
+                           'metadata',
+                           jsonb_build_object('action', 'set-default-sort-order',
+                                              'sort-order-id', p_database -> 'default-sort-order-id'))) END
+      FROM current, merged
+     WHERE fields <> theirs -> 'fields' AND ours IS NOT NULL;
 $$;
 
 -- Moves the undrained rows with numbers below p_below to an ordinary table for review. The original has drained them
@@ -27,7 +44,8 @@ CREATE OR REPLACE FUNCTION coldfront._set_rows_aside(p_entry coldfront.tiered_vi
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_delta regclass := coldfront._delta(p_entry.foreign_table);
-    v_aside text := format('%I.%I', p_entry.schema_name, left(p_entry.table_name, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
+    v_aside text := format('%I.%I', p_entry.schema_name,
+                           left(p_entry.table_name, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
     v_table regclass := coldfront._heap_part(p_entry.foreign_table);
     v_rows  text := format('FROM %s WHERE abs(rowid) < %s', v_delta, p_below);
     v_found boolean;
@@ -45,8 +63,10 @@ BEGIN
         EXECUTE format('CREATE TABLE %s USING heap AS SELECT * %s', v_aside, v_rows);
         PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
         EXECUTE 'DELETE ' || v_rows;
-        RAISE NOTICE 'coldfront: moved undrained rows of %.% to %', quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
-            USING HINT = 'The lake already contains the rows written before this copy was taken. Check the table for later rows, then drop it.';
+        RAISE NOTICE 'coldfront: moved undrained rows of %.% to %',
+            quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
+            USING HINT = 'The lake already contains the rows written before this copy was taken. '
+                         'Check the table for later rows, then drop it.';
     END IF;
     IF v_table IS NOT NULL THEN
         EXECUTE format('DROP TABLE %s', v_delta);
@@ -57,28 +77,35 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._has_duplicates(p_table oid, p_index oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_duplicates_wrapper';
 
--- Moves rows of the heap part to an ordinary table if the lake has their keys too. The original may have inserted such a key, or
--- made a hot row old enough to be archived.
+-- Moves rows of the heap part to an ordinary table if the lake has their keys too. The original may have inserted such
+-- a key, or made a hot row old enough to be archived.
 CREATE OR REPLACE FUNCTION coldfront._set_duplicates_aside(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table regclass := coldfront._heap_part(p_entry.foreign_table);
-    v_aside text := format('%I.%I', p_entry.schema_name, left(p_entry.table_name, 36) || to_char(now(), '"_duplicates_"YYYYMMDDHH24MISS'));
+    v_aside text := format('%I.%I', p_entry.schema_name,
+                           left(p_entry.table_name, 36) || to_char(now(), '"_duplicates_"YYYYMMDDHH24MISS'));
     v_index pg_index;
     v_rows  tid[] := '{}';
 BEGIN
-    FOR v_index IN SELECT * FROM pg_index WHERE indrelid = v_table AND indisunique AND indisready AND EXISTS (SELECT FROM coldfront._heap_part_rows(v_table)) LOOP
+    FOR v_index IN SELECT * FROM pg_index
+                    WHERE indrelid = v_table AND indisunique AND indisready
+                      AND EXISTS (SELECT FROM coldfront._heap_part_rows(v_table)) LOOP
         CONTINUE WHEN NOT coldfront._has_duplicates(v_table, v_index.indexrelid);
         -- The next query reads every row with the caller's privileges, so it must not evaluate the owner's expressions.
         IF v_index.indexprs IS NOT NULL OR v_index.indpred IS NOT NULL OR row_security_active(v_table) THEN
-            RAISE EXCEPTION 'coldfront: the rows of % and those of the lake together violate unique index %', v_table, v_index.indexrelid::regclass
+            RAISE EXCEPTION 'coldfront: the rows of % and those of the lake together violate unique index %',
+                v_table, v_index.indexrelid::regclass
                 USING ERRCODE = '23505', HINT = 'Keep the rows of the database instead, or drop the index first.';
         END IF;
-        EXECUTE format('SELECT ARRAY((%s INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))', coldfront._duplicates_query(v_index.indexrelid, true))
+        EXECUTE format(
+            'SELECT ARRAY((%s INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))',
+            coldfront._duplicates_query(v_index.indexrelid, true))
            INTO v_rows USING v_table, v_rows;
     END LOOP;
     IF v_rows <> '{}' THEN
-        EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s', v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
+        EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s',
+                       v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
         PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
         RAISE NOTICE 'coldfront: moved rows of % to %, because the lake has rows with the same keys', v_table, v_aside
             USING HINT = 'Compare the two tables, then drop the new one.';
@@ -89,7 +116,8 @@ $$;
 -- The function runs as its owner to read the timeline history; it reveals nothing but the result.
 CREATE OR REPLACE FUNCTION coldfront._was_recovered_to_target() RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_read_file(format('pg_wal/%s.history', left(pg_walfile_name(pg_current_wal_lsn()), 8)), true) !~ '(no recovery target specified|\t)\s*$';
+    SELECT pg_read_file(format('pg_wal/%s.history', left(pg_walfile_name(pg_current_wal_lsn()), 8)), true)
+           !~ '(no recovery target specified|\t)\s*$';
 $$;
 
 -- Makes the database and a REST catalog agree, by keeping the rows of one of them.
@@ -115,17 +143,25 @@ BEGIN
     IF coalesce(v_found ->> 'standing', 'current') = 'current' THEN
         RETURN;
     END IF;
-    -- Whoever recovers to a target wants the rows of that time. In a mesh, that would undo the commits of other servers.
-    -- The hot rows of a table that is tiered by rows fit only the cold rows of the same time.
-    p_keep := coalesce(p_keep, CASE WHEN (coldfront._was_recovered_to_target() AND NOT coldfront._bakery_armed()) OR coldfront._keeps_hot_rows(p_entry.foreign_table) THEN 'database' ELSE 'lake' END);
+    -- Whoever recovers to a target wants the rows of that time. In a mesh, that would undo the commits of other
+    -- servers. The hot rows of a table that is tiered by rows fit only the cold rows of the same time.
+    p_keep := coalesce(p_keep,
+                       CASE WHEN (coldfront._was_recovered_to_target() AND NOT coldfront._bakery_armed())
+                                 OR coldfront._keeps_hot_rows(p_entry.foreign_table)
+                            THEN 'database'
+                            ELSE 'lake' END);
     v_actions := coldfront._column_actions(v_found -> 'database', v_found -> 'lake', p_keep = 'lake');
     IF p_keep = 'lake' THEN
         PERFORM coldfront._set_rows_aside(p_entry, (v_found ->> 'drained_below')::bigint);
         RAISE NOTICE 'coldfront: % now has the cold rows that the catalog has', v_name;
     ELSIF v_found -> 'database' = 'null' THEN
-        RAISE EXCEPTION 'coldfront: the state of % that this database had has expired', v_name USING ERRCODE = '55000', HINT = 'Keep the rows of the lake instead.';
+        RAISE EXCEPTION 'coldfront: the state of % that this database had has expired', v_name
+            USING ERRCODE = '55000', HINT = 'Keep the rows of the lake instead.';
     ELSE
-        PERFORM coldfront._write_lake_table(v_ref, jsonb_build_array(CASE WHEN s IS NULL THEN '"truncate"' ELSE jsonb_build_object('restore', jsonb_build_object('snapshot', s)) END))
+        PERFORM coldfront._write_lake_table(
+                    v_ref,
+                    jsonb_build_array(CASE WHEN s IS NULL THEN '"truncate"'
+                                           ELSE jsonb_build_object('restore', jsonb_build_object('snapshot', s)) END))
            FROM jsonb_extract_path(v_found, 'database', 'snapshots', '0') AS s;
         RAISE NOTICE 'coldfront: the catalog now has the cold rows of % that this database has', v_name;
     END IF;
@@ -142,7 +178,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_keep NOT IN ('database', 'lake') THEN
-        RAISE EXCEPTION 'coldfront: invalid value "%" for p_keep', p_keep USING ERRCODE = '22023', HINT = 'Valid values are "database" and "lake".';
+        RAISE EXCEPTION 'coldfront: invalid value "%" for p_keep', p_keep
+            USING ERRCODE = '22023', HINT = 'Valid values are "database" and "lake".';
     END IF;
     PERFORM coldfront._reinstate_lake_table(p_schema, p_table);
     PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
@@ -163,9 +200,13 @@ BEGIN
     -- transaction keeps the state in which it first uses the table.
     UPDATE coldfront.tiered_views SET table_uuid = NULL WHERE iceberg_table = v_ref AND NOT coldfront._is_lost(v_ref);
     PERFORM coldfront._reconcile(v_entry, p_keep) WHERE NOT coldfront._lake_is_embedded();
-    IF v_entry.table_uuid <> coldfront._lake_uuid(v_ref) AND coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref)) THEN
-        RAISE EXCEPTION 'coldfront: %.% has changes that have not been drained to its former Iceberg table', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '55000', HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, and run coldfront.drain() first.';
+    IF v_entry.table_uuid <> coldfront._lake_uuid(v_ref)
+       AND coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref)) THEN
+        RAISE EXCEPTION 'coldfront: %.% has changes that have not been drained to its former Iceberg table',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000',
+                  HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
+                         'and run coldfront.drain() first.';
     END IF;
     PERFORM coldfront._skip_used_values(v_ref) WHERE coldfront._bakery_armed();
     PERFORM coldfront._note_token(v_ref);
@@ -174,9 +215,11 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.take_over(text, text, text) IS
-    'Makes this database the owner of a relation''s Iceberg table, and keeps the rows of the "database" or the "lake" if they differ';
+    'Makes this database the owner of a relation''s Iceberg table, '
+    'and keeps the rows of the "database" or the "lake" if they differ';
 
 CREATE OR REPLACE FUNCTION coldfront.take_over(p_schema text, p_table text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS 'SELECT coldfront.take_over(p_schema, p_table, NULL)';
 COMMENT ON FUNCTION coldfront.take_over(text, text) IS
-    'Makes this database the owner of a relation''s Iceberg table, when a copy or a restored backup replaces the original';
+    'Makes this database the owner of a relation''s Iceberg table, '
+    'when a copy or a restored backup replaces the original';

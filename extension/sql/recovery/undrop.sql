@@ -1,21 +1,29 @@
 -- Saves the definition of a decoupled table when it is dropped, and re-creates the table from it.
 --
 -- The definition is stored as SQL text, so that a dropped table does not keep its schema, types or roles from being
--- dropped. Later tables can take the names of its view, foreign table and sequences. The statements therefore use unique
--- placeholder names, and the objects are renamed once they exist.
+-- dropped. Later tables can take the names of its view, foreign table and sequences. The statements therefore use
+-- unique placeholder names, and the objects are renamed once they exist.
 
 -- Returns the statements that give a relation or sequence its owner and privileges, including their grantors.
 CREATE OR REPLACE FUNCTION coldfront._privilege_statements(p_relation regclass) RETURNS text[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ARRAY[format('ALTER TABLE %s OWNER TO %s', p_relation, c.relowner::regrole), format('SELECT coldfront._revoke_all(%L)', p_relation)]
-        || ARRAY(SELECT concat('SET LOCAL ROLE ' || nullif(g.grantor, c.relowner)::regrole || '; ',
-                            format('GRANT %s %s ON %s TO %s', g.privilege_type, '(' || quote_ident(l.name) || ')', p_relation, coldfront._grantee(g.grantee)),
-                            CASE WHEN g.is_grantable THEN ' WITH GRANT OPTION' END)
-                   FROM (SELECT NULL::name, coalesce(c.relacl, acldefault(CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", c.relowner))
-                         UNION ALL SELECT attname, attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) AS l (name, acl),
-                        aclexplode(l.acl) WITH ORDINALITY AS g
-                  ORDER BY g.grantor <> c.relowner, l.name NULLS FIRST, g.ordinality)
-      FROM pg_class AS c WHERE c.oid = p_relation;
+    SELECT ARRAY[format('ALTER TABLE %s OWNER TO %s', p_relation, c.relowner::regrole),
+                 format('SELECT coldfront._revoke_all(%L)', p_relation)]
+           || ARRAY(SELECT concat('SET LOCAL ROLE ' || nullif(g.grantor, c.relowner)::regrole || '; ',
+                                  format('GRANT %s %s ON %s TO %s', g.privilege_type, '(' || quote_ident(l.name) || ')',
+                                         p_relation, coldfront._grantee(g.grantee)),
+                                  CASE WHEN g.is_grantable THEN ' WITH GRANT OPTION' END)
+                      FROM (SELECT NULL::name,
+                                   coalesce(c.relacl,
+                                            acldefault(CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' END::"char",
+                                                       c.relowner))
+                            UNION ALL
+                            SELECT attname, attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped)
+                           AS l (name, acl),
+                           aclexplode(l.acl) WITH ORDINALITY AS g
+                     ORDER BY g.grantor <> c.relowner, l.name NULLS FIRST, g.ordinality)
+      FROM pg_class AS c
+     WHERE c.oid = p_relation;
 $$;
 
 -- Returns the statements that re-create the constraints, rules, triggers and comments of a relation.
@@ -23,29 +31,42 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH attached (class, oid, kind, name, statement) AS (
         -- The column definitions of a foreign table have already created NOT NULL constraints, but under other names.
-        (SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname, format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
-                   'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname, pg_get_constraintdef(k.oid))
-          FROM pg_constraint AS k LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
-                                                               AND (NOT coldfront._is_real(p_relation) OR p_relation::text LIKE 'coldfront\_base.%')
-         WHERE k.conrelid = p_relation AND k.contype NOT IN ('f', 't') ORDER BY k.contype)
+        (SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname,
+                format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
+                       'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname, pg_get_constraintdef(k.oid))
+           FROM pg_constraint AS k
+           LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
+            AND (NOT coldfront._is_real(p_relation) OR p_relation::text LIKE 'coldfront\_base.%')
+          WHERE k.conrelid = p_relation AND k.contype NOT IN ('f', 't')
+          ORDER BY k.contype)
         UNION ALL
-        SELECT tableoid, oid, 'RULE', rulename, pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_class = p_relation AND rulename <> '_RETURN'
+        SELECT tableoid, oid, 'RULE', rulename, pg_get_ruledef(oid)
+          FROM pg_rewrite
+         WHERE ev_class = p_relation AND rulename <> '_RETURN'
         UNION ALL
-        SELECT tableoid, oid, 'TRIGGER', tgname, pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = p_relation AND NOT tgisinternal)
+        SELECT tableoid, oid, 'TRIGGER', tgname, pg_get_triggerdef(oid)
+          FROM pg_trigger
+         WHERE tgrelid = p_relation AND NOT tgisinternal)
     SELECT ARRAY(SELECT statement FROM attached)
-        || ARRAY(SELECT format('ALTER TABLE %s %s TRIGGER %I', p_relation,
-                            CASE tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END, tgname)
-                   FROM pg_trigger WHERE tgrelid = p_relation AND tgenabled <> 'O' AND NOT tgisinternal)
-        || ARRAY(SELECT format('COMMENT ON %s %I ON %s IS %L', a.kind, a.name, p_relation, d.description)
-                   FROM attached AS a JOIN pg_description AS d ON (d.classoid, d.objoid) = (a.class, a.oid))
-        || ARRAY(SELECT format('COMMENT ON %s %s IS %L', CASE WHEN d.objsubid = 0 THEN o.type ELSE 'COLUMN' END, o.identity, d.description)
-                   FROM pg_description AS d, pg_identify_object(d.classoid, d.objoid, d.objsubid) AS o
-                  WHERE (d.classoid, d.objoid) = ('pg_class'::regclass, p_relation));
+           || ARRAY(SELECT format('ALTER TABLE %s %s TRIGGER %I', p_relation,
+                                  CASE tgenabled WHEN 'D' THEN 'DISABLE'
+                                                 WHEN 'A' THEN 'ENABLE ALWAYS'
+                                                 ELSE 'ENABLE REPLICA' END, tgname)
+                      FROM pg_trigger
+                     WHERE tgrelid = p_relation AND tgenabled <> 'O' AND NOT tgisinternal)
+           || ARRAY(SELECT format('COMMENT ON %s %I ON %s IS %L', a.kind, a.name, p_relation, d.description)
+                      FROM attached AS a
+                      JOIN pg_description AS d ON (d.classoid, d.objoid) = (a.class, a.oid))
+           || ARRAY(SELECT format('COMMENT ON %s %s IS %L', CASE WHEN d.objsubid = 0 THEN o.type ELSE 'COLUMN' END,
+                                  o.identity, d.description)
+                      FROM pg_description AS d, pg_identify_object(d.classoid, d.objoid, d.objsubid) AS o
+                     WHERE (d.classoid, d.objoid) = ('pg_class'::regclass, p_relation));
 $$;
 
 -- Returns the statements that re-create a decoupled table, given its result of _describe_relation. The base table of a
 -- view is created as a foreign table, which _restore_definition converts.
-CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_cold regclass, p_description jsonb) RETURNS text[]
+CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_cold regclass, p_description jsonb)
+    RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_sequences regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(p_view));
@@ -60,12 +81,15 @@ BEGIN
                        || format('SELECT setval(%L, %L, %L)', v_object, v_state.last_value, v_state.is_called);
     END LOOP;
     v_all := v_all
-        || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', v_source, p_description ->> 'columns', p_description ->> 'options')
-        || CASE WHEN coldfront._is_real(p_view) THEN ARRAY[coldfront._table_statement(p_view)]
-                ELSE format('CREATE VIEW %s %s AS %s', p_view,
-                            (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view), pg_get_viewdef(p_view))
-                     || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
-                                FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null'))) END;
+             || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)',
+                       v_source, p_description ->> 'columns', p_description ->> 'options')
+             || CASE WHEN coldfront._is_real(p_view) THEN ARRAY[coldfront._table_statement(p_view)]
+                     ELSE format(
+                         'CREATE VIEW %s %s AS %s', p_view,
+                         (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view),
+                         pg_get_viewdef(p_view))
+                          || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
+                                     FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null'))) END;
     FOREACH v_object IN ARRAY v_sequences || v_source || p_view LOOP
         v_all := v_all || coldfront._attachment_statements(v_object) || coldfront._privilege_statements(v_object);
     END LOOP;
@@ -74,42 +98,51 @@ BEGIN
     ELSIF v_source <> p_cold THEN
         v_all := v_all || format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_cold', v_source);
     END IF;
-    RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column") FROM coldfront._sequences_of(p_view));
+    RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column")
+                            FROM coldfront._sequences_of(p_view));
 END
 $$;
 
--- Stores the definition of a relation that is being dropped. The function runs as its owner because administrators cannot
--- write that column. Its settings make constants print in a form that every session reads back unchanged.
+-- Stores the definition of a relation that is being dropped. The function runs as its owner because administrators
+-- cannot write that column. Its settings make constants print in a form that every session reads back unchanged.
 CREATE OR REPLACE FUNCTION coldfront._save_definition(p_uuid text) RETURNS void
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET datestyle = 'ISO, YMD' SET intervalstyle = postgres
-    SET extra_float_digits = 3 SET standard_conforming_strings = on AS $$
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET datestyle = 'ISO, YMD'
+    SET intervalstyle = postgres SET extra_float_digits = 3 SET standard_conforming_strings = on AS $$
 DECLARE
-    v_entry       coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v JOIN coldfront.kept_table AS k USING (iceberg_table)
+    v_entry       coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v
+                                               JOIN coldfront.kept_table AS k USING (iceberg_table)
                                               WHERE k.table_uuid = p_uuid AND k.definition IS NULL);
     v_view        regclass := format('%I.%I', v_entry.schema_name, v_entry.table_name);
     v_cold        regclass := format('coldfront_cold.%I', v_entry.foreign_table);
     v_base        regclass := coldfront._base_table(v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
-    v_parts       regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_view));
-    v_sequences   jsonb := (SELECT jsonb_object_agg(v_placeholder || oid, relname) FROM pg_class WHERE oid = ANY (v_parts));
+    v_parts       regclass[] :=
+        ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_view));
+    v_sequences   jsonb :=
+        (SELECT jsonb_object_agg(v_placeholder || oid, relname) FROM pg_class WHERE oid = ANY (v_parts));
     v_statements  text[];
 BEGIN
     BEGIN
         PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', object, name))
            FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_base, v_placeholder)
-                 UNION ALL SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name) WHERE object IS NOT NULL;
-        UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder WHERE iceberg_table = v_entry.iceberg_table;
-        v_statements := coldfront._definition_statements(v_view, v_cold, coldfront._describe_relation(v_entry.iceberg_table));
+                 UNION ALL
+                 SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name)
+          WHERE object IS NOT NULL;
+        UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder
+         WHERE iceberg_table = v_entry.iceberg_table;
+        v_statements := coldfront._definition_statements(v_view, v_cold,
+                                                         coldfront._describe_relation(v_entry.iceberg_table));
         -- Undo the renames, so that the messages and event triggers of the drop see the real names.
         RAISE no_data_found;
     EXCEPTION WHEN no_data_found THEN
     END;
     UPDATE coldfront.kept_table
-       SET definition = jsonb_build_object('statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
+       SET definition = jsonb_build_object(
+               'statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
-               'vectors', coldfront._describe_vectors(v_entry),
-               'created_at', v_entry.created_at, 'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_base]))
+               'vectors', coldfront._describe_vectors(v_entry), 'created_at', v_entry.created_at,
+               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_base]))
      WHERE table_uuid = p_uuid;
 END
 $$;
@@ -124,7 +157,8 @@ DECLARE
     v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
     v_has_left boolean := (SELECT relkind = 'r' FROM pg_class WHERE oid = v_view) AND NOT coldfront._is_real(v_view);
     v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.'
-                            WHEN coldfront._keeps_hot_rows(p.foreign_table) THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.' END;
+                            WHEN coldfront._keeps_hot_rows(p.foreign_table)
+                                THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.' END;
 BEGIN
     IF v_uuid IS NULL THEN
         RETURN false;
@@ -135,15 +169,18 @@ BEGIN
                  OR EXISTS (SELECT FROM coldfront._columns(v_view) WHERE identity)) THEN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
-    -- drop_iceberg_table(…, false) refuses undrained rows instead. DROP TABLE must work even if a table cannot be drained.
+    -- drop_iceberg_table(…, false) refuses undrained rows instead.
+    -- DROP TABLE must work even if a table cannot be drained.
     IF p_expires AND coldfront._has_rows(v_delta) AND NOT v_has_left THEN
         BEGIN
             PERFORM coldfront._drain(v_cold);
         EXCEPTION WHEN lock_not_available OR transaction_rollback THEN
             RAISE;
         WHEN OTHERS THEN
-            v_obstacle := format('Its undrained changes were discarded, because they could not be drained: %s.', SQLERRM);
-            RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', v_view USING DETAIL = v_obstacle;
+            v_obstacle := format('Its undrained changes were discarded, because they could not be drained: %s.',
+                                 SQLERRM);
+            RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', v_view
+                USING DETAIL = v_obstacle;
         END;
     END IF;
     PERFORM coldfront._keep_table(p, v_uuid, coldfront._lake_token(p.iceberg_table), p_expires, v_obstacle);
@@ -154,7 +191,8 @@ $$;
 
 -- Re-creates and registers a relation under the name p_name, for the Iceberg table p_ref.
 CREATE OR REPLACE FUNCTION coldfront._restore_definition(p coldfront.kept_table, p_name text, p_ref text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on SET intervalstyle = postgres AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on
+    SET intervalstyle = postgres AS $$
 DECLARE
     v_role        text := current_setting('role');
     v_placeholder text := p.definition ->> 'placeholder';
@@ -176,16 +214,19 @@ BEGIN
     EXECUTE format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);
     FOR v_sequence IN SELECT * FROM jsonb_each_text(nullif(p.definition -> 'sequences', 'null')) LOOP
         -- The list also has the indexes of a real table, apart from any that were invalid.
-        EXECUTE format('ALTER TABLE IF EXISTS %I.%I RENAME TO %I', p.schema_name, v_sequence.key, coldfront._unused_name(p.schema_name, v_sequence.value));
+        EXECUTE format('ALTER TABLE IF EXISTS %I.%I RENAME TO %I',
+                       p.schema_name, v_sequence.key, coldfront._unused_name(p.schema_name, v_sequence.value));
     END LOOP;
     -- Commit stamps are named after created_at. With a new one, older backups would take later commits for another
     -- writer's and show them.
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, table_uuid,
-                                        created_at)
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
+                                        table_uuid, created_at)
     VALUES (p.schema_name, p_name, p_ref, v_foreign, true, p.table_uuid, (p.definition ->> 'created_at')::timestamptz);
     INSERT INTO coldfront.maintenance_config
-    SELECT * FROM jsonb_populate_record(NULL::coldfront.maintenance_config,
-                      nullif(p.definition -> 'maintenance', 'null') || jsonb_build_object('schema_name', p.schema_name, 'table_name', p_name)) AS m
+    SELECT *
+      FROM jsonb_populate_record(NULL::coldfront.maintenance_config,
+                                 nullif(p.definition -> 'maintenance', 'null')
+                                 || jsonb_build_object('schema_name', p.schema_name, 'table_name', p_name)) AS m
      WHERE m.table_name IS NOT NULL;
     PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
     IF coldfront._heap_part(v_foreign) IS NULL THEN
@@ -196,13 +237,16 @@ BEGIN
         PERFORM coldfront._mark_write_path(v_foreign, 'lake') WHERE p.definition ->> 'write_path' = 'lake';
     END IF;
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
-    RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %', quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM
+    RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %',
+        quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM
         USING ERRCODE = SQLSTATE, HINT = 'Create the missing object, and try again.';
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.undrop_table(p_schema text, p_table text, p_new_name text DEFAULT NULL, p_uuid text DEFAULT NULL)
-    RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION coldfront.undrop_table(p_schema text, p_table text, p_new_name text DEFAULT NULL,
+                                                  p_uuid text DEFAULT NULL)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_kept   coldfront.kept_table := coldfront._lock_kept_table(p_schema, p_table, p_uuid);
     v_stored text := coldfront._locate_kept_table(v_kept);
@@ -210,18 +254,24 @@ DECLARE
     v_ref    text := v_kept.iceberg_table;
 BEGIN
     IF v_stored IS NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '55000',
-            DETAIL = format('Its Iceberg table %s is missing, or another database has taken it over.', v_kept.stored_as);
+        RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000',
+                  DETAIL = format('Its Iceberg table %s is missing, or another database has taken it over.',
+                                  v_kept.stored_as);
     ELSIF v_kept.obstacle IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '55000',
-            DETAIL = v_kept.obstacle, HINT = format('To read the rows that are in the lake, run SELECT coldfront.adopt_iceberg_table(%L, %L, %L).',
-                                                    p_schema, (parse_ident(v_stored))[3], (parse_ident(v_stored))[2]);
+        RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000', DETAIL = v_kept.obstacle,
+                  HINT = format(
+                      'To read the rows that are in the lake, run SELECT coldfront.adopt_iceberg_table(%L, %L, %L).',
+                      p_schema, (parse_ident(v_stored))[3], (parse_ident(v_stored))[2]);
     ELSIF to_regclass(format('%I.%I', p_schema, v_name)) IS NOT NULL THEN
-        RAISE EXCEPTION 'relation "%" already exists', v_name USING ERRCODE = '42P07', HINT = 'Pass a different name as p_new_name.';
+        RAISE EXCEPTION 'relation "%" already exists', v_name
+            USING ERRCODE = '42P07', HINT = 'Pass a different name as p_new_name.';
     END IF;
     PERFORM coldfront._publish_pending(v_stored);
     PERFORM coldfront._check_new_relation(p_schema, v_name), coldfront._forget_kept_table(v_kept.table_uuid);
-    IF v_stored <> v_ref AND (NOT coldfront._vacate_lake_name(v_ref) OR EXISTS (SELECT FROM coldfront._identify(v_ref))) THEN
+    IF v_stored <> v_ref
+       AND (NOT coldfront._vacate_lake_name(v_ref) OR EXISTS (SELECT FROM coldfront._identify(v_ref))) THEN
         v_ref := coldfront._alternative_name(v_ref, v_kept.table_uuid);
     END IF;
     PERFORM coldfront._claim_iceberg_lock(v_ref), coldfront._restore_definition(v_kept, v_name, v_ref);

@@ -1,8 +1,9 @@
 -- The saved definition of a dropped table refers to types, functions and operators by name, and their owners can change
 -- or replace them. These functions record them at the drop, and verify them before the definition is executed.
 
--- Returns the owner of a type, function or operator, and a fingerprint that survives a dump and restore. Enum labels are
--- separate, because new labels are harmless. has_code is true if the owner can make the object evaluate expressions.
+-- Returns the owner of a type, function or operator, and a fingerprint that survives a dump and restore. Enum labels
+-- are separate, because new labels are harmless.
+-- has_code is true if the owner can make the object evaluate expressions.
 CREATE OR REPLACE FUNCTION coldfront._describe_dependency(p_class oid, p_object oid)
     RETURNS TABLE (owner name, has_code boolean, labels text[], fingerprint text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET datestyle = 'ISO, YMD' SET intervalstyle = postgres
@@ -38,29 +39,39 @@ CREATE OR REPLACE FUNCTION coldfront._describe_dependency(p_class oid, p_object 
 $$;
 
 -- Lists what the relations use, directly or indirectly. is_evaluated marks the objects whose code can run while the
--- definition is executed: PostgreSQL plans generation expressions and a real table's constraints and indexes, and checks the domains inside array, range and
--- composite literals when it parses them.
+-- definition is executed: PostgreSQL plans generation expressions and a real table's constraints and indexes, and
+-- checks the domains inside array, range and composite literals when it parses them.
 CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH RECURSIVE used (class, object, is_expression, is_evaluated) AS (
         SELECT tableoid, oid, false, false FROM pg_class WHERE oid = ANY (p_relations)
-        UNION SELECT d.tableoid, d.oid, true, a.attgenerated <> ''
-                FROM pg_attrdef AS d JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
-               WHERE d.adrelid = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND connamespace <> 'coldfront_base'::regnamespace
-                FROM pg_constraint WHERE conrelid = ANY (p_relations)
-        UNION SELECT 'pg_class'::regclass, indexrelid, true, true FROM pg_index WHERE indrelid = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, false FROM pg_policy WHERE polrelid = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, false FROM pg_rewrite WHERE ev_class = ANY (p_relations)
-        UNION SELECT tableoid, oid, true, false FROM pg_trigger WHERE tgrelid = ANY (p_relations)
+        UNION
+        SELECT d.tableoid, d.oid, true, a.attgenerated <> ''
+          FROM pg_attrdef AS d
+          JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
+         WHERE d.adrelid = ANY (p_relations)
+        UNION
+        SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND connamespace <> 'coldfront_base'::regnamespace
+          FROM pg_constraint
+         WHERE conrelid = ANY (p_relations)
+        UNION
+        SELECT 'pg_class'::regclass, indexrelid, true, true FROM pg_index WHERE indrelid = ANY (p_relations)
+        UNION
+        SELECT tableoid, oid, true, false FROM pg_policy WHERE polrelid = ANY (p_relations)
+        UNION
+        SELECT tableoid, oid, true, false FROM pg_rewrite WHERE ev_class = ANY (p_relations)
+        UNION
+        SELECT tableoid, oid, true, false FROM pg_trigger WHERE tgrelid = ANY (p_relations)
         UNION
         SELECT d.refclassid, d.refobjid, false, u.is_evaluated OR (u.is_expression AND t.typtype <> 'd') IS TRUE
           FROM used AS u
          CROSS JOIN LATERAL (
-                SELECT u.class, u.object
-                UNION ALL SELECT 'pg_class'::regclass, typrelid FROM pg_type WHERE (tableoid, oid) = (u.class, u.object)
-                UNION ALL SELECT tableoid, oid FROM pg_constraint
-                           WHERE u.class = 'pg_type'::regclass AND contypid = u.object) AS part (class, object)
+                   SELECT u.class, u.object
+                   UNION ALL
+                   SELECT 'pg_class'::regclass, typrelid FROM pg_type WHERE (tableoid, oid) = (u.class, u.object)
+                   UNION ALL
+                   SELECT tableoid, oid FROM pg_constraint WHERE u.class = 'pg_type'::regclass AND contypid = u.object)
+                    AS part (class, object)
           JOIN pg_depend AS d ON (d.classid, d.objid) = (part.class, part.object)
           LEFT JOIN pg_type AS t ON (t.tableoid, t.oid) = (d.refclassid, d.refobjid)
          WHERE d.refclassid = ANY ('{pg_type,pg_proc,pg_operator}'::regclass[])
@@ -69,7 +80,8 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
                             WHERE (c.tableoid, c.oid, 0, c.reloftype) = (d.classid, d.objid, d.objsubid, d.refobjid)))
     SELECT coalesce(jsonb_agg(to_jsonb(a) || to_jsonb(d) || jsonb_build_object('is_evaluated', u.is_evaluated)), '[]')
       FROM (SELECT class, object, bool_or(is_evaluated) AS is_evaluated FROM used GROUP BY 1, 2) AS u,
-           coldfront._describe_dependency(u.class, u.object) AS d, pg_identify_object_as_address(u.class, u.object, 0) AS a
+           coldfront._describe_dependency(u.class, u.object) AS d,
+           pg_identify_object_as_address(u.class, u.object, 0) AS a
      -- The definition itself creates the row types of the relations.
      WHERE NOT EXISTS (SELECT FROM pg_class AS c JOIN pg_type AS t ON t.oid = c.reltype
                         WHERE c.oid = ANY (p_relations) AND u.class = t.tableoid AND u.object IN (t.oid, t.typarray));
@@ -77,7 +89,8 @@ $$;
 
 -- Raises an error unless p_caller can safely execute a definition that has these dependencies. Renaming a type takes no
 -- lock on it, so the function locks catalog rows, which requires its owner's privileges.
-CREATE OR REPLACE FUNCTION coldfront._verify_dependencies(p_dependencies jsonb, p_table text, p_caller name) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._verify_dependencies(p_dependencies jsonb, p_table text, p_caller name)
+    RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_saved   record;
@@ -108,11 +121,15 @@ BEGIN
         -- The name can also resolve to an overload that matches the arguments better.
         SELECT pg_describe_object(class, object, 0) INTO v_rival
           FROM (SELECT v_address.classid, v_address.objid, v_now.owner
-                UNION ALL SELECT tableoid, oid, pg_get_userbyid(proowner) FROM pg_proc
-                           WHERE proname = v_saved.object_names[2]::name AND pronamespace = v_object.schema::regnamespace
-                UNION ALL SELECT tableoid, oid, pg_get_userbyid(oprowner) FROM pg_operator
-                           WHERE oprname = v_saved.object_names[2]::name AND oprnamespace = v_object.schema::regnamespace
-               ) AS c (class, object, owner)
+                UNION ALL
+                SELECT tableoid, oid, pg_get_userbyid(proowner)
+                  FROM pg_proc
+                 WHERE proname = v_saved.object_names[2]::name AND pronamespace = v_object.schema::regnamespace
+                UNION ALL
+                SELECT tableoid, oid, pg_get_userbyid(oprowner)
+                  FROM pg_operator
+                 WHERE oprname = v_saved.object_names[2]::name
+                   AND oprnamespace = v_object.schema::regnamespace) AS c (class, object, owner)
          WHERE NOT pg_has_role(owner, p_caller, 'USAGE');
         IF FOUND THEN
             RAISE EXCEPTION '% % could run another role''s code with your privileges', v_refusal, v_rival

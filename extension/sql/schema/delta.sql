@@ -22,7 +22,8 @@ CREATE TABLE IF NOT EXISTS coldfront.delta_base (
 -- A publication of all tables includes it, and has to replicate its deletes.
 ALTER TABLE coldfront.delta_base REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS delta_base_iceberg_table ON coldfront.delta_base (iceberg_table);
-COMMENT ON TABLE coldfront.delta_base IS 'Iceberg snapshots in which undrained changes found their rows; NULL for an unknown one';
+COMMENT ON TABLE coldfront.delta_base IS
+    'Iceberg snapshots in which undrained changes found their rows; NULL for an unknown one';
 GRANT SELECT ON coldfront.delta_base TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.row_version (

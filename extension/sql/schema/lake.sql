@@ -9,7 +9,8 @@ CREATE TABLE IF NOT EXISTS coldfront.server_identity (
     -- False until the owner marks in the warehouse name this server instead of a predecessor.
     has_marked     boolean NOT NULL DEFAULT true
 );
-COMMENT ON TABLE coldfront.server_identity IS 'The server on which this database last ran as a primary, and the servers before it';
+COMMENT ON TABLE coldfront.server_identity IS
+    'The server on which this database last ran as a primary, and the servers before it';
 
 -- Transactions that moved a cutoff. Each row is kept at least until every snapshot sees its commit. The rows with
 -- ordinal 0 and the column "before" come from release 0.2.0; see legacy/drains.sql.
@@ -25,9 +26,11 @@ ALTER TABLE coldfront.joint_commit REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS joint_commit_iceberg_table ON coldfront.joint_commit (iceberg_table);
 GRANT SELECT ON coldfront.joint_commit TO coldfront_admin;
 COMMENT ON TABLE coldfront.joint_commit IS 'Recent commits that moved the cutoff of a table';
-COMMENT ON COLUMN coldfront.joint_commit.ordinal IS '0 marks the last drain of release 0.2.0, whose transaction is in settled_by';
+COMMENT ON COLUMN coldfront.joint_commit.ordinal IS
+    '0 marks the last drain of release 0.2.0, whose transaction is in settled_by';
 COMMENT ON COLUMN coldfront.joint_commit.before IS 'Unused';
-COMMENT ON COLUMN coldfront.joint_commit.settled_by IS 'The transaction that an older snapshot must see to read the table';
+COMMENT ON COLUMN coldfront.joint_commit.settled_by IS
+    'The transaction that an older snapshot must see to read the table';
 
 CREATE TABLE IF NOT EXISTS coldfront.lake_state (
     iceberg_table   text COLLATE "C" PRIMARY KEY,
@@ -39,7 +42,8 @@ CREATE TABLE IF NOT EXISTS coldfront.lake_state (
 );
 COMMENT ON TABLE coldfront.lake_state IS 'The last commit of this database to each table in a REST catalog';
 COMMENT ON COLUMN coldfront.lake_state.metadata IS 'The Iceberg metadata after the commit, without its history';
-COMMENT ON COLUMN coldfront.lake_state.request IS 'The change, until a background worker has confirmed that the catalog has it';
+COMMENT ON COLUMN coldfront.lake_state.request IS
+    'The change, until a background worker has confirmed that the catalog has it';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.lake_state', '');
 GRANT SELECT ON coldfront.lake_state TO coldfront_admin;
 
@@ -74,8 +78,8 @@ CREATE TABLE IF NOT EXISTS coldfront.pending_drop (
 COMMENT ON TABLE coldfront.pending_drop IS 'Dropped tables whose removal from the lake has not been confirmed yet';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.pending_drop TO coldfront_admin;
 
--- A base backup replays the commits that happened while it ran, but it may have copied the warehouse before them. Their files are
--- kept here, and therefore in the backup's WAL, until no base backup is running.
+-- A base backup replays the commits that happened while it ran, but it may have copied the warehouse before them. Their
+-- files are kept here, and therefore in the backup's WAL, until no base backup is running.
 CREATE TABLE IF NOT EXISTS coldfront.backup_file (
     -- The path below the default warehouse.
     name       text COLLATE "C",
@@ -85,4 +89,5 @@ CREATE TABLE IF NOT EXISTS coldfront.backup_file (
     saved_on   text NOT NULL DEFAULT coldfront._server_id(),
     PRIMARY KEY (name, end_byte)
 );
-COMMENT ON TABLE coldfront.backup_file IS 'Files of the default warehouse that were written while a base backup was running';
+COMMENT ON TABLE coldfront.backup_file IS
+    'Files of the default warehouse that were written while a base backup was running';

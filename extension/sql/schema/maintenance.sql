@@ -71,7 +71,8 @@ GRANT SELECT, INSERT, UPDATE, DELETE
     ON coldfront.maintenance_config, coldfront.maintenance_state, coldfront.maintenance_run TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.compacted_version (
-    iceberg_table text PRIMARY KEY REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
     version       text NOT NULL
 );
 COMMENT ON TABLE coldfront.compacted_version IS 'The state in which automatic compaction last found each table';

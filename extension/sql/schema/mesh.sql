@@ -15,7 +15,8 @@ CREATE TABLE IF NOT EXISTS coldfront.claims (
 );
 ALTER TABLE coldfront.claims REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS claims_ticket ON coldfront.claims (ticket);
-COMMENT ON TABLE coldfront.claims IS 'Transactions on any server of the mesh that hold or are waiting for a table''s write lock';
+COMMENT ON TABLE coldfront.claims IS
+    'Transactions on any server of the mesh that hold or are waiting for a table''s write lock';
 
 CREATE TABLE IF NOT EXISTS coldfront.claim_acks (
     iceberg_table text COLLATE "C" NOT NULL,
@@ -29,7 +30,8 @@ CREATE INDEX IF NOT EXISTS claim_acks_ticket ON coldfront.claim_acks (ticket);
 COMMENT ON TABLE coldfront.claim_acks IS 'Acknowledgments by which servers allow a claim to proceed';
 
 ALTER TABLE coldfront.claim_acks ADD COLUMN IF NOT EXISTS ack_from_name text;
-COMMENT ON COLUMN coldfront.claim_acks.ack_from_name IS 'The name of the sender in coldfront.mesh_servers, or NULL in the sender''s own copy';
+COMMENT ON COLUMN coldfront.claim_acks.ack_from_name IS
+    'The name of the sender in coldfront.mesh_servers, or NULL in the sender''s own copy';
 
 -- Losing these rows in a crash is harmless, because waiting servers repeat their requests.
 CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.deferred_acks (
@@ -38,7 +40,8 @@ CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.deferred_acks (
 );
 COMMENT ON TABLE coldfront.deferred_acks IS 'Claims of other servers that are waiting for a claim of this server';
 
--- Peers that did not respond in time, with the "sign" of _mesh_peers() at that time. Any response or new claim removes the row.
+-- Peers that did not respond in time, with the "sign" of _mesh_peers() at that time.
+-- Any response or new claim removes the row.
 CREATE UNLOGGED TABLE IF NOT EXISTS coldfront.silent_peers (
     node smallint NOT NULL,
     sign bigint NOT NULL
@@ -72,4 +75,5 @@ CREATE TABLE IF NOT EXISTS coldfront.mesh_relations (
 );
 ALTER TABLE coldfront.mesh_relations REPLICA IDENTITY FULL;
 CREATE INDEX IF NOT EXISTS mesh_relations_iceberg_table ON coldfront.mesh_relations (iceberg_table);
-COMMENT ON TABLE coldfront.mesh_relations IS 'Definitions of cold relations, replicated between the servers of the mesh';
+COMMENT ON TABLE coldfront.mesh_relations IS
+    'Definitions of cold relations, replicated between the servers of the mesh';

@@ -25,8 +25,9 @@ CREATE TABLE IF NOT EXISTS coldfront.kept_table (
 COMMENT ON TABLE coldfront.kept_table IS 'Dropped tables that still have their files; see coldfront.dropped_tables';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.kept_table', '');
 -- A superuser may execute the definition later, so administrators cannot write that column.
-GRANT SELECT, DELETE, INSERT (table_uuid, schema_name, table_name, iceberg_table, stored_as, token, lake, expires, obstacle),
-      UPDATE (stored_as, lake, dropped_by, expires, obstacle, error, retry_at) ON coldfront.kept_table TO coldfront_admin;
+GRANT SELECT, DELETE,
+    INSERT (table_uuid, schema_name, table_name, iceberg_table, stored_as, token, lake, expires, obstacle),
+    UPDATE (stored_as, lake, dropped_by, expires, obstacle, error, retry_at) ON coldfront.kept_table TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.damaged_file (
     iceberg_table text REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
@@ -43,7 +44,8 @@ CREATE TABLE IF NOT EXISTS coldfront.damaged_file (
 COMMENT ON TABLE coldfront.damaged_file IS 'Missing and damaged files, as last found by coldfront-compactor verify';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.damaged_file TO coldfront_admin;
 
--- This table is always empty. On request pg_dump gets the result of query/dumped_rows.sql instead, and a restore consumes the rows.
+-- This table is always empty. On request pg_dump gets the result of query/dumped_rows.sql instead, and a restore
+-- consumes the rows.
 CREATE TABLE IF NOT EXISTS coldfront.dumped_rows (
     foreign_table name,
     layout        jsonb,

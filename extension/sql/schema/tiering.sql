@@ -35,8 +35,10 @@ ALTER TABLE coldfront.partition_config
     -- Whether the background worker runs the archiver for the table.
     ADD COLUMN IF NOT EXISTS is_automatic boolean NOT NULL DEFAULT false,
     DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
-    ADD CONSTRAINT partition_config_id_scheme_check CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
-COMMENT ON TABLE coldfront.partition_config IS 'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
+    ADD CONSTRAINT partition_config_id_scheme_check
+        CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
+COMMENT ON TABLE coldfront.partition_config IS
+    'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
 
 -- Rows with the partition column below the cutoff are cold. The literal does not depend on session settings.
 CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (
@@ -84,9 +86,11 @@ GRANT SELECT, INSERT, UPDATE, DELETE
 
 -- The current or last pass over each table or partition. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.row_pass (
-    iceberg_table text PRIMARY KEY REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
     -- A pass that has moved most rows goes on to return their space to the file system.
-    phase         text NOT NULL DEFAULT 'moving rows' CHECK (phase IN ('moving rows', 'shrinking the heap', 'rebuilding indexes', 'done')),
+    phase         text NOT NULL DEFAULT 'moving rows'
+        CHECK (phase IN ('moving rows', 'shrinking the heap', 'rebuilding indexes', 'done')),
     next_block    bigint NOT NULL DEFAULT 0,
     blocks        bigint NOT NULL,
     rows_moved    bigint NOT NULL DEFAULT 0,

@@ -1,7 +1,8 @@
 -- Types and domains.
 
--- Overloads that differ only in their argument names, or in optional arguments, would be ambiguous. One of them therefore
--- declares an argument of this type: PostgreSQL prefers text, and chooses it only if the other does not fit the call.
+-- Overloads that differ only in their argument names, or in optional arguments, would be ambiguous. One of them
+-- therefore declares an argument of this type: PostgreSQL prefers text, and chooses it only if the other does not fit
+-- the call.
 DO $$
 BEGIN
     IF pg_catalog.to_regtype('coldfront.overload_text') IS NULL THEN
@@ -10,8 +11,8 @@ BEGIN
 END
 $$;
 
--- The lake stores a domain over char(n) with its padding, unlike char(n) itself, so the delta of an earlier release needs a
--- domain for it too.
+-- The lake stores a domain over char(n) with its padding, unlike char(n) itself, so the delta of an earlier release
+-- needs a domain for it too.
 DO $$
 BEGIN
     IF pg_catalog.to_regtype('coldfront.padded_char') IS NULL THEN

@@ -4,24 +4,35 @@
 -- one Iceberg type, so the p_types argument of adopt_iceberg_table can override the default.
 CREATE OR REPLACE FUNCTION coldfront._type_of_storage(p_storage text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE p_storage
-               WHEN 'BOOLEAN' THEN 'boolean' WHEN 'INTEGER' THEN 'integer' WHEN 'BIGINT' THEN 'bigint' WHEN 'FLOAT' THEN 'real'
-               WHEN 'DOUBLE' THEN 'double precision' WHEN 'DATE' THEN 'date' WHEN 'TIME' THEN 'time' WHEN 'TIMESTAMP' THEN 'timestamp'
-               WHEN 'TIMESTAMP WITH TIME ZONE' THEN 'timestamptz' WHEN 'TIMESTAMPTZ' THEN 'timestamptz' WHEN 'VARCHAR' THEN 'text'
-               WHEN 'UUID' THEN 'uuid' WHEN 'BLOB' THEN 'bytea' WHEN 'FLOAT[]' THEN 'vector'
-               ELSE 'numeric' || substring(p_storage FROM '^DECIMAL(\(\d+,\d+\))$') END;
+    SELECT CASE p_storage WHEN 'BOOLEAN' THEN 'boolean'
+                          WHEN 'INTEGER' THEN 'integer'
+                          WHEN 'BIGINT' THEN 'bigint'
+                          WHEN 'FLOAT' THEN 'real'
+                          WHEN 'DOUBLE' THEN 'double precision'
+                          WHEN 'DATE' THEN 'date'
+                          WHEN 'TIME' THEN 'time'
+                          WHEN 'TIMESTAMP' THEN 'timestamp'
+                          WHEN 'TIMESTAMP WITH TIME ZONE' THEN 'timestamptz'
+                          WHEN 'TIMESTAMPTZ' THEN 'timestamptz'
+                          WHEN 'VARCHAR' THEN 'text'
+                          WHEN 'UUID' THEN 'uuid'
+                          WHEN 'BLOB' THEN 'bytea'
+                          WHEN 'FLOAT[]' THEN 'vector'
+                          ELSE 'numeric' || substring(p_storage FROM '^DECIMAL(\(\d+,\d+\))$') END;
 $$;
 
 -- Whether a new column of a PostgreSQL type would have this engine type. The engine normalizes the spelling.
 CREATE OR REPLACE FUNCTION coldfront._is_stored_as(p_type text, p_storage text) RETURNS boolean
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT r ->> 'storage' = p_storage
-      FROM coldfront.query(format('SELECT typeof(CAST(NULL AS %s)) AS storage', coldfront._iceberg_storage_type(p_type))) AS r;
+      FROM coldfront.query(format('SELECT typeof(CAST(NULL AS %s)) AS storage',
+                                  coldfront._iceberg_storage_type(p_type))) AS r;
 $$;
 
 -- Returns the columns of an Iceberg table in order, with their PostgreSQL types. Nested columns (lists, structs and
 -- maps) are read as jsonb, unless p_types names the array or composite type that would be stored in the same way.
-CREATE OR REPLACE FUNCTION coldfront._lake_columns(p_ref text, p_types jsonb) RETURNS TABLE (name text, type text, not_null boolean, is_nested boolean)
+CREATE OR REPLACE FUNCTION coldfront._lake_columns(p_ref text, p_types jsonb)
+    RETURNS TABLE (name text, type text, not_null boolean, is_nested boolean)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_column record;
@@ -39,15 +50,19 @@ BEGIN
         ELSIF is_nested THEN
             v_own := 'jsonb';
         ELSIF v_own IS NULL THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % has type %, which has no PostgreSQL equivalent', v_column.name, p_ref, v_column.storage
+            RAISE EXCEPTION 'coldfront: column "%" of % has type %, which has no PostgreSQL equivalent',
+                v_column.name, p_ref, v_column.storage
                 USING ERRCODE = '0A000', HINT = 'Use coldfront.query() to read this table.';
         END IF;
         name := v_column.name;
         type := coalesce(v_wanted, v_own);
         not_null := v_column.required;
         -- An array or a composite type may also be stored as text.
-        IF type <> v_own AND v_own IS DISTINCT FROM coalesce(coldfront._type_of_storage(coldfront._iceberg_storage_type(v_wanted)), 'text') THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % has type % and cannot be read as %', v_column.name, p_ref, v_column.storage, v_wanted
+        IF type <> v_own
+           AND v_own IS DISTINCT FROM coalesce(coldfront._type_of_storage(coldfront._iceberg_storage_type(v_wanted)),
+                                               'text') THEN
+            RAISE EXCEPTION 'coldfront: column "%" of % has type % and cannot be read as %',
+                v_column.name, p_ref, v_column.storage, v_wanted
                 USING ERRCODE = '42846', HINT = format('Omit the column from p_types to read it as %s.', v_own);
         END IF;
         RETURN NEXT;
@@ -79,13 +94,15 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._make_read_only(p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT EXECUTE FUNCTION coldfront._refuse_write()',
-        p_foreign_table);
+    EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT '
+                   'EXECUTE FUNCTION coldfront._refuse_write()',
+                   p_foreign_table);
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.adopt_iceberg_table(p_schema text, p_table text, p_namespace text DEFAULT NULL, p_writable boolean DEFAULT false,
-    p_types jsonb DEFAULT NULL) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront.adopt_iceberg_table(p_schema text, p_table text, p_namespace text DEFAULT NULL,
+                                                         p_writable boolean DEFAULT false, p_types jsonb DEFAULT NULL)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_namespace  text := coalesce(p_namespace, p_schema);
@@ -111,12 +128,15 @@ BEGIN
     END IF;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = v_ref;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: Iceberg table % is already registered as %.%', v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
+        RAISE EXCEPTION 'coldfront: Iceberg table % is already registered as %.%',
+            v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
             USING ERRCODE = '42710', HINT = 'Release it first with coldfront.release_iceberg_table().';
     END IF;
-    PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref), coldfront._await_relocation();
+    PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref),
+            coldfront._await_relocation();
     PERFORM coldfront._adopt_kept_table(v_ref, p_writable);
-    SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null), coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
+    SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null),
+           coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
       INTO v_names, v_types, v_required, v_nested
       FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}')) AS c;
     -- The cluster columns of vector indexes stay hidden.
@@ -128,40 +148,57 @@ BEGIN
      WHERE c.name NOT IN (SELECT '_cf_vec_list_' || unnest(v_vectors));
     SELECT k INTO v_unknown FROM jsonb_object_keys(p_types) AS k WHERE k <> ALL (v_names) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown USING ERRCODE = '42703';
+        RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown
+            USING ERRCODE = '42703';
     END IF;
     PERFORM coldfront._check_column_names(v_names);
     SELECT upper(r ->> 'value') INTO v_format
-      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''write.format.default''', v_ref)) AS r;
+      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''write.format.default''',
+                                  v_ref)) AS r;
     IF v_format <> 'PARQUET' THEN
         RAISE EXCEPTION 'coldfront: cannot adopt % because its file format is %', v_ref, v_format
-            USING ERRCODE = '0A000', HINT = 'Set the table property write.format.default to parquet and rewrite the files with the program that created them.';
+            USING ERRCODE = '0A000',
+                  HINT = 'Set the table property write.format.default to parquet and rewrite the files '
+                         'with the program that created them.';
     END IF;
     IF p_writable THEN
-        v_obstacle := coalesce('has lists, structs or maps: ' || nullif(array_to_string(v_nested, ', '), ''), coldfront._lake_obstacle(v_ref));
+        v_obstacle := coalesce('has lists, structs or maps: ' || nullif(array_to_string(v_nested, ', '), ''),
+                               coldfront._lake_obstacle(v_ref));
         IF v_obstacle IS NOT NULL THEN
             RAISE EXCEPTION 'coldfront: cannot adopt % as writable because it %', v_ref, v_obstacle
-                USING ERRCODE = '0A000', HINT = concat('Adopt it without p_writable for read-only access.',
-                    CASE WHEN v_nested <> '{}' THEN ' To write a list or a struct, give it an array or composite type in p_types.' END);
+                USING ERRCODE = '0A000',
+                      HINT = concat(
+                          'Adopt it without p_writable for read-only access.',
+                          CASE WHEN v_nested <> '{}'
+                               THEN ' To write a list or a struct, give it an array or composite type in p_types.' END);
         END IF;
         IF coldfront._is_foreign(v_ref, coldfront._lake_token(v_ref)) THEN
             RAISE EXCEPTION 'coldfront: cannot adopt % as writable because another database archives to it', v_ref
-                USING ERRCODE = '55000', HINT = 'Release it in that database with coldfront.release_iceberg_table(), or adopt it without p_writable for read-only access. '
-                    'If that database no longer exists, remove the table property coldfront.owner with any Iceberg client.';
+                USING ERRCODE = '55000',
+                      HINT = 'Release it in that database with coldfront.release_iceberg_table(), '
+                             'or adopt it without p_writable for read-only access. If that database no longer exists, '
+                             'remove the table property coldfront.owner with any Iceberg client.';
         END IF;
     END IF;
     SELECT string_agg(quote_ident(v_names[t."position"]), ', ' ORDER BY t."position"),
-           string_agg(format('%I %s', v_names[t."position"], t.declared) || CASE WHEN v_required[t."position"] THEN ' NOT NULL' ELSE '' END
-               || CASE WHEN t.dimensions IS NOT NULL THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions) ELSE '' END,
-               ', ' ORDER BY t."position")
-      INTO v_select, v_definition FROM coldfront._column_types(v_names, v_types) AS t;
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only, is_writable, table_uuid, vec_columns)
+           string_agg(format('%I %s', v_names[t."position"], t.declared)
+                      || CASE WHEN v_required[t."position"] THEN ' NOT NULL' ELSE '' END
+                      || CASE WHEN t.dimensions IS NOT NULL
+                              THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions)
+                              ELSE '' END,
+                      ', ' ORDER BY t."position")
+      INTO v_select, v_definition
+      FROM coldfront._column_types(v_names, v_types) AS t;
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
+                                        is_writable, table_uuid, vec_columns)
     VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref), v_vectors);
     INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (v_ref, '{}') ON CONFLICT DO NOTHING;
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L, padded ''true'')',
-        v_foreign, v_definition, v_namespace, p_table, p_schema || '.' || p_table);
+    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
+                   'OPTIONS (namespace %L, table_name %L, relation %L, padded ''true'')',
+                   v_foreign, v_definition, v_namespace, p_table, p_schema || '.' || p_table);
     FOREACH v_column IN ARRAY v_nested LOOP
-        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ALTER COLUMN %I OPTIONS (ADD nested ''true'')', v_foreign, v_column);
+        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ALTER COLUMN %I OPTIONS (ADD nested ''true'')',
+                       v_foreign, v_column);
     END LOOP;
     FOREACH v_check IN ARRAY coldfront._lake_length_checks(v_ref) LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
@@ -174,7 +211,8 @@ BEGIN
     END IF;
 END
 $$;
-COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS 'Registers an existing Iceberg table as a read-only or writable relation';
+COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS
+    'Registers an existing Iceberg table as a read-only or writable relation';
 
 CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -188,7 +226,9 @@ BEGIN
             USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
     END IF;
     IF NOT v_entry.is_iceberg_only THEN
-        RAISE EXCEPTION 'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows', quote_ident(p_schema), quote_ident(p_table)
+        RAISE EXCEPTION
+            'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows',
+            quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
     END IF;
     PERFORM coldfront._refuse_row_tiers(v_entry, 'release its Iceberg table');
@@ -210,4 +250,5 @@ BEGIN
     PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
 END
 $$;
-COMMENT ON FUNCTION coldfront.release_iceberg_table IS 'Removes a relation from PostgreSQL and keeps its Iceberg table with all rows';
+COMMENT ON FUNCTION coldfront.release_iceberg_table IS
+    'Removes a relation from PostgreSQL and keeps its Iceberg table with all rows';

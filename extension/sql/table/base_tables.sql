@@ -1,10 +1,10 @@
--- A decoupled table that appears as a view. Unless it is read-only, the view selects from its base table: a real table in the
--- schema coldfront_base with the name of the foreign table. The view has the privileges, the comments and the sequences, and
--- the base table has the rest of the definition.
+-- A decoupled table that appears as a view. Unless it is read-only, the view selects from its base table: a real table
+-- in the schema coldfront_base with the name of the foreign table. The view has the privileges, the comments and the
+-- sequences, and the base table has the rest of the definition.
 --
--- For ALTER TABLE, the base table is exposed: it takes the name of the view until the statement has run, so that messages and
--- the names of new constraints and sequences are those of an ordinary table. The extension calls these functions as a superuser
--- and with the DDL guards suspended.
+-- For ALTER TABLE, the base table is exposed: it takes the name of the view until the statement has run, so that
+-- messages and the names of new constraints and sequences are those of an ordinary table. The extension calls these
+-- functions as a superuser and with the DDL guards suspended.
 
 -- Returns the temporary name that a view has while its base table is exposed.
 CREATE OR REPLACE FUNCTION coldfront._aside_name(p_schema text, p_table text) RETURNS name
@@ -14,12 +14,17 @@ $$;
 
 -- Returns the renames, in order, that give a table's columns the names they have in the view. Temporary names are used
 -- because two columns may have swapped names.
-CREATE OR REPLACE FUNCTION coldfront._column_renames(p_view regclass, p_table regclass) RETURNS TABLE (old_name name, new_name name, step integer)
+CREATE OR REPLACE FUNCTION coldfront._column_renames(p_view regclass, p_table regclass)
+    RETURNS TABLE (old_name name, new_name name, step integer)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    WITH other AS (SELECT c.name AS old, v.name AS new, ('coldfront_' || c."position")::name AS interim, count(*) OVER () > 1 AS may_swap
-                     FROM coldfront._columns(p_view) AS v JOIN coldfront._columns(p_table) AS c USING ("position") WHERE v.name <> c.name)
+    WITH other AS (SELECT c.name AS old, v.name AS new, ('coldfront_' || c."position")::name AS interim,
+                          count(*) OVER () > 1 AS may_swap
+                     FROM coldfront._columns(p_view) AS v
+                     JOIN coldfront._columns(p_table) AS c USING ("position")
+                    WHERE v.name <> c.name)
     SELECT old, interim, 1 AS step FROM other WHERE may_swap
-    UNION ALL SELECT CASE WHEN may_swap THEN interim ELSE old END, new, 2 FROM other ORDER BY step;
+    UNION ALL
+    SELECT CASE WHEN may_swap THEN interim ELSE old END, new, 2 FROM other ORDER BY step;
 $$;
 
 -- Returns the relation from which the view of a decoupled table selects.
@@ -32,8 +37,10 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._view_query(p_schema text, p_table text) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT (SELECT format('SELECT %s FROM %s',
-                          string_agg(quote_ident(c.name) || coalesce(' AS ' || quote_ident(nullif(v.name, c.name)), ''), ', ' ORDER BY c."position"), source)
-              FROM coldfront._columns(source) AS c LEFT JOIN coldfront._columns(coldfront._view_of(e)) AS v USING ("position"))
+                          string_agg(quote_ident(c.name) || coalesce(' AS ' || quote_ident(nullif(v.name, c.name)), ''),
+                                     ', ' ORDER BY c."position"), source)
+              FROM coldfront._columns(source) AS c
+              LEFT JOIN coldfront._columns(coldfront._view_of(e)) AS v USING ("position"))
       FROM coldfront.tiered_views AS e, coldfront._view_source(e.foreign_table) AS source
      WHERE e.schema_name = p_schema AND e.table_name = p_table AND e.is_iceberg_only;
 $$;
@@ -43,7 +50,8 @@ CREATE OR REPLACE FUNCTION coldfront._allow_empty_rows(p_view regclass, p_source
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
-        EXECUTE format('CREATE OR REPLACE RULE empty_rows AS ON INSERT TO %s DO INSTEAD INSERT INTO %s DEFAULT VALUES', p_view, p_source);
+        EXECUTE format('CREATE OR REPLACE RULE empty_rows AS ON INSERT TO %s DO INSTEAD INSERT INTO %s DEFAULT VALUES',
+                       p_view, p_source);
     ELSIF EXISTS (SELECT FROM pg_rewrite WHERE (ev_class, rulename) = (p_view, 'empty_rows')) THEN
         EXECUTE format('DROP RULE empty_rows ON %s', p_view);
     END IF;
@@ -70,17 +78,24 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._refuse_for_view(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_what text := coalesce(
-        (SELECT CASE min(contype::text) WHEN 'f' THEN 'a foreign key' WHEN 'p' THEN 'a primary key' WHEN 'u' THEN 'a unique constraint' END
-           FROM pg_constraint WHERE conrelid = p_table AND contype IN ('f', 'p', 'u')),
-        (SELECT format('the identity column %I GENERATED ALWAYS', attname) FROM pg_attribute WHERE attrelid = p_table AND attidentity = 'a' AND NOT attisdropped LIMIT 1),
-        (SELECT 'row security' FROM pg_class WHERE oid = p_table AND relrowsecurity),
-        (SELECT 'a parent' FROM pg_inherits WHERE inhrelid = p_table LIMIT 1));
+    v_what text := coalesce((SELECT CASE min(contype::text) WHEN 'f' THEN 'a foreign key'
+                                                            WHEN 'p' THEN 'a primary key'
+                                                            WHEN 'u' THEN 'a unique constraint' END
+                               FROM pg_constraint
+                              WHERE conrelid = p_table AND contype IN ('f', 'p', 'u')),
+                            (SELECT format('the identity column %I GENERATED ALWAYS', attname)
+                               FROM pg_attribute
+                              WHERE attrelid = p_table AND attidentity = 'a' AND NOT attisdropped LIMIT 1),
+                            (SELECT 'row security' FROM pg_class WHERE oid = p_table AND relrowsecurity),
+                            (SELECT 'a parent' FROM pg_inherits WHERE inhrelid = p_table LIMIT 1));
 BEGIN
     IF v_what IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: table % cannot have % because it is a view', p_table, v_what USING ERRCODE = '0A000',
-            HINT = concat('Make it a real table with ALTER TABLE … SET ACCESS METHOD iceberg.',
-                          CASE WHEN v_what IN ('a primary key', 'a unique constraint') THEN ' To accept keys without enforcing them, SET coldfront.unchecked_keys = on.' END);
+        RAISE EXCEPTION 'coldfront: table % cannot have % because it is a view', p_table, v_what
+            USING ERRCODE = '0A000',
+                  HINT = concat(
+                      'Make it a real table with ALTER TABLE … SET ACCESS METHOD iceberg.',
+                      CASE WHEN v_what IN ('a primary key', 'a unique constraint')
+                           THEN ' To accept keys without enforcing them, SET coldfront.unchecked_keys = on.' END);
     END IF;
     PERFORM coldfront._refuse_running_code(p_table, p_table::text)
        FROM pg_class WHERE oid = p_table AND NOT pg_has_role(relowner, 'coldfront_admin', 'USAGE');
@@ -96,11 +111,12 @@ BEGIN
     FOR v_item IN SELECT t.attname FROM pg_attribute t
                    WHERE t.attrelid = p_from AND t.attnum > 0 AND NOT t.attisdropped
                      AND (t.attacl IS NOT NULL OR col_description(p_from, t.attnum) IS NOT NULL)
-                     AND NOT EXISTS (SELECT FROM pg_attribute n WHERE n.attrelid = p_to AND n.attname = t.attname AND NOT n.attisdropped)
-    LOOP
+                     AND NOT EXISTS (SELECT FROM pg_attribute n
+                                      WHERE n.attrelid = p_to AND n.attname = t.attname AND NOT n.attisdropped) LOOP
         EXECUTE format('REVOKE ALL (%I) ON %s FROM PUBLIC', v_item.attname, p_from);
         EXECUTE format('COMMENT ON COLUMN %s.%I IS NULL', p_from, v_item.attname);
-        FOR v_item IN SELECT v_item.attname, pg_get_userbyid(a.grantee) AS grantee FROM pg_attribute t, aclexplode(t.attacl) AS a
+        FOR v_item IN SELECT v_item.attname, pg_get_userbyid(a.grantee) AS grantee
+                        FROM pg_attribute t, aclexplode(t.attacl) AS a
                        WHERE t.attrelid = p_from AND t.attname = v_item.attname AND a.grantee <> 0 LOOP
             EXECUTE format('REVOKE ALL (%I) ON %s FROM %I', v_item.attname, p_from, v_item.grantee);
         END LOOP;
@@ -109,12 +125,14 @@ BEGIN
 END
 $$;
 
--- Returns an object that would be lost if a view were dropped, or NULL. Creating it again could run its owner's code as a superuser.
+-- Returns an object that would be lost if a view were dropped, or NULL.
+-- Creating it again could run its owner's code as a superuser.
 CREATE OR REPLACE FUNCTION coldfront._view_user(p_view regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce((SELECT object FROM coldfront._dependents(p_view) LIMIT 1), coldfront._row_type_user(p_view),
                     (SELECT format('trigger %I', tgname) FROM pg_trigger WHERE tgrelid = p_view LIMIT 1),
-                    (SELECT format('rule %I', rulename) FROM pg_rewrite WHERE ev_class = p_view AND rulename NOT IN ('_RETURN', 'empty_rows') LIMIT 1));
+                    (SELECT format('rule %I', rulename) FROM pg_rewrite
+                      WHERE ev_class = p_view AND rulename NOT IN ('_RETURN', 'empty_rows') LIMIT 1));
 $$;
 
 -- Puts an exposed or a new real table behind a view of its name.
@@ -123,10 +141,13 @@ CREATE OR REPLACE FUNCTION coldfront._hide_base_table(p_table regclass) RETURNS 
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_table);
     v_name     text := p_table::text;
-    v_former   regclass := to_regclass(format('%I.%I', v_entry.schema_name, coldfront._aside_name(v_entry.schema_name, v_entry.table_name)));
+    v_former   regclass := to_regclass(
+        format('%I.%I', v_entry.schema_name, coldfront._aside_name(v_entry.schema_name, v_entry.table_name)));
     -- CREATE OR REPLACE VIEW can only append columns.
-    v_is_kept  boolean := v_former IS NOT NULL AND NOT EXISTS (SELECT "position", name, type, "collation" FROM coldfront._columns(v_former)
-                                                               EXCEPT SELECT "position", name, type, "collation" FROM coldfront._columns(p_table));
+    v_is_kept  boolean := v_former IS NOT NULL
+                          AND NOT EXISTS (SELECT "position", name, type, "collation" FROM coldfront._columns(v_former)
+                                          EXCEPT
+                                          SELECT "position", name, type, "collation" FROM coldfront._columns(p_table));
     v_options  text := (SELECT 'WITH (' || string_agg(format('%I = %L', option_name, option_value), ', ') || ')'
                           FROM pg_class, pg_options_to_table(reloptions) WHERE oid = v_former);
     v_owner    regrole := (SELECT relowner FROM pg_class WHERE oid = p_table);
@@ -134,7 +155,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._refuse_for_view(p_table);
     IF NOT v_is_kept AND coldfront._view_user(v_former) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot change the columns of % because % depends on it', v_name, coldfront._view_user(v_former)
+        RAISE EXCEPTION 'coldfront: cannot change the columns of % because % depends on it',
+            v_name, coldfront._view_user(v_former)
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     v_ties := coldfront._detach_sequences(p_table);
@@ -144,10 +166,13 @@ BEGIN
         EXECUTE format('ALTER VIEW %s RENAME TO %I', v_former, v_entry.table_name);
     END IF;
     EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, v_options,
-                   (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)), p_table);
+                   (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
+                   p_table);
     IF v_former IS NULL THEN
         PERFORM coldfront._copy_properties(p_table, v_name::regclass), coldfront._revoke_all(p_table);
-        EXECUTE format('GRANT ALL ON %1$s TO %2$s; COMMENT ON TABLE %1$s IS NULL; ALTER TABLE %1$s REPLICA IDENTITY FULL', p_table, v_owner);
+        EXECUTE format(
+            'GRANT ALL ON %1$s TO %2$s; COMMENT ON TABLE %1$s IS NULL; ALTER TABLE %1$s REPLICA IDENTITY FULL',
+            p_table, v_owner);
     ELSIF NOT v_is_kept THEN
         PERFORM coldfront._copy_view_properties(v_former, v_name::regclass);
         EXECUTE format('DROP VIEW %s', v_former);
@@ -155,7 +180,9 @@ BEGIN
     EXECUTE format('ALTER VIEW %s OWNER TO %s', v_name, v_owner);
     PERFORM coldfront._allow_empty_rows(v_name::regclass, p_table), coldfront._unguarded(array_to_string(v_ties, '; '));
     -- INSERT uses the defaults of the base table, but UPDATE … SET c = DEFAULT needs them on the view.
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER VIEW %s ALTER %I %s', v_name, name, coalesce('SET DEFAULT ' || expression, 'DROP DEFAULT')),
+    PERFORM coldfront._on_heap_part(p_table,
+                                    format('ALTER VIEW %s ALTER %I %s',
+                                           v_name, name, coalesce('SET DEFAULT ' || expression, 'DROP DEFAULT')),
                                     has_schema_privilege(v_owner::oid, v_entry.schema_name, 'USAGE'))
        FROM coldfront._columns(p_table), coldfront._column_expression(p_table, name) AS expression
       WHERE NOT generated AND expression IS DISTINCT FROM coldfront._column_expression(v_name::regclass, name);
@@ -163,7 +190,8 @@ END
 $$;
 
 -- Drops the view of a decoupled table whose registry entry is gone. With p_keeps_table, its base table stays.
-CREATE OR REPLACE FUNCTION coldfront._drop_view(p_entry coldfront.tiered_views, p_behavior text, p_keeps_table boolean) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._drop_view(p_entry coldfront.tiered_views, p_behavior text, p_keeps_table boolean)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._let_sequences_go(coldfront._view_source(p_entry.foreign_table));
@@ -189,12 +217,15 @@ DECLARE
     v_item   record;
 BEGIN
     -- INCLUDING CONSTRAINTS would fail on a whole-row reference.
-    EXECUTE format('CREATE TEMPORARY TABLE %I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap', p_name, v_source);
+    EXECUTE format('CREATE TEMPORARY TABLE %I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
+                   p_name, v_source);
     v_copy := format('pg_temp.%I', p_name);
     PERFORM coldfront._copy_checks(v_source, v_copy);
     FOR v_item IN SELECT * FROM coldfront._identities(p_view, v_source) LOOP
-        EXECUTE format('ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; ALTER TABLE %1$s ALTER %2$I ADD GENERATED BY DEFAULT AS IDENTITY (%3$s)',
-                       v_copy, v_item."column", regexp_replace(coldfront._sequence_definition(v_item.sequence), '^AS \w+', ''));
+        EXECUTE format('ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; '
+                       'ALTER TABLE %1$s ALTER %2$I ADD GENERATED BY DEFAULT AS IDENTITY (%3$s)',
+                       v_copy, v_item."column",
+                       regexp_replace(coldfront._sequence_definition(v_item.sequence), '^AS \w+', ''));
     END LOOP;
     FOR v_item IN SELECT * FROM coldfront._column_renames(p_view, v_copy) LOOP
         EXECUTE format('ALTER TABLE %s RENAME %I TO %I', v_copy, v_item.old_name, v_item.new_name);

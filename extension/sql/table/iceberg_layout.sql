@@ -1,6 +1,7 @@
--- Sets the partition spec and the sort order of a decoupled table. NULL keeps the current one, and an empty array removes it.
--- Both are stored only in the Iceberg metadata, which all servers of a mesh share.
-CREATE OR REPLACE FUNCTION coldfront._set_layout(p_schema text, p_table text, p_partition_by text[], p_sort_by text[]) RETURNS void
+-- Sets the partition spec and the sort order of a decoupled table. NULL keeps the current one, and an empty array
+-- removes it. Both are stored only in the Iceberg metadata, which all servers of a mesh share.
+CREATE OR REPLACE FUNCTION coldfront._set_layout(p_schema text, p_table text, p_partition_by text[], p_sort_by text[])
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry   coldfront.tiered_views;

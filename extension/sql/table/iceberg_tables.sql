@@ -2,12 +2,15 @@
 
 CREATE OR REPLACE FUNCTION coldfront._iceberg_storage_type(p_type text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_iceberg_storage_type_wrapper';
-COMMENT ON FUNCTION coldfront._iceberg_storage_type IS 'Returns the engine type that stores a PostgreSQL type, or raises an error if there is none';
+COMMENT ON FUNCTION coldfront._iceberg_storage_type IS
+    'Returns the engine type that stores a PostgreSQL type, or raises an error if there is none';
 
 -- Returns the type of a column with its declared dimensions, which format_type() omits.
 CREATE OR REPLACE FUNCTION coldfront._declared_type(p_relation regclass, p_column name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format_type(atttypid, atttypmod) || repeat('[]', attndims - 1) FROM pg_attribute WHERE attrelid = p_relation AND attname = p_column;
+    SELECT format_type(atttypid, atttypmod) || repeat('[]', attndims - 1)
+      FROM pg_attribute
+     WHERE attrelid = p_relation AND attname = p_column;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._nested_type(p_type text) RETURNS jsonb
@@ -94,7 +97,8 @@ $$;
 -- Returns true for the column names that the engine or PostgreSQL uses to identify rows.
 CREATE OR REPLACE FUNCTION coldfront._is_reserved_column(p_name text) RETURNS boolean
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT lower(p_name) IN ('filename', 'file_row_number', 'file_index', 'rowid', 'ctid', 'tableoid', 'xmin', 'xmax', 'cmin', 'cmax');
+    SELECT lower(p_name) IN ('filename', 'file_row_number', 'file_index', 'rowid', 'ctid', 'tableoid', 'xmin',
+                             'xmax', 'cmin', 'cmax');
 $$;
 
 -- Each foreign table stores the name of its relation for use in messages. This refreshes those names after a rename.
@@ -153,7 +157,8 @@ BEGIN
      WHERE coldfront._is_reserved_column(n) LIMIT 1;
     IF v_bad IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', v_bad
-            USING ERRCODE = '42939', HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
+            USING ERRCODE = '42939',
+                  HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
     END IF;
 END
 $$;
@@ -163,22 +168,29 @@ CREATE OR REPLACE FUNCTION coldfront._check_collations(p_columns jsonb) RETURNS 
 DECLARE
     v_column record;
 BEGIN
-    FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'type' AS type, e.value ->> 'collation' AS "collation"
-                      FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'collation' IS NOT NULL LOOP
+    FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'type' AS type,
+                           e.value ->> 'collation' AS "collation"
+                      FROM jsonb_array_elements(p_columns) AS e
+                     WHERE e.value ->> 'collation' IS NOT NULL LOOP
         IF to_regcollation(v_column."collation") IS NULL THEN
             RAISE EXCEPTION 'coldfront: collation % of column "%" does not exist', v_column."collation", v_column.name
-                USING ERRCODE = '42704', HINT = 'Qualify the collation with its schema, and double-quote it as you would in SQL.';
+                USING ERRCODE = '42704',
+                      HINT = 'Qualify the collation with its schema, and double-quote it as you would in SQL.';
         END IF;
         IF (SELECT typcollation = 0 FROM pg_type WHERE oid = to_regtype(v_column.type)) THEN
-            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation because type % is not collatable', v_column.name, v_column.type USING ERRCODE = '42804';
+            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation because type % is not collatable',
+                v_column.name, v_column.type
+                USING ERRCODE = '42804';
         END IF;
     END LOOP;
 END
 $$;
 
--- Creates and registers the Iceberg table and the foreign table of a relation, and returns the name of the latter. The caller
--- applies the sort order, which is passed only because it decides how its columns are stored.
-CREATE OR REPLACE FUNCTION coldfront._create_storage(p_schema text, p_table text, p_columns jsonb, p_partition_cols text[], p_sort_by text[]) RETURNS name
+-- Creates and registers the Iceberg table and the foreign table of a relation, and returns the name of the latter. The
+-- caller applies the sort order, which is passed only because it decides how its columns are stored.
+CREATE OR REPLACE FUNCTION coldfront._create_storage(p_schema text, p_table text, p_columns jsonb,
+                                                     p_partition_cols text[], p_sort_by text[])
+    RETURNS name
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_lake_name  text;
@@ -214,14 +226,18 @@ BEGIN
     PERFORM coldfront._check_column_names(v_names);
     PERFORM coldfront._check_collations(p_columns);
 
-    SELECT string_agg(format('%I %s', v_names[t."position"], t.declared) || coalesce(' COLLATE ' || to_regcollation(c.value ->> 'collation')::text, '')
-               || CASE WHEN c.value ->> 'generated' IS NOT NULL
-                       THEN format(' GENERATED ALWAYS AS (%s) STORED', c.value ->> 'generated') ELSE '' END
-               || CASE WHEN c.value ->> 'default' IS NOT NULL THEN format(' DEFAULT %s', c.value ->> 'default') ELSE '' END
-               || CASE WHEN (c.value ->> 'not_null')::boolean THEN ' NOT NULL' ELSE '' END
-               || CASE WHEN t.dimensions IS NOT NULL
-                       THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions) ELSE '' END,
-               ', ' ORDER BY t."position")
+    SELECT string_agg(format('%I %s', v_names[t."position"], t.declared)
+                      || coalesce(' COLLATE ' || to_regcollation(c.value ->> 'collation')::text, '')
+                      || CASE WHEN c.value ->> 'generated' IS NOT NULL
+                              THEN format(' GENERATED ALWAYS AS (%s) STORED', c.value ->> 'generated')
+                              ELSE '' END
+                      || CASE WHEN c.value ->> 'default' IS NOT NULL THEN format(' DEFAULT %s', c.value ->> 'default')
+                              ELSE '' END
+                      || CASE WHEN (c.value ->> 'not_null')::boolean THEN ' NOT NULL' ELSE '' END
+                      || CASE WHEN t.dimensions IS NOT NULL
+                              THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions)
+                              ELSE '' END,
+                      ', ' ORDER BY t."position")
       INTO v_definition
       FROM coldfront._column_types(v_names, v_types) AS t
       JOIN jsonb_array_elements(p_columns) WITH ORDINALITY AS c ON c.ordinality = t."position";
@@ -239,8 +255,9 @@ BEGIN
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)
     VALUES (p_schema, p_table, v_ref, v_foreign, true);
     -- Default expressions are parsed under this function's search_path, so names in them must be schema-qualified.
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L)',
-        v_foreign, v_definition, coldfront._lake_name(p_schema), v_lake_name, p_schema || '.' || p_table);
+    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
+                   'OPTIONS (namespace %L, table_name %L, relation %L)',
+                   v_foreign, v_definition, coldfront._lake_name(p_schema), v_lake_name, p_schema || '.' || p_table);
     FOREACH v_check IN ARRAY coldfront._partition_checks(coalesce(p_partition_cols, '{}'), v_names, v_types) LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
     END LOOP;
@@ -248,7 +265,9 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._create_decoupled(p_schema text, p_table text, p_columns jsonb, p_partition_cols text[], p_sort_by text[]) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._create_decoupled(p_schema text, p_table text, p_columns jsonb,
+                                                       p_partition_cols text[], p_sort_by text[])
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_foreign name;
@@ -261,11 +280,14 @@ BEGIN
     PERFORM coldfront._check_new_relation(p_schema, p_table);
     v_foreign := coldfront._create_storage(p_schema, p_table, p_columns, p_partition_cols, p_sort_by);
     EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table,
-        (SELECT string_agg(quote_ident(c.value ->> 'name'), ', ' ORDER BY c.ordinality) FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS c), v_foreign);
+                   (SELECT string_agg(quote_ident(c.value ->> 'name'), ', ' ORDER BY c.ordinality)
+                      FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS c),
+                   v_foreign);
     -- INSERT uses the defaults of the underlying table, but UPDATE … SET c = DEFAULT needs them on the view.
     FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'default' AS expression
                       FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'default' IS NOT NULL LOOP
-        EXECUTE format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s', p_schema, p_table, v_column.name, v_column.expression);
+        EXECUTE format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s',
+                       p_schema, p_table, v_column.name, v_column.expression);
     END LOOP;
     PERFORM coldfront._for_owner(format('%I.%I', p_schema, p_table)::regclass, '_add_base_table');
 END
@@ -283,11 +305,14 @@ COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS
 
 -- This is an overload because privileges, dumps and stored expressions name the signature above.
 CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
-    p_schema coldfront.overload_text, p_table text, p_columns jsonb, p_partition_cols text[] DEFAULT NULL, p_write_path text DEFAULT 'lake')
-    RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+    p_schema coldfront.overload_text, p_table text, p_columns jsonb, p_partition_cols text[] DEFAULT NULL,
+    p_write_path text DEFAULT 'lake')
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF (p_write_path IN ('lake', 'wal')) IS NOT TRUE THEN
-        RAISE EXCEPTION 'coldfront: p_write_path of %.% must be "lake" or "wal"', p_schema, p_table USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: p_write_path of %.% must be "lake" or "wal"', p_schema, p_table
+            USING ERRCODE = '22023';
     END IF;
     PERFORM coldfront._create_decoupled(p_schema, p_table, p_columns, p_partition_cols, NULL);
     IF p_write_path = 'wal' THEN
@@ -300,7 +325,8 @@ COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text
 
 -- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
 -- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
-CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry    coldfront.tiered_views;
@@ -315,7 +341,9 @@ BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation %.% is not registered', p_schema, p_table
-            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views. Use DROP TABLE for an ordinary table.';
+            USING ERRCODE = '42P01',
+                  HINT = 'Registered relations are listed in coldfront.tiered_views. '
+                         'Use DROP TABLE for an ordinary table.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     IF NOT v_entry.is_iceberg_only THEN
@@ -325,7 +353,8 @@ BEGIN
     -- For a partitioned tiered table, the same call would keep the hot rows.
     PERFORM coldfront._refuse_row_tiers(v_entry, 'drop its Iceberg table') WHERE p_purge IS NOT NULL;
     IF current_setting('transaction_read_only')::boolean THEN
-        RAISE EXCEPTION 'coldfront: cannot drop %.% in a read-only transaction', p_schema, p_table USING ERRCODE = '25006';
+        RAISE EXCEPTION 'coldfront: cannot drop %.% in a read-only transaction', p_schema, p_table
+            USING ERRCODE = '25006';
     END IF;
     -- The view comes first (see _use_view). The other two locks wait for the compactor, which does not lock the view.
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
@@ -336,13 +365,16 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
-    v_expires := p_purge IS NULL AND NOT EXISTS (SELECT FROM pg_foreign_table
-        WHERE ftrelid = format('coldfront_cold.%I', v_entry.foreign_table)::regclass AND 'padded=true' = ANY (ftoptions));
+    v_expires := p_purge IS NULL
+                 AND NOT EXISTS (SELECT FROM pg_foreign_table
+                                  WHERE ftrelid = format('coldfront_cold.%I', v_entry.foreign_table)::regclass
+                                    AND 'padded=true' = ANY (ftoptions));
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_spares(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT (v_spared OR v_purge) THEN
         v_is_kept := coldfront._keep_relation(v_entry, p_expires => p_purge IS NULL);
-        UPDATE coldfront.kept_table SET expires = v_expires WHERE table_uuid = (SELECT uuid FROM coldfront._identify(v_entry.iceberg_table))
+        UPDATE coldfront.kept_table SET expires = v_expires
+         WHERE table_uuid = (SELECT uuid FROM coldfront._identify(v_entry.iceberg_table))
            AND p_purge IS NULL AND NOT v_expires;
     END IF;
     -- The DDL guard allows the view to be dropped once its registry row is gone.
@@ -356,7 +388,8 @@ BEGIN
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I %s', v_entry.foreign_table, v_behavior);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
-        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept', p_schema, p_table, v_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept',
+            p_schema, p_table, v_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(v_entry.iceberg_table, v_purge) THEN
         RAISE NOTICE 'coldfront: dropped %.% and its Iceberg table%', p_schema, p_table,
             CASE WHEN v_purge THEN '; the catalog removes the stored objects'
@@ -364,7 +397,8 @@ BEGIN
                  WHEN v_expires THEN '; its files are kept for ' || current_setting('coldfront.recovery_window')
                  ELSE '; its files are kept until coldfront.purge_dropped_table() is called' END;
     ELSE
-        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was already missing from the catalog', p_schema, p_table, v_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was already missing from the catalog',
+            p_schema, p_table, v_entry.iceberg_table;
     END IF;
 END
 $$;
@@ -373,7 +407,8 @@ CREATE OR REPLACE FUNCTION coldfront.drop_iceberg_table(p_schema text, p_table t
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_purge IS NULL THEN
-        RAISE EXCEPTION 'coldfront: p_purge must be true (delete the files) or false (keep them)' USING ERRCODE = '22004';
+        RAISE EXCEPTION 'coldfront: p_purge must be true (delete the files) or false (keep them)'
+            USING ERRCODE = '22004';
     END IF;
     PERFORM coldfront._drop_relation(p_schema, p_table, p_purge, false);
 END

@@ -1,5 +1,5 @@
--- Applies the column changes of a real table to the lake and the foreign table. That happens in the same transaction and under
--- the write lock. The extension calls these functions with the DDL guards disabled.
+-- Applies the column changes of a real table to the lake and the foreign table. That happens in the same transaction
+-- and under the write lock. The extension calls these functions with the DDL guards disabled.
 
 -- Returns the storage type of each column of a relation.
 CREATE OR REPLACE FUNCTION coldfront._storage_of(p_rel regclass) RETURNS TABLE (name name, storage text)
@@ -15,7 +15,8 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_reserved_column(p_name text) RETURN
 BEGIN
     IF coldfront._is_reserved_column(p_name) THEN
         RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', p_name
-            USING ERRCODE = '42939', HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
+            USING ERRCODE = '42939',
+                  HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
     END IF;
 END
 $$;
@@ -28,9 +29,13 @@ CREATE OR REPLACE FUNCTION coldfront._rename_lake_column(p_ref text, p_old text,
 DECLARE
     v_name text;
 BEGIN
-    FOREACH v_name IN ARRAY CASE WHEN lower(p_old COLLATE "C") = lower(p_new COLLATE "C") THEN ARRAY[gen_random_uuid()::text, p_new] ELSE ARRAY[p_new] END LOOP
+    FOREACH v_name IN ARRAY CASE WHEN lower(p_old COLLATE "C") = lower(p_new COLLATE "C")
+                                 THEN ARRAY[gen_random_uuid()::text, p_new]
+                                 ELSE ARRAY[p_new] END LOOP
         PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-            format('ALTER TABLE %s RENAME COLUMN %s TO %s', p_ref, coldfront._engine_ident(p_old), coldfront._engine_ident(v_name)));
+                                                   format('ALTER TABLE %s RENAME COLUMN %s TO %s',
+                                                          p_ref, coldfront._engine_ident(p_old),
+                                                          coldfront._engine_ident(v_name)));
         p_old := v_name;
     END LOOP;
 END
@@ -43,23 +48,29 @@ DECLARE
     v_nested jsonb := coldfront._nested_type(p_type);
 BEGIN
     IF v_nested IS NOT NULL THEN
-        PERFORM coldfront._write_lake_table(p_ref, jsonb_build_array(jsonb_build_object('add_nested', jsonb_build_object('name', p_name, 'type', v_nested))));
+        PERFORM coldfront._write_lake_table(
+            p_ref,
+            jsonb_build_array(jsonb_build_object('add_nested', jsonb_build_object('name', p_name, 'type', v_nested))));
     ELSE
         PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-            format('ALTER TABLE %s ADD COLUMN %s %s', p_ref, coldfront._engine_ident(p_name), coldfront._iceberg_storage_type(p_type)));
+                                                   format('ALTER TABLE %s ADD COLUMN %s %s',
+                                                          p_ref, coldfront._engine_ident(p_name),
+                                                          coldfront._iceberg_storage_type(p_type)));
     END IF;
 END
 $$;
 
 -- Renames a column everywhere behind its table: in the lake, the foreign table and the maintenance settings.
-CREATE OR REPLACE FUNCTION coldfront._rename_cold_column(p_entry coldfront.tiered_views, p_old name, p_new name) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._rename_cold_column(p_entry coldfront.tiered_views, p_old name, p_new name)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_cold regclass := format('coldfront_cold.%I', p_entry.foreign_table)::regclass;
 BEGIN
     PERFORM coldfront._refuse_reserved_column(p_new);
     IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(p_new) AND c.name <> p_old) THEN
-        RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
+        RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case',
+            p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
             USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
     END IF;
     PERFORM coldfront._follow_vector_column(p_entry.iceberg_table, p_old, p_new);
@@ -91,7 +102,8 @@ END
 $$;
 
 -- Gives the Iceberg table and the foreign table the columns and types of p_model.
-CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_model regclass, p_cold regclass) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_model regclass, p_cold regclass)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_column  record;
@@ -102,18 +114,25 @@ BEGIN
     FOR v_column IN SELECT c.name FROM coldfront._columns(p_cold) AS c
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_model) AS h WHERE h.name = c.name) LOOP
         PERFORM coldfront._follow_vector_column(p_ref, v_column.name, NULL);
-        IF v_last IS NULL AND NOT EXISTS (SELECT FROM coldfront._columns(p_model) JOIN coldfront._columns(p_cold) AS c USING (name)) THEN
+        IF v_last IS NULL
+           AND NOT EXISTS (SELECT FROM coldfront._columns(p_model)
+                             JOIN coldfront._columns(p_cold) AS c USING (name)) THEN
             -- The engine does not drop the last column, so one stays until the new ones have been added.
             v_last := gen_random_uuid();
             PERFORM coldfront._rename_lake_column(p_ref, v_column.name, v_last);
         ELSE
-            PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_column.name)));
+            PERFORM coldfront._exec_iceberg_with_claim(
+                p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_column.name)));
         END IF;
         v_changed := true;
     END LOOP;
-    FOR v_column IN SELECT h.* FROM coldfront._columns(p_model) AS h JOIN coldfront._storage_of(p_model) AS s USING (name)
-                     WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_cold) AS c WHERE c.name = h.name) ORDER BY h."position" LOOP
-        IF EXISTS (SELECT FROM coldfront._columns(p_model) AS o WHERE lower(o.name) = lower(v_column.name) AND o.name <> v_column.name) THEN
+    FOR v_column IN SELECT h.*
+                      FROM coldfront._columns(p_model) AS h
+                      JOIN coldfront._storage_of(p_model) AS s USING (name)
+                     WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_cold) AS c WHERE c.name = h.name)
+                     ORDER BY h."position" LOOP
+        IF EXISTS (SELECT FROM coldfront._columns(p_model) AS o
+                    WHERE lower(o.name) = lower(v_column.name) AND o.name <> v_column.name) THEN
             RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', v_column.name, p_name
                 USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
         END IF;
@@ -122,20 +141,28 @@ BEGIN
         v_changed := true;
     END LOOP;
     IF v_last IS NOT NULL THEN
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_last)));
+        PERFORM coldfront._exec_iceberg_with_claim(
+            p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_last)));
     END IF;
-    FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage, h."collation" IS DISTINCT FROM c."collation" AS other_order
-                      FROM coldfront._columns(p_model) AS h JOIN coldfront._storage_of(p_model) AS n USING (name)
-                      JOIN coldfront._columns(p_cold) AS c USING (name) JOIN coldfront._storage_of(p_cold) AS o USING (name)
+    FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage,
+                           h."collation" IS DISTINCT FROM c."collation" AS other_order
+                      FROM coldfront._columns(p_model) AS h
+                      JOIN coldfront._storage_of(p_model) AS n USING (name)
+                      JOIN coldfront._columns(p_cold) AS c USING (name)
+                      JOIN coldfront._storage_of(p_cold) AS o USING (name)
                      WHERE h.type <> c.type OR h."collation" IS DISTINCT FROM c."collation" LOOP
         IF v_column.other_order THEN
-            RAISE EXCEPTION 'coldfront: cannot change the collation of column "%" of % because cold rows are ordered by the current one',
-                v_column.name, p_name USING ERRCODE = '0A000', HINT = 'Use a COLLATE clause in the queries that need a different collation.';
+            RAISE EXCEPTION 'coldfront: cannot change the collation of column "%" of % '
+                            'because cold rows are ordered by the current one',
+                v_column.name, p_name
+                USING ERRCODE = '0A000', HINT = 'Use a COLLATE clause in the queries that need a different collation.';
         END IF;
         IF NOT coldfront._is_promotion(v_column.old_type, v_column.type) THEN
-            RAISE EXCEPTION 'coldfront: cannot change column "%" of % from % to % because its cold rows would have to be rewritten',
+            RAISE EXCEPTION
+                'coldfront: cannot change column "%" of % from % to % because its cold rows would have to be rewritten',
                 v_column.name, p_name, v_column.old_type, v_column.type
-                USING ERRCODE = '0A000', HINT = 'Add a column of the new type, copy the values with UPDATE, and drop the old column.';
+                USING ERRCODE = '0A000',
+                      HINT = 'Add a column of the new type, copy the values with UPDATE, and drop the old column.';
         END IF;
         IF v_column.storage <> v_column.old_storage THEN
             PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s ALTER COLUMN %s SET DATA TYPE %s',
@@ -154,21 +181,25 @@ $$;
 -- files are read as the wider type, and changes between types that Iceberg stores as strings.
 CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETURNS boolean
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    WITH t AS (SELECT regexp_match(p_from, '^numeric\((\d+),(\d+)\)$')::integer[] AS n, regexp_match(p_to, '^numeric\((\d+),(\d+)\)$')::integer[] AS m,
-                      regexp_match(p_from, '^character varying(?:\((\d+)\))?$') AS v, regexp_match(p_to, '^character varying(?:\((\d+)\))?$') AS w)
-    SELECT (p_from, p_to) IN (('smallint', 'integer'), ('smallint', 'bigint'), ('integer', 'bigint'), ('real', 'double precision'),
-                              ('text', 'character varying'))
+    WITH t AS (SELECT regexp_match(p_from, '^numeric\((\d+),(\d+)\)$')::integer[] AS n,
+                      regexp_match(p_to, '^numeric\((\d+),(\d+)\)$')::integer[] AS m,
+                      regexp_match(p_from, '^character varying(?:\((\d+)\))?$') AS v,
+                      regexp_match(p_to, '^character varying(?:\((\d+)\))?$') AS w)
+    SELECT (p_from, p_to) IN (('smallint', 'integer'), ('smallint', 'bigint'), ('integer', 'bigint'),
+                              ('real', 'double precision'), ('text', 'character varying'))
         -- A numeric that does not fit a decimal is stored as a string.
-        OR CASE WHEN n[1] < m[1] AND n[2] = m[2]
-                THEN (coldfront._iceberg_storage_type(p_from) ^@ 'DECIMAL')
-                     = (coldfront._iceberg_storage_type(p_to) ^@ 'DECIMAL') ELSE false END
-        OR v IS NOT NULL AND (p_to = 'text' OR w IS NOT NULL AND (w[1] IS NULL OR coalesce(v[1]::integer < w[1]::integer, false)))
+        OR CASE WHEN n[1] < m[1] AND n[2] = m[2] THEN (coldfront._iceberg_storage_type(p_from) ^@ 'DECIMAL')
+                                                      = (coldfront._iceberg_storage_type(p_to) ^@ 'DECIMAL')
+                ELSE false END
+        OR v IS NOT NULL
+           AND (p_to = 'text' OR w IS NOT NULL AND (w[1] IS NULL OR coalesce(v[1]::integer < w[1]::integer, false)))
       FROM t;
 $$;
 
 -- Gives the foreign table the columns and types of p_model. The engine casts a filter on a widened column to each
 -- file's narrower type, so such a column is marked to prevent pushdown of its filters.
-CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_model regclass, p_cold regclass, p_widened name[]) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_model regclass, p_cold regclass, p_widened name[])
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_column  record;
@@ -178,9 +209,13 @@ BEGIN
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_model) AS h WHERE h.name = c.name) LOOP
         v_actions := v_actions || format('DROP COLUMN IF EXISTS %I CASCADE', v_column.name);
     END LOOP;
-    FOR v_column IN SELECT h.name, h.type, h."collation", c.type AS old_type FROM coldfront._columns(p_model) AS h
-                      LEFT JOIN coldfront._columns(p_cold) AS c USING (name) WHERE h.type IS DISTINCT FROM c.type ORDER BY h."position" LOOP
-        v_actions := v_actions || format(CASE WHEN v_column.old_type IS NULL THEN 'ADD COLUMN %I %s%s' ELSE 'ALTER COLUMN %I TYPE %s%s' END,
+    FOR v_column IN SELECT h.name, h.type, h."collation", c.type AS old_type
+                      FROM coldfront._columns(p_model) AS h
+                      LEFT JOIN coldfront._columns(p_cold) AS c USING (name)
+                     WHERE h.type IS DISTINCT FROM c.type
+                     ORDER BY h."position" LOOP
+        v_actions := v_actions || format(
+            CASE WHEN v_column.old_type IS NULL THEN 'ADD COLUMN %I %s%s' ELSE 'ALTER COLUMN %I TYPE %s%s' END,
             v_column.name, v_column.type, coalesce(' COLLATE ' || v_column."collation", ''));
     END LOOP;
     FOR v_column IN SELECT a.attname FROM pg_attribute AS a
@@ -196,9 +231,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._is_cold_row(p_view regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce((SELECT format('%I < %L::%s', w.partition_column, w.cutoff, k.type)
-                       FROM pg_class AS v JOIN pg_namespace AS n ON n.oid = v.relnamespace
+                       FROM pg_class AS v
+                       JOIN pg_namespace AS n ON n.oid = v.relnamespace
                        JOIN coldfront.archive_watermark AS w ON (w.schema_name, w.table_name) = (n.nspname, v.relname)
-                       JOIN coldfront._columns(p_view) AS k ON k.name = w.partition_column WHERE v.oid = p_view), 'true');
+                       JOIN coldfront._columns(p_view) AS k ON k.name = w.partition_column
+                      WHERE v.oid = p_view), 'true');
 $$;
 
 -- Propagates OWNER TO between the parts of a relation.
@@ -207,11 +244,15 @@ CREATE OR REPLACE FUNCTION coldfront._mirror_owner(p_schema text, p_table text, 
 DECLARE
     v_item record;
 BEGIN
-    FOR v_item IN SELECT c.oid::regclass AS relation, CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'f' THEN 'FOREIGN TABLE' ELSE 'TABLE' END AS kind,
+    FOR v_item IN SELECT c.oid::regclass AS relation,
+                         CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'f' THEN 'FOREIGN TABLE' ELSE 'TABLE' END AS kind,
                          pg_get_userbyid(o.relowner) AS owner
                     FROM coldfront.tiered_views AS e
-                    CROSS JOIN unnest(ARRAY[format('%I.%I', e.schema_name, e.table_name), CASE WHEN e.hot_table IS NOT NULL THEN format('%I.%I', e.schema_name, e.hot_table) END,
-                                            format('coldfront_cold.%I', e.foreign_table), coldfront._delta(e.foreign_table)::text, coldfront._heap_part(e.foreign_table)::text]) AS n
+                   CROSS JOIN unnest(ARRAY[
+                             format('%I.%I', e.schema_name, e.table_name),
+                             CASE WHEN e.hot_table IS NOT NULL THEN format('%I.%I', e.schema_name, e.hot_table) END,
+                             format('coldfront_cold.%I', e.foreign_table), coldfront._delta(e.foreign_table)::text,
+                             coldfront._heap_part(e.foreign_table)::text]) AS n
                     JOIN pg_class AS c ON c.oid = to_regclass(n)
                     JOIN pg_class AS o ON o.oid = p_changed AND o.relowner <> c.relowner
                    WHERE e.schema_name = p_schema AND e.table_name = p_table LOOP
@@ -228,7 +269,9 @@ DECLARE
     v_item  record;
     v_owner oid := (SELECT relowner FROM pg_class WHERE oid = p_relation);
 BEGIN
-    FOR v_item IN SELECT s.* FROM coldfront._sequences_of(p_relation) AS s JOIN pg_class AS c ON c.oid = s.sequence AND c.relowner <> v_owner LOOP
+    FOR v_item IN SELECT s.*
+                    FROM coldfront._sequences_of(p_relation) AS s
+                    JOIN pg_class AS c ON c.oid = s.sequence AND c.relowner <> v_owner LOOP
         EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_item.sequence);
         EXECUTE format('ALTER SEQUENCE %s OWNER TO %I', v_item.sequence, pg_get_userbyid(v_owner));
         EXECUTE format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, p_relation, v_item."column");

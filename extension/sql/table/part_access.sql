@@ -1,5 +1,6 @@
--- Keeps the other relations that have the rows or the statistics of a table, its parts, from showing more than the table
--- does. extension/src/ddl/part_access.rs calls these functions after the statements that change who may access a table.
+-- Keeps the other relations that have the rows or the statistics of a table, its parts, from showing more
+-- than the table does. extension/src/ddl/part_access.rs calls these functions after the statements that
+-- change who may access a table.
 
 -- Leaves a relation with the privileges of its owner only.
 CREATE OR REPLACE FUNCTION coldfront._remove_grants(p_relation regclass) RETURNS void
@@ -114,8 +115,8 @@ CREATE OR REPLACE FUNCTION coldfront._confine_parts(p_table regclass) RETURNS vo
     SELECT coldfront._confine_grants(part, p_table) FROM coldfront._parts_of(p_table) AS part;
 $$;
 
--- A dump of release 0.3.0 or earlier grants the default privileges that the foreign tables had. The lock makes the workers
--- of a parallel restore take turns.
+-- A dump of release 0.3.0 or earlier grants the default privileges that the foreign tables had. The lock makes the
+-- workers of a parallel restore take turns.
 CREATE OR REPLACE FUNCTION coldfront._confine_foreign_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT pg_advisory_xact_lock(hashtextextended('coldfront_privileges', 0));

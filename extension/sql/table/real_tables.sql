@@ -1,6 +1,6 @@
--- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, whichever write path
--- it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate expressions that the
--- table's owner has written.
+-- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, whichever
+-- write path it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate
+-- expressions that the table's owner has written.
 
 CREATE OR REPLACE FUNCTION coldfront._iceberg_method(internal) RETURNS table_am_handler
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_iceberg_method';
@@ -12,8 +12,8 @@ BEGIN
 END
 $$;
 
--- The engine needs at least one column. The Iceberg table and the foreign table of a table without columns have this one, of
--- type text.
+-- The engine needs at least one column. The Iceberg table and the foreign table of a table without columns have this
+-- one, of type text.
 CREATE OR REPLACE FUNCTION coldfront._filler_column() RETURNS name
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'coldfront_no_columns'::name;
@@ -21,7 +21,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_real(p_relation regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_class AS c JOIN pg_am AS m ON m.oid = c.relam WHERE c.oid = p_relation AND c.relkind = 'r' AND m.amname = 'iceberg');
+    SELECT EXISTS (SELECT FROM pg_class AS c JOIN pg_am AS m ON m.oid = c.relam
+                    WHERE c.oid = p_relation AND c.relkind = 'r' AND m.amname = 'iceberg');
 $$;
 
 -- Returns the real table behind the view of a relation, or NULL if there is none. See table/base_tables.sql.
@@ -34,28 +35,37 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._heap_part(p_foreign_table name) RETURNS regclass
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN coalesce(coldfront._base_table(p_foreign_table), (
-        SELECT part FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
-               LATERAL (SELECT t UNION ALL SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
-         WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part)));
+    RETURN coalesce(coldfront._base_table(p_foreign_table),
+                    (SELECT part
+                       FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
+                            LATERAL (SELECT t
+                                     UNION ALL
+                                     SELECT inhrelid::regclass FROM pg_inherits
+                                      WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
+                      WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part)));
 END
 $$;
 
--- Returns the registry entry of a relation, which for a cold partition is that of its tiered table, and for a base table
--- that of its view.
+-- Returns the registry entry of a relation, which for a cold partition is that of its tiered table, and for a base
+-- table that of its view.
 CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
-     WHERE c.oid IN (p_relation, (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
-       AND n.oid = c.relnamespace AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
+     WHERE c.oid IN (
+               p_relation,
+               (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
+       AND n.oid = c.relnamespace
+       AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
        AND (c.oid = p_relation OR NOT v.is_iceberg_only);
 $$;
 
 -- Returns the columns that the lake has for a real table.
-CREATE OR REPLACE FUNCTION coldfront._stored_columns(p_table regclass) RETURNS TABLE (name name, type text, declared text, "collation" text, "position" smallint)
+CREATE OR REPLACE FUNCTION coldfront._stored_columns(p_table regclass)
+    RETURNS TABLE (name name, type text, declared text, "collation" text, "position" smallint)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY SELECT c.name, c.type, coldfront._declared_type(p_table, c.name), c."collation", c."position"::smallint FROM coldfront._columns(p_table) AS c;
+    RETURN QUERY SELECT c.name, c.type, coldfront._declared_type(p_table, c.name), c."collation", c."position"::smallint
+                   FROM coldfront._columns(p_table) AS c;
     IF NOT FOUND THEN
         RETURN QUERY SELECT coldfront._filler_column(), 'text', 'text', NULL::text, 1::smallint;
     END IF;
@@ -69,9 +79,12 @@ DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
     v_delta text := format('coldfront_delta.%I', v_entry.foreign_table);
 BEGIN
-    EXECUTE format('CREATE TABLE %s (rowid bigint GENERATED BY DEFAULT AS IDENTITY, filename text, file_row_number bigint, key_hash bigint, successor bigint)
-                    USING heap WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, fillfactor = 80)', v_delta);
-    EXECUTE format('CREATE UNIQUE INDEX ON %1$s (file_row_number, filename); CREATE INDEX ON %1$s (key_hash); ALTER TABLE %1$s REPLICA IDENTITY FULL', v_delta);
+    EXECUTE format('CREATE TABLE %s (rowid bigint GENERATED BY DEFAULT AS IDENTITY, filename text, '
+                   'file_row_number bigint, key_hash bigint, successor bigint) USING heap WITH '
+                   '(autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, fillfactor = 80)',
+                   v_delta);
+    EXECUTE format('CREATE UNIQUE INDEX ON %1$s (file_row_number, filename); CREATE INDEX ON %1$s (key_hash); '
+                   'ALTER TABLE %1$s REPLICA IDENTITY FULL', v_delta);
     PERFORM coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
     PERFORM coldfront._mirror_row_security(coldfront._view_of(v_entry));
 END
@@ -86,11 +99,15 @@ DECLARE
     v_foreign name;
     v_check   text;
 BEGIN
-    SELECT n.nspname, c.relname INTO v_schema, v_name FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
+    SELECT n.nspname, c.relname INTO v_schema, v_name
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE c.oid = p_table;
     PERFORM coldfront._check_new_relation(v_schema, ''), coldfront._check_real_columns(p_table);
-    v_foreign := coldfront._create_storage(v_schema, v_name, jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
-                     'name', name, 'type', declared, 'collation', "collation")) ORDER BY "position"), p_partition_by, p_sort_by)
-                   FROM coldfront._stored_columns(p_table);
+    v_foreign := coldfront._create_storage(
+        v_schema, v_name,
+        jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', name, 'type', declared, 'collation', "collation"))
+                  ORDER BY "position"),
+        p_partition_by, p_sort_by) FROM coldfront._stored_columns(p_table);
     -- A value that the partitioning cannot represent would make every drain fail.
     FOR v_check IN SELECT pg_get_constraintdef(oid) FROM pg_constraint
                     WHERE conrelid = format('coldfront_cold.%I', v_foreign)::regclass AND contype = 'c' LOOP
@@ -101,17 +118,23 @@ END
 $$;
 
 -- Returns true if the Iceberg table can keep a column whose type and collation become these.
-CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column name, p_type oid, p_modifier integer, p_collation oid) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column name, p_type oid, p_modifier integer,
+                                                   p_collation oid)
+    RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT attcollation = p_collation
-           AND ((atttypid, atttypmod) = (p_type, p_modifier) OR coldfront._is_promotion(format_type(atttypid, atttypmod), format_type(p_type, p_modifier)))
-      FROM pg_attribute WHERE attrelid = p_table AND attname = p_column;
+       AND ((atttypid, atttypmod) = (p_type, p_modifier)
+            OR coldfront._is_promotion(format_type(atttypid, atttypmod), format_type(p_type, p_modifier)))
+      FROM pg_attribute
+     WHERE attrelid = p_table AND attname = p_column;
 $$;
 
 -- Applies a statement's changes of columns to the lake. p_renames maps former names to new ones.
--- If p_is_obsolete is true, the heap part has all rows. Returns true if the delta was dropped, so that the caller can fill
--- the new columns through the foreign table.
-CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames jsonb, p_added text[], p_dropped text[], p_is_obsolete boolean) RETURNS boolean
+-- If p_is_obsolete is true, the heap part has all rows. Returns true if the delta was dropped, so that the caller can
+-- fill the new columns through the foreign table.
+CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames jsonb, p_added text[],
+                                                   p_dropped text[], p_is_obsolete boolean)
+    RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_table);
@@ -124,18 +147,24 @@ DECLARE
     v_layout   jsonb;
     v_differs  boolean;
 BEGIN
-    PERFORM coldfront._check_real_columns(p_table), coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
+    PERFORM coldfront._check_real_columns(p_table),
+            coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
     PERFORM coldfront._follow_time_column(p_table, p_renames, p_dropped);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
     PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
-    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR (p_is_obsolete AND t.name IS NOT NULL AND is_other
-                                        AND NOT (coldfront._is_promotion(c.type, t.type) AND t."collation" IS NOT DISTINCT FROM c."collation"))), bool_or(is_other)
+    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added)
+                                     OR (p_is_obsolete AND t.name IS NOT NULL AND is_other
+                                         AND NOT (coldfront._is_promotion(c.type, t.type)
+                                                  AND t."collation" IS NOT DISTINCT FROM c."collation"))),
+           bool_or(is_other)
       INTO v_replaced, v_differs
-      FROM coldfront._stored_columns(p_table) AS t FULL JOIN coldfront._columns(v_cold) AS c USING (name),
+      FROM coldfront._stored_columns(p_table) AS t
+      FULL JOIN coldfront._columns(v_cold) AS c USING (name),
            LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
     v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
-    PERFORM coldfront._attempts_void(v_entry.schema_name, v_entry.table_name) WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
+    PERFORM coldfront._attempts_void(v_entry.schema_name, v_entry.table_name)
+      WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;
@@ -152,15 +181,19 @@ BEGIN
         v_retyped := ARRAY(SELECT unnest(v_replaced::text[]) EXCEPT SELECT unnest(p_added));
         v_layout := coldfront._suspend_layout(v_entry, v_retyped, p_dropped, v_lost);
         -- These columns are dropped under another name, and added again.
-        PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name) FROM unnest(v_replaced) AS c WHERE c IS NOT NULL;
+        PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name)
+           FROM unnest(v_replaced) AS c
+          WHERE c IS NOT NULL;
         EXECUTE format('CREATE TABLE %s (%s) USING heap', v_shape,
-            (SELECT string_agg(format('%I %s', name, declared) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position")
-               FROM coldfront._stored_columns(p_table)));
+                       (SELECT string_agg(format('%I %s', name, declared) || coalesce(' COLLATE ' || "collation", ''),
+                                          ', ' ORDER BY "position")
+                          FROM coldfront._stored_columns(p_table)));
         PERFORM coldfront._mirror_lake(v_ref, coldfront._view_of(v_entry)::text, v_shape::regclass, v_cold);
         EXECUTE format('DROP TABLE %s', v_shape);
         -- The engine does not drop the last column, so the filler column must come first.
         PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
-                coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
+                coldfront._exec_iceberg_with_claim(
+                    v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
            FROM unnest(v_lost) AS d;
         PERFORM coldfront._resume_layout(p_table, v_layout, v_retyped) WHERE v_layout IS NOT NULL;
         PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
@@ -169,30 +202,41 @@ BEGIN
 END
 $$;
 
--- Removes the Iceberg table of a real table that is being dropped, or that has left the access method with all its rows.
+-- Removes the Iceberg table of a real table that is being dropped, or that has left the access method with
+-- all its rows.
 CREATE OR REPLACE FUNCTION coldfront._unbind_table(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
-    SELECT coldfront._drop_relation(schema_name, table_name, NULL, false) FROM coldfront._entry_of(p_table) WHERE table_name IS NOT NULL;
+    SELECT coldfront._drop_relation(schema_name, table_name, NULL, false)
+      FROM coldfront._entry_of(p_table)
+     WHERE table_name IS NOT NULL;
 $$;
 
 -- Whether a restore has created the foreign table of a real table, so that its registry entry may follow.
 CREATE OR REPLACE FUNCTION coldfront._awaits_registry(p_table regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_foreign_table, pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+    SELECT EXISTS (SELECT FROM pg_foreign_table, pg_class AS c
+                     JOIN pg_namespace AS n ON n.oid = c.relnamespace
                     WHERE c.oid IN (p_table, pg_partition_root(p_table))
                       AND (format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
-                           OR (n.nspname = 'coldfront_base' AND ftrelid = to_regclass(format('coldfront_cold.%I', c.relname)))));
+                           OR (n.nspname = 'coldfront_base'
+                               AND ftrelid = to_regclass(format('coldfront_cold.%I', c.relname)))));
 $$;
 
--- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom filter.
--- With p_index, it does so only if that index is one of them.
+-- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom
+-- filter. With p_index, it does so only if that index is one of them.
 CREATE OR REPLACE FUNCTION coldfront._note_indexed_columns(p_table regclass, p_index oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._write_lake_table((coldfront._entry_of(p_table)).iceberg_table, jsonb_build_array(jsonb_build_object(
-                'set_properties', jsonb_build_object('coldfront.indexed-columns', jsonb_agg(DISTINCT attname)::text))))
-       FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) JOIN pg_type AS t ON t.oid = atttypid
-       JOIN pg_opclass AS o ON o.oid = indclass[0] JOIN pg_am AS m ON m.oid = o.opcmethod
+    PERFORM coldfront._write_lake_table(
+                (coldfront._entry_of(p_table)).iceberg_table,
+                jsonb_build_array(jsonb_build_object(
+                    'set_properties',
+                    jsonb_build_object('coldfront.indexed-columns', jsonb_agg(DISTINCT attname)::text))))
+       FROM pg_index
+       JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0])
+       JOIN pg_type AS t ON t.oid = atttypid
+       JOIN pg_opclass AS o ON o.oid = indclass[0]
+       JOIN pg_am AS m ON m.oid = o.opcmethod
       WHERE indrelid = p_table AND t.typcategory = 'S' AND m.amname IN ('btree', 'hash')
      HAVING bool_or(p_index IS NULL OR indexrelid = p_index);
 END
@@ -202,7 +246,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._uncheck_key(p_index regclass) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_key pg_constraint := (SELECT k FROM pg_constraint AS k WHERE conindid = p_index AND contype IN ('p', 'u') AND conparentid = 0);
+    v_key pg_constraint := (SELECT k FROM pg_constraint AS k
+                             WHERE conindid = p_index AND contype IN ('p', 'u') AND conparentid = 0);
 BEGIN
     PERFORM coldfront._on_heap_part(v_key.conrelid, coldfront._key_to_check(v_key.oid), false);
     RETURN v_key.oid IS NOT NULL;
@@ -212,6 +257,9 @@ $$;
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.
 CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns smallint[]) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
-    SELECT string_agg(format('SELECT %L::text FROM ONLY %s WHERE NOT (%s)', conname, p_table::regclass, pg_get_expr(conbin, conrelid)), ' UNION ALL ' ORDER BY conname)
-      FROM pg_constraint WHERE conrelid = p_table AND contype = 'c' AND convalidated AND conkey && (p_columns || 0::smallint);
+    SELECT string_agg(format('SELECT %L::text FROM ONLY %s WHERE NOT (%s)',
+                             conname, p_table::regclass, pg_get_expr(conbin, conrelid)),
+                      ' UNION ALL ' ORDER BY conname)
+      FROM pg_constraint
+     WHERE conrelid = p_table AND contype = 'c' AND convalidated AND conkey && (p_columns || 0::smallint);
 $$;

@@ -3,7 +3,9 @@
 -- Returns a query that has the columns of a relation but does not depend on any table.
 CREATE OR REPLACE FUNCTION coldfront._query_of_nothing(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT concat('SELECT ', string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', ' ORDER BY "position"))
+    SELECT concat('SELECT ',
+                  string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', '
+                             ORDER BY "position"))
       FROM coldfront._columns(p_rel);
 $$;
 
@@ -22,10 +24,11 @@ CREATE OR REPLACE FUNCTION coldfront._revoke_all(p_rel regclass) RETURNS void
 DECLARE
     v_grantee oid;
 BEGIN
-    FOR v_grantee IN SELECT a.grantee FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) AS a WHERE c.oid = p_rel
+    FOR v_grantee IN SELECT a.grantee FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) AS a
+                      WHERE c.oid = p_rel
                      UNION
-                     SELECT a.grantee FROM pg_attribute t, aclexplode(t.attacl) AS a WHERE t.attrelid = p_rel AND NOT t.attisdropped
-    LOOP
+                     SELECT a.grantee FROM pg_attribute t, aclexplode(t.attacl) AS a
+                      WHERE t.attrelid = p_rel AND NOT t.attisdropped LOOP
         EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', p_rel, coldfront._grantee(v_grantee));
     END LOOP;
 END
@@ -37,23 +40,31 @@ CREATE OR REPLACE FUNCTION coldfront._copy_properties(p_from regclass, p_to regc
 DECLARE
     v_item record;
 BEGIN
-    EXECUTE format('ALTER TABLE %s OWNER TO %I', p_to, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_from));
+    EXECUTE format('ALTER TABLE %s OWNER TO %I',
+                   p_to, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_from));
     PERFORM coldfront._revoke_all(p_to);
-    FOR v_item IN SELECT a.*, NULL::name AS attname FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) AS a WHERE c.oid = p_from
+    FOR v_item IN SELECT a.*, NULL::name AS attname
+                    FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) AS a
+                   WHERE c.oid = p_from
                   UNION ALL
-                  SELECT a.*, t.attname FROM pg_attribute t, aclexplode(t.attacl) AS a WHERE t.attrelid = p_from AND NOT t.attisdropped
-    LOOP
-        EXECUTE format('GRANT %s%s ON %s TO %s%s', v_item.privilege_type, CASE WHEN v_item.attname IS NULL THEN '' ELSE format(' (%I)', v_item.attname) END, p_to,
-            coldfront._grantee(v_item.grantee), CASE WHEN v_item.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END);
+                  SELECT a.*, t.attname FROM pg_attribute t, aclexplode(t.attacl) AS a
+                   WHERE t.attrelid = p_from AND NOT t.attisdropped LOOP
+        EXECUTE format('GRANT %s%s ON %s TO %s%s', v_item.privilege_type,
+                       CASE WHEN v_item.attname IS NULL THEN '' ELSE format(' (%I)', v_item.attname) END, p_to,
+                       coldfront._grantee(v_item.grantee),
+                       CASE WHEN v_item.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END);
     END LOOP;
     FOR v_item IN SELECT obj_description(p_from, 'pg_class') AS text, NULL::name AS attname
                   UNION ALL
-                  SELECT col_description(p_from, attnum), attname FROM pg_attribute WHERE attrelid = p_from AND attnum > 0 AND NOT attisdropped
-    LOOP
+                  SELECT col_description(p_from, attnum), attname
+                    FROM pg_attribute
+                   WHERE attrelid = p_from AND attnum > 0 AND NOT attisdropped LOOP
         CONTINUE WHEN v_item.text IS NULL;
         EXECUTE format('COMMENT ON %s %s%s IS %L',
-            CASE WHEN v_item.attname IS NOT NULL THEN 'COLUMN' ELSE (pg_identify_object('pg_class'::regclass, p_to, 0)).type END,
-            p_to, CASE WHEN v_item.attname IS NULL THEN '' ELSE format('.%I', v_item.attname) END, v_item.text);
+                       CASE WHEN v_item.attname IS NOT NULL THEN 'COLUMN'
+                            ELSE (pg_identify_object('pg_class'::regclass, p_to, 0)).type END,
+                       p_to, CASE WHEN v_item.attname IS NULL THEN '' ELSE format('.%I', v_item.attname) END,
+                       v_item.text);
     END LOOP;
 END
 $$;
@@ -63,10 +74,15 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass) RETURNS TABLE (object text, statement text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT DISTINCT 'view ' || c.oid::regclass,
-           format('CREATE OR REPLACE VIEW %s%s AS %s', c.oid::regclass,
-                  coalesce((SELECT ' WITH (' || string_agg(o, ', ') || ')' FROM unnest(c.reloptions) AS o), ''), pg_get_viewdef(c.oid))
-      FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid JOIN pg_class c ON c.oid = r.ev_class
-     WHERE d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel AND c.oid <> p_rel
+                    format('CREATE OR REPLACE VIEW %s%s AS %s', c.oid::regclass,
+                           coalesce((SELECT ' WITH (' || string_agg(o, ', ') || ')' FROM unnest(c.reloptions) AS o),
+                                    ''),
+                           pg_get_viewdef(c.oid))
+      FROM pg_depend d
+      JOIN pg_rewrite r ON r.oid = d.objid
+      JOIN pg_class c ON c.oid = r.ev_class
+     WHERE d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel
+       AND c.oid <> p_rel
     UNION
     SELECT DISTINCT 'function ' || d.objid::regprocedure, pg_get_functiondef(d.objid)
       FROM pg_depend d
@@ -77,9 +93,11 @@ $$;
 -- that table's name. Literals and identifiers are matched as whole tokens, so that nothing inside them is replaced.
 CREATE OR REPLACE FUNCTION coldfront._check_definition(p_constraint oid, p_for regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT string_agg(CASE WHEN t.token[1] LIKE '%.*' THEN quote_ident(c.relname) || '.*' ELSE t.token[1] END, '' ORDER BY t.n)
+    SELECT string_agg(CASE WHEN t.token[1] LIKE '%.*' THEN quote_ident(c.relname) || '.*' ELSE t.token[1] END, ''
+                      ORDER BY t.n)
       FROM pg_class AS c,
-           regexp_matches(pg_get_constraintdef(p_constraint), $re$(?:'[^']*')+|(?:(?:"[^"]*")+|\w+)(?:\.\*)?|.$re$, 'g') WITH ORDINALITY AS t (token, n)
+           regexp_matches(pg_get_constraintdef(p_constraint), $re$(?:'[^']*')+|(?:(?:"[^"]*")+|\w+)(?:\.\*)?|.$re$, 'g')
+           WITH ORDINALITY AS t (token, n)
      WHERE c.oid = p_for;
 $$;
 
@@ -88,8 +106,11 @@ CREATE OR REPLACE FUNCTION coldfront._copy_checks(p_from regclass, p_to regclass
 DECLARE
     v_check record;
 BEGIN
-    FOR v_check IN SELECT oid, conname FROM pg_constraint WHERE conrelid = p_from AND contype = 'c' ORDER BY conname LOOP
-        EXECUTE format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_to, v_check.conname, coldfront._check_definition(v_check.oid, p_to));
+    FOR v_check IN
+        SELECT oid, conname FROM pg_constraint WHERE conrelid = p_from AND contype = 'c' ORDER BY conname
+    LOOP
+        EXECUTE format('ALTER TABLE %s ADD CONSTRAINT %I %s',
+                       p_to, v_check.conname, coldfront._check_definition(v_check.oid, p_to));
     END LOOP;
 END
 $$;
@@ -117,14 +138,17 @@ CREATE OR REPLACE FUNCTION coldfront._copy_statistics_settings(p_from regclass, 
 DECLARE
     v_column record;
 BEGIN
-    FOR v_column IN SELECT attname, f.attstattarget, f.attoptions FROM pg_attribute AS f JOIN pg_attribute AS t USING (attname)
+    FOR v_column IN SELECT attname, f.attstattarget, f.attoptions
+                      FROM pg_attribute AS f JOIN pg_attribute AS t USING (attname)
                      WHERE f.attrelid = p_from AND t.attrelid = p_to AND f.attnum > 0 AND NOT f.attisdropped
                        AND (f.attstattarget, f.attoptions) IS DISTINCT FROM (t.attstattarget, t.attoptions) LOOP
-        EXECUTE format('ALTER TABLE %s ALTER COLUMN %2$I SET STATISTICS %s, ALTER COLUMN %2$I RESET (n_distinct, n_distinct_inherited)',
-            p_to, v_column.attname, coalesce(v_column.attstattarget, -1));
+        EXECUTE format('ALTER TABLE %s ALTER COLUMN %2$I '
+                       'SET STATISTICS %s, ALTER COLUMN %2$I RESET (n_distinct, n_distinct_inherited)',
+                       p_to, v_column.attname, coalesce(v_column.attstattarget, -1));
         IF v_column.attoptions IS NOT NULL THEN
             EXECUTE format('ALTER TABLE %s ALTER COLUMN %I SET (%s)', p_to, v_column.attname,
-                (SELECT string_agg(format('%I = %L', option_name, option_value), ', ') FROM pg_options_to_table(v_column.attoptions)));
+                           (SELECT string_agg(format('%I = %L', option_name, option_value), ', ')
+                              FROM pg_options_to_table(v_column.attoptions)));
         END IF;
     END LOOP;
 END

@@ -12,8 +12,10 @@ BEGIN
     IF coldfront._owns_schema('snowflake') THEN
         -- It is SECURITY DEFINER so that callers can advance the sequence but not set it.
         CREATE OR REPLACE FUNCTION snowflake.nextval() RETURNS bigint
-            LANGUAGE c SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'snowflake_nextval_wrapper';
-        COMMENT ON FUNCTION snowflake.nextval() IS 'Returns an ID that increases with time and contains the node number';
+            LANGUAGE c SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+            AS 'MODULE_PATHNAME', 'snowflake_nextval_wrapper';
+        COMMENT ON FUNCTION snowflake.nextval() IS
+            'Returns an ID that increases with time and contains the node number';
     END IF;
 END
 $$;

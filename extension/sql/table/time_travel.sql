@@ -42,28 +42,33 @@ DECLARE
     v_rule record;
     v_bad  boolean;
 BEGIN
-    FOR v_rule IN
-        SELECT '23502' AS state, format('column "%s" would contain null values', name) AS problem,
-               format('%I IS NOT DISTINCT FROM NULL', name) AS violated_by
-          FROM coldfront._columns(p_cold) WHERE not_null
-        UNION ALL
-        SELECT '23514', format('check constraint "%s" would be violated', conname),
-               format('NOT (%s)', pg_get_expr(conbin, conrelid))
-          FROM pg_constraint WHERE conrelid = p_cold AND contype = 'c' AND convalidated
-        UNION ALL
-        SELECT '23514', 'its partition constraint would be violated', format('NOT (%s)', bound)
-          FROM pg_get_partition_constraintdef(p_cold) AS bound WHERE bound IS NOT NULL
-        UNION ALL
-        SELECT '23514', format('generated column "%s" would not match its expression', name),
-               format('%I::text IS DISTINCT FROM (%s)::%s::text', name, coldfront._column_expression(p_cold, name), type)
-          FROM coldfront._columns(p_cold) WHERE generated
-        UNION ALL
-        -- Domains and other user-defined types can change too. Their input functions raise the error.
-        SELECT NULL, NULL, format('num_nulls(%I::text::%s) < 0', name, type)
-          FROM coldfront._columns(p_cold) JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
-         WHERE atttypid >= 16384
-    LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v_rows, v_rule.violated_by) INTO v_bad USING p_snapshot;
+    FOR v_rule IN SELECT '23502' AS state, format('column "%s" would contain null values', name) AS problem,
+                         format('%I IS NOT DISTINCT FROM NULL', name) AS violated_by
+                    FROM coldfront._columns(p_cold)
+                   WHERE not_null
+                  UNION ALL
+                  SELECT '23514', format('check constraint "%s" would be violated', conname),
+                         format('NOT (%s)', pg_get_expr(conbin, conrelid))
+                    FROM pg_constraint
+                   WHERE conrelid = p_cold AND contype = 'c' AND convalidated
+                  UNION ALL
+                  SELECT '23514', 'its partition constraint would be violated', format('NOT (%s)', bound)
+                    FROM pg_get_partition_constraintdef(p_cold) AS bound
+                   WHERE bound IS NOT NULL
+                  UNION ALL
+                  SELECT '23514', format('generated column "%s" would not match its expression', name),
+                         format('%I::text IS DISTINCT FROM (%s)::%s::text',
+                                name, coldfront._column_expression(p_cold, name), type)
+                    FROM coldfront._columns(p_cold)
+                   WHERE generated
+                  UNION ALL
+                  -- Domains and other user-defined types can change too. Their input functions raise the error.
+                  SELECT NULL, NULL, format('num_nulls(%I::text::%s) < 0', name, type)
+                    FROM coldfront._columns(p_cold)
+                    JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
+                   WHERE atttypid >= 16384 LOOP
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v_rows, v_rule.violated_by) INTO v_bad
+          USING p_snapshot;
         IF v_bad THEN
             RAISE EXCEPTION 'coldfront: cannot roll back % to snapshot % because %', p_view, p_snapshot, v_rule.problem
                 USING ERRCODE = v_rule.state,
@@ -101,10 +106,12 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_for_rollback(p_relation);
     v_state := coldfront._rollback_table(p_relation, p_snapshot_id, p_as_of, p_copy_files);
-    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['added_columns']) AS c WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
+    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['added_columns']) AS c
+                     WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
         RAISE WARNING 'coldfront: column "%" of % is null because it is newer than the snapshot', v_column, p_relation;
     END LOOP;
-    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['dropped_columns']) AS c WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
+    FOR v_column IN SELECT c FROM jsonb_array_elements_text(v_state['dropped_columns']) AS c
+                     WHERE NOT starts_with(c, '_cf_vec_list_') LOOP
         RAISE WARNING 'coldfront: dropped column "%" of % was not restored', v_column, p_relation;
     END LOOP;
     RAISE NOTICE 'coldfront: % now has the rows that the lake had at %', p_relation,

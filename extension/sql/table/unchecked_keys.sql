@@ -17,13 +17,19 @@ CREATE OR REPLACE FUNCTION coldfront._checks_to_keys(p_relation regclass) RETURN
 DECLARE
     v_key record;
 BEGIN
-    FOR v_key IN SELECT k.conname, kind,
-                        (SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY array_position(k.conkey, a.attnum))
-                           FROM pg_attribute AS a WHERE a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)) AS columns
-                   FROM pg_constraint AS k,
-                        substring(pg_get_constraintdef(k.oid), $re$^CHECK \(\(true OR \(ROW\('unchecked (PRIMARY KEY|UNIQUE|UNIQUE NULLS NOT DISTINCT)'$re$) AS kind
-                  WHERE k.conrelid = p_relation AND kind IS NOT NULL LOOP
-        EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD %s (%s)', p_relation, v_key.conname, v_key.kind, v_key.columns);
+    FOR v_key IN
+        SELECT k.conname, kind,
+               (SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY array_position(k.conkey, a.attnum))
+                  FROM pg_attribute AS a
+                 WHERE a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)) AS columns
+          FROM pg_constraint AS k,
+               substring(
+                   pg_get_constraintdef(k.oid),
+                   $re$^CHECK \(\(true OR \(ROW\('unchecked (PRIMARY KEY|UNIQUE|UNIQUE NULLS NOT DISTINCT)'$re$) AS kind
+         WHERE k.conrelid = p_relation AND kind IS NOT NULL
+    LOOP
+        EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD %s (%s)',
+                       p_relation, v_key.conname, v_key.kind, v_key.columns);
     END LOOP;
 END
 $$;

@@ -3,33 +3,40 @@
 
 -- Raises an error if a partition that is not archived with a range has, or could get, rows below its upper bound.
 CREATE OR REPLACE FUNCTION coldfront._refuse_rows_left_behind(p_root regclass, p_bound text, p_name text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET row_security = off AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
+    SET row_security = off AS $$
 DECLARE
     v_key   record := coldfront._range_key(p_root);
     v_leaf  regclass;
 BEGIN
-    EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE NOT is_default AND coalesce(lower_bound::%1$s < $2::%1$s, true)'
-        ' AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1', v_key.key_type) INTO v_leaf USING p_root, p_bound;
+    EXECUTE format('SELECT leaf FROM coldfront._leaves($1) WHERE NOT is_default AND coalesce(lower_bound::%1$s < '
+                   '$2::%1$s, true) AND coalesce(upper_bound::%1$s > $2::%1$s, true) LIMIT 1',
+                   v_key.key_type)
+       INTO v_leaf USING p_root, p_bound;
     IF v_leaf IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: partition % of % extends across the new cutoff %', v_leaf, p_name, p_bound USING ERRCODE = 'XX001',
-            HINT = 'It was attached during archiving. The range will be chosen again.';
+        RAISE EXCEPTION 'coldfront: partition % of % extends across the new cutoff %', v_leaf, p_name, p_bound
+            USING ERRCODE = 'XX001', HINT = 'It was attached during archiving. The range will be chosen again.';
     END IF;
     PERFORM coldfront._refuse_default_rows(p_root, p_name, p_bound);
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._refuse_default_rows(p_root regclass, p_name text, p_bound text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET row_security = off AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
+    SET row_security = off AS $$
 DECLARE
     v_key   record := coldfront._range_key(p_root);
     v_leaf  regclass;
     v_found boolean;
 BEGIN
     FOR v_leaf IN SELECT leaf FROM coldfront._leaves(p_root) WHERE is_default LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I < $1::%s)', v_leaf, v_key.key_column, v_key.key_type) INTO v_found USING p_bound;
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I < $1::%s)', v_leaf, v_key.key_column, v_key.key_type)
+           INTO v_found USING p_bound;
         IF v_found THEN
-            RAISE EXCEPTION 'coldfront: DEFAULT partition % of % has rows below the new cutoff %', v_leaf, p_name, p_bound USING ERRCODE = '55000',
-                HINT = 'Archiving cannot continue until they have been moved to range partitions.';
+            RAISE EXCEPTION 'coldfront: DEFAULT partition % of % has rows below the new cutoff %',
+                v_leaf, p_name, p_bound
+                USING ERRCODE = '55000',
+                      HINT = 'Archiving cannot continue until they have been moved to range partitions.';
         END IF;
     END LOOP;
 END
@@ -43,13 +50,15 @@ DECLARE
     v_config coldfront.partition_config;
     v_root   regclass := coldfront._hot_table(p_schema, p_table);
     v_key    record := coldfront._range_key(v_root);
-    v_cutoff text := coalesce((SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table),
-                              coldfront._key_min(v_key.key_type));
+    v_cutoff text := coalesce(
+        (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table),
+        coldfront._key_min(v_key.key_type));
     v_next   text;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     EXECUTE format($q$
-        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1) WHERE NOT is_default)
+        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
+                        FROM coldfront._leaves($1) WHERE NOT is_default)
         SELECT c.hi::text FROM leaf c
          WHERE c.hi > $2::%1$s AND c.hi <= $3::%1$s
            AND NOT EXISTS (SELECT FROM leaf x WHERE coalesce(x.lo < c.hi, true) AND coalesce(x.hi > c.hi, true))
@@ -61,20 +70,25 @@ END
 $$;
 
 -- Returns the attached partitions that end between two bounds. The hot table admits no rows below the cutoff.
-CREATE OR REPLACE FUNCTION coldfront._leaves_between(p_root regclass, p_type text, p_lower text, p_upper text) RETURNS oid[]
-    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+CREATE OR REPLACE FUNCTION coldfront._leaves_between(p_root regclass, p_type text, p_lower text, p_upper text)
+    RETURNS oid[]
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC'
+    SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_leaves oid[];
 BEGIN
     EXECUTE format($q$ SELECT coalesce(array_agg(leaf::oid ORDER BY leaf::oid), '{}') FROM coldfront._leaves($1)
-        WHERE upper_bound::%1$s > $2::%1$s AND upper_bound::%1$s <= $3::%1$s $q$, p_type) INTO v_leaves USING p_root, p_lower, p_upper;
+        WHERE upper_bound::%1$s > $2::%1$s AND upper_bound::%1$s <= $3::%1$s $q$, p_type)
+       INTO v_leaves USING p_root, p_lower, p_upper;
     RETURN v_leaves;
 END
 $$;
 
 -- Returns the details of an attempt that all its steps need.
-CREATE OR REPLACE FUNCTION coldfront._attempt(p_attempt bigint, OUT a coldfront.archive_attempt, OUT root regclass, OUT key_column name, OUT key_type text,
-        OUT cold text, OUT iceberg_table text, OUT capture text, OUT columns text, OUT capture_columns text, OUT content text, OUT hot text, OUT range text)
+CREATE OR REPLACE FUNCTION coldfront._attempt(p_attempt bigint, OUT a coldfront.archive_attempt,
+                                              OUT root regclass, OUT key_column name, OUT key_type text,
+                                              OUT cold text, OUT iceberg_table text, OUT capture text, OUT columns text,
+                                              OUT capture_columns text, OUT content text, OUT hot text, OUT range text)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -84,7 +98,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: archive attempt % was abandoned', p_attempt USING ERRCODE = 'XX001',
             HINT = 'The table''s lifecycle was removed concurrently, or another archiver took over.';
     END IF;
-    SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = a.schema_name AND table_name = a.table_name;
+    SELECT * INTO STRICT v_entry FROM coldfront.tiered_views
+     WHERE schema_name = a.schema_name AND table_name = a.table_name;
     root := coldfront._hot_table(a.schema_name, a.table_name);
     SELECT k.key_column, k.key_type INTO key_column, key_type FROM coldfront._range_key(root) AS k;
     cold := format('coldfront_cold.%I', v_entry.foreign_table);
@@ -117,35 +132,46 @@ DECLARE
     v_values text[];
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    PERFORM coldfront._note_token(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    SELECT cutoff INTO STRICT v_lower FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
+    PERFORM coldfront._note_token(iceberg_table)
+       FROM coldfront.tiered_views
+      WHERE schema_name = p_schema AND table_name = p_table;
+    SELECT cutoff INTO STRICT v_lower FROM coldfront.archive_watermark
+     WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._refuse_rows_left_behind(v_root, p_upper, format('%I.%I', p_schema, p_table));
     v_leaves := coldfront._leaves_between(v_root, v_key.key_type, v_lower, p_upper);
     PERFORM coldfront._check_archivable(p_schema, p_table, v_leaves);
-    FOR v_old IN SELECT * FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' LOOP
-        IF (v_old.lower_bound, v_old.upper_bound, v_old.leaves, v_old.columns_hash) = (v_lower, p_upper, v_leaves, v_hash) THEN
+    FOR v_old IN SELECT * FROM coldfront.archive_attempt
+                  WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' LOOP
+        IF (v_old.lower_bound, v_old.upper_bound, v_old.leaves, v_old.columns_hash)
+           = (v_lower, p_upper, v_leaves, v_hash) THEN
             UPDATE coldfront.archive_attempt SET phase = 'watching' WHERE attempt_id = v_old.attempt_id;
             RETURN v_old.attempt_id;
         END IF;
         PERFORM coldfront._attempt_abandon(v_old.attempt_id);
     END LOOP;
 
-    INSERT INTO coldfront.archive_attempt (schema_name, table_name, lower_bound, upper_bound, leaves, phase, columns_hash)
-    VALUES (p_schema, p_table, v_lower, p_upper, v_leaves, 'watching', v_hash) RETURNING attempt_id INTO v_id;
-    SELECT string_agg(format('c%s %s', "position", type) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position"),
+    INSERT INTO coldfront.archive_attempt (schema_name, table_name, lower_bound, upper_bound, leaves, phase,
+                                           columns_hash)
+    VALUES (p_schema, p_table, v_lower, p_upper, v_leaves, 'watching', v_hash)
+    RETURNING attempt_id INTO v_id;
+    SELECT string_agg(format('c%s %s', "position", type) || coalesce(' COLLATE ' || "collation", ''), ', '
+                      ORDER BY "position"),
            -- Always quote the names, because PL/pgSQL has more keywords than SQL.
            ARRAY[string_agg('OLD."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg('NEW."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg(quote_ident(name), ', ' ORDER BY "position")]
-      INTO v_names, v_values FROM coldfront._columns(v_root);
-    EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap', v_id, v_names);
+      INTO v_names, v_values
+      FROM coldfront._columns(v_root);
+    EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap',
+                   v_id, v_names);
     PERFORM coldfront._copy_row_security(v_root, format('coldfront_archive.capture_%s', v_id)::regclass);
     -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
     EXECUTE format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id);
     -- The function is SECURITY DEFINER so that writers need no privileges on the capture table. TRUNCATE is captured as
     -- a delete of every row. In a restored dump the partitions have different OIDs and are not being archived, so
     -- nothing is captured.
-    EXECUTE format('CREATE FUNCTION coldfront_archive.capture_%s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L',
+    EXECUTE format('CREATE FUNCTION coldfront_archive.capture_%s() RETURNS trigger '
+                   'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L',
         v_id, format($f$
         BEGIN
             IF TG_RELID <> ALL (%5$L::oid[]) THEN
@@ -155,7 +181,8 @@ BEGIN
             WHEN 'INSERT' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (1, %3$s);
             WHEN 'DELETE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s);
             WHEN 'UPDATE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s), (1, %3$s);
-            ELSE EXECUTE format('INSERT INTO coldfront_archive.capture_%1$s SELECT -1, %%s FROM %%I.%%I', %4$L, TG_TABLE_SCHEMA, TG_TABLE_NAME);
+            ELSE EXECUTE format('INSERT INTO coldfront_archive.capture_%1$s SELECT -1, %%s FROM %%I.%%I',
+                                %4$L, TG_TABLE_SCHEMA, TG_TABLE_NAME);
             END CASE;
             RETURN NULL;
         END
@@ -177,12 +204,15 @@ BEGIN
         RETURN;
     END IF;
     EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', v_leaf);
-    EXECUTE format('CREATE TRIGGER %1$I AFTER INSERT OR UPDATE OR DELETE ON %2$s FOR EACH ROW EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
-        v_name, v_leaf, p_attempt);
-    EXECUTE format('CREATE TRIGGER %1$I BEFORE TRUNCATE ON %2$s FOR EACH STATEMENT EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
-        v_name || '_truncate', v_leaf, p_attempt);
+    EXECUTE format('CREATE TRIGGER %1$I AFTER INSERT OR UPDATE OR DELETE ON %2$s FOR EACH ROW '
+                   'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
+                   v_name, v_leaf, p_attempt);
+    EXECUTE format('CREATE TRIGGER %1$I BEFORE TRUNCATE ON %2$s FOR EACH STATEMENT '
+                   'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
+                   v_name || '_truncate', v_leaf, p_attempt);
     -- Capture replicated rows too.
-    EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I', v_leaf, v_name, v_name || '_truncate');
+    EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I',
+                   v_leaf, v_name, v_name || '_truncate');
     UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
 END
 $$;
@@ -207,20 +237,20 @@ BEGIN
 END
 $$;
 
--- Stops capturing after a statement has changed the table's columns or emptied its Iceberg table. The capture function names
--- the old columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the capture table
--- is kept until then, because the archiver may be reading it.
+-- Stops capturing after a statement has changed the table's columns or emptied its Iceberg table. The capture function
+-- names the old columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the
+-- capture table is kept until then, because the archiver may be reading it.
 CREATE OR REPLACE FUNCTION coldfront._attempts_void(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_trigger record;
 BEGIN
-    FOR v_trigger IN
-        SELECT t.tgname, t.tgrelid::regclass AS leaf
-          FROM coldfront.archive_attempt AS a
-          JOIN pg_trigger AS t ON t.tgrelid = ANY (a.leaves) AND t.tgname IN ('coldfront_capture_' || a.attempt_id, 'coldfront_capture_' || a.attempt_id || '_truncate')
-         WHERE a.schema_name = p_schema AND a.table_name = p_table AND a.phase <> 'cut_over'
-    LOOP
+    FOR v_trigger IN SELECT t.tgname, t.tgrelid::regclass AS leaf
+                       FROM coldfront.archive_attempt AS a
+                       JOIN pg_trigger AS t ON t.tgrelid = ANY (a.leaves)
+                        AND t.tgname IN ('coldfront_capture_' || a.attempt_id,
+                                         'coldfront_capture_' || a.attempt_id || '_truncate')
+                      WHERE a.schema_name = p_schema AND a.table_name = p_table AND a.phase <> 'cut_over' LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', v_trigger.tgname, v_trigger.leaf);
     END LOOP;
     -- An empty hash never matches, so the attempt remains stale even if the column change is reverted.
@@ -237,12 +267,14 @@ DECLARE
 BEGIN
     -- FOR UPDATE waits for a running cutover, after which that attempt no longer matches.
     FOR v_attempt IN SELECT attempt_id FROM coldfront.archive_attempt
-                      WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND phase <> 'cut_over' FOR UPDATE LOOP
+                      WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND phase <> 'cut_over'
+                        FOR UPDATE LOOP
         PERFORM coldfront._attempt_abandon(v_attempt);
     END LOOP;
     RETURN NULL;
 END
 $$;
-CREATE OR REPLACE TRIGGER abandon_on_delete AFTER DELETE ON coldfront.partition_config FOR EACH ROW EXECUTE FUNCTION coldfront._abandon_attempts();
+CREATE OR REPLACE TRIGGER abandon_on_delete AFTER DELETE ON coldfront.partition_config
+    FOR EACH ROW EXECUTE FUNCTION coldfront._abandon_attempts();
 CREATE OR REPLACE TRIGGER abandon_on_disable AFTER UPDATE OF enabled ON coldfront.partition_config
     FOR EACH ROW WHEN (OLD.enabled AND NOT NEW.enabled) EXECUTE FUNCTION coldfront._abandon_attempts();

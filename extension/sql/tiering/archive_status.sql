@@ -3,11 +3,14 @@
 -- Records the outcome of a pass over a table. p_error is NULL if the pass succeeded.
 CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_error text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.last_pass SELECT schema_name, table_name FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table
+    INSERT INTO coldfront.last_pass
+    SELECT schema_name, table_name FROM coldfront.partition_config
+     WHERE schema_name = p_schema AND table_name = p_table
         ON CONFLICT (schema_name, table_name) DO UPDATE SET finished_at = EXCLUDED.finished_at;
     DELETE FROM coldfront.archive_failure WHERE schema_name = p_schema AND table_name = p_table;
     INSERT INTO coldfront.archive_failure (schema_name, table_name, error)
-    -- Monitoring roles read this. The detail of a violated constraint has the values of a row, so only the log keeps it.
+    -- Monitoring roles read this. The detail of a violated constraint has the values of a row, so only the
+    -- log keeps it.
     SELECT c.schema_name, c.table_name, regexp_replace(p_error, ' \(.*(?= \[23\w{3}\])', '')
       FROM coldfront.partition_config AS c
      WHERE c.schema_name = p_schema AND c.table_name = p_table AND p_error IS NOT NULL
@@ -15,7 +18,8 @@ CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_e
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.archive_status()
-    RETURNS TABLE (schema_name name, table_name name, enabled boolean, cutoff text, partitions bigint, due bigint, lag interval, phase text, trouble text)
+    RETURNS TABLE (schema_name name, table_name name, enabled boolean, cutoff text, partitions bigint,
+                   due bigint, lag interval, phase text, trouble text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_config coldfront.partition_config;
@@ -27,13 +31,17 @@ BEGIN
         table_name := v_config.table_name;
         enabled := v_config.enabled;
         cutoff := NULL; partitions := NULL; due := NULL; lag := NULL; phase := NULL;
-        trouble := (SELECT format('the pass at %s UTC failed: %s', to_char(f.failed_at, 'YYYY-MM-DD HH24:MI'), f.error) FROM coldfront.archive_failure AS f
+        trouble := (SELECT format('the pass at %s UTC failed: %s', to_char(f.failed_at, 'YYYY-MM-DD HH24:MI'), f.error)
+                      FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
         IF v_config.time_column IS NOT NULL THEN
-            SELECT min(coldfront._cold_option(e.foreign_table, 'cutoff')), string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
+            SELECT min(coldfront._cold_option(e.foreign_table, 'cutoff')),
+                   string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
               INTO cutoff, phase, partitions
-              FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t JOIN pg_class AS c ON c.oid = t,
-                   coldfront._entry_of(t) AS e LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
+              FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t
+              JOIN pg_class AS c ON c.oid = t,
+                   coldfront._entry_of(t) AS e
+              LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
             due := 0;
             RETURN NEXT;
             CONTINUE;
@@ -49,10 +57,12 @@ BEGIN
             -- due.
             EXECUTE format($q$
                 SELECT count(*), count(*) FILTER (WHERE upper_bound::%1$s <= $2::%1$s),
-                       now() - $4 - min(coldfront._time_of(upper_bound, %1$L, $3)) FILTER (WHERE upper_bound::%1$s <= $2::%1$s)
+                       now() - $4 - min(coldfront._time_of(upper_bound, %1$L, $3))
+                                        FILTER (WHERE upper_bound::%1$s <= $2::%1$s)
                   FROM coldfront._leaves($1) $q$, v_key.key_type)
               INTO partitions, due, lag USING v_root,
-                   coldfront._key_at(now() - coalesce(v_config.hot_period, v_config.retention_period), v_key.key_type, v_config),
+                   coldfront._key_at(now() - coalesce(v_config.hot_period, v_config.retention_period),
+                                     v_key.key_type, v_config),
                    v_config, coalesce(v_config.hot_period, v_config.retention_period);
         EXCEPTION WHEN OTHERS THEN
             trouble := concat_ws('; ', SQLERRM, trouble);

@@ -74,7 +74,8 @@ $$;
 -- Returns queries that together read each heap row of the range once, with the columns and types of the cold tier. Each
 -- partition is split evenly among p_jobs readers, into parts of p_min to p_max bytes. A partition that is poorly
 -- correlated with its key is sorted, so that row group statistics are useful for pruning.
-CREATE OR REPLACE FUNCTION coldfront._attempt_pieces(p_attempt bigint, p_jobs int, p_min bigint DEFAULT 16 * 1024 * 1024, p_max bigint DEFAULT 512 * 1024 * 1024)
+CREATE OR REPLACE FUNCTION coldfront._attempt_pieces(
+    p_attempt bigint, p_jobs int, p_min bigint DEFAULT 16 * 1024 * 1024, p_max bigint DEFAULT 512 * 1024 * 1024)
     RETURNS SETOF text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -86,30 +87,41 @@ DECLARE
     v_step    bigint;
     v_from    bigint;
 BEGIN
-    SELECT string_agg(quote_ident(name) || CASE WHEN h.type <> c.type THEN format('::%s AS %I', c.type, name) ELSE '' END, ', ' ORDER BY h."position"),
+    SELECT string_agg(
+               quote_ident(name) || CASE WHEN h.type <> c.type THEN format('::%s AS %I', c.type, name) ELSE '' END, ', '
+               ORDER BY h."position"),
            count(*) FILTER (WHERE h.name IS NULL OR c.name IS NULL)
-      INTO STRICT v_columns, v_missing FROM coldfront._columns(v.root) AS h FULL JOIN coldfront._columns(v.cold::regclass) AS c USING (name);
+      INTO STRICT v_columns, v_missing
+      FROM coldfront._columns(v.root) AS h
+      FULL JOIN coldfront._columns(v.cold::regclass) AS c USING (name);
     IF v_missing > 0 THEN
-        RAISE EXCEPTION 'coldfront: hot and cold rows of %.% have different columns', quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
+        RAISE EXCEPTION 'coldfront: hot and cold rows of %.% have different columns',
+            quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
             USING ERRCODE = '55000';
     END IF;
-    FOR v_leaf IN
-        SELECT c.oid::regclass AS relation, a.amname = 'heap' AS is_heap, pg_relation_size(c.oid) / v_page AS pages, pg_table_size(c.oid) AS bytes,
-               CASE WHEN coalesce(abs(s.correlation), 0) < 0.9 THEN format(' ORDER BY %I', v.key_column) ELSE '' END AS sorting
-          FROM unnest((v.a).leaves) AS l
-          JOIN pg_class c ON c.oid = l JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_am a ON a.oid = c.relam
-          LEFT JOIN pg_stats s ON (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, v.key_column)
-         ORDER BY pages DESC
-    LOOP
-        v_step := greatest(ceil(v_leaf.pages / greatest(ceil(v_leaf.bytes / p_max::numeric), least(p_jobs, v_leaf.bytes / p_min), 1)), 1)::bigint;
+    FOR v_leaf IN SELECT c.oid::regclass AS relation, a.amname = 'heap' AS is_heap,
+                         pg_relation_size(c.oid) / v_page AS pages, pg_table_size(c.oid) AS bytes,
+                         CASE WHEN coalesce(abs(s.correlation), 0) < 0.9 THEN format(' ORDER BY %I', v.key_column)
+                              ELSE '' END AS sorting
+                    FROM unnest((v.a).leaves) AS l
+                    JOIN pg_class c ON c.oid = l
+                    JOIN pg_namespace n ON n.oid = c.relnamespace
+                    JOIN pg_am a ON a.oid = c.relam
+                    LEFT JOIN pg_stats s
+                      ON (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, v.key_column)
+                   ORDER BY pages DESC LOOP
+        v_step := greatest(ceil(v_leaf.pages / greatest(ceil(v_leaf.bytes / p_max::numeric),
+                                                        least(p_jobs, v_leaf.bytes / p_min), 1)), 1)::bigint;
         v_from := 0;
         LOOP
             RETURN NEXT format('SELECT %s FROM %s', v_columns, v_leaf.relation)
-                || CASE WHEN v_leaf.is_heap AND v_leaf.pages > v_step
-                        THEN format(' WHERE ctid >= %L', format('(%s,0)', v_from))
-                          || CASE WHEN v_from + v_step < v_leaf.pages THEN format(' AND ctid < %L', format('(%s,0)', v_from + v_step)) ELSE '' END
-                        ELSE '' END
-                || v_leaf.sorting;
+                        || CASE WHEN v_leaf.is_heap AND v_leaf.pages > v_step
+                                THEN format(' WHERE ctid >= %L', format('(%s,0)', v_from))
+                                     || CASE WHEN v_from + v_step < v_leaf.pages
+                                             THEN format(' AND ctid < %L', format('(%s,0)', v_from + v_step))
+                                             ELSE '' END
+                                ELSE '' END
+                        || v_leaf.sorting;
             v_from := v_from + v_step;
             EXIT WHEN v_from >= v_leaf.pages OR NOT v_leaf.is_heap;
         END LOOP;
@@ -121,7 +133,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows WHERE attempt_id = p_attempt AND phase = 'watching';
+    UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows
+     WHERE attempt_id = p_attempt AND phase = 'watching';
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: archive attempt % is not being exported', p_attempt USING ERRCODE = '55000';
     END IF;
@@ -130,4 +143,5 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._fetch_arrow(p_cursor text, p_max_bytes int) RETURNS bytea
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_fetch_arrow_wrapper';
-COMMENT ON FUNCTION coldfront._fetch_arrow IS 'Returns the next rows of a cursor as an Arrow IPC stream, or NULL when there are no more';
+COMMENT ON FUNCTION coldfront._fetch_arrow IS
+    'Returns the next rows of a cursor as an Arrow IPC stream, or NULL when there are no more';

@@ -1,11 +1,13 @@
 -- Replaying captured changes on the exported copy of a range, and verifying the copy against the heap.
 
 -- Raises an error if the table was altered or truncated since the attempt started.
-CREATE OR REPLACE FUNCTION coldfront._refuse_other_columns(p_attempt coldfront.archive_attempt, p_root regclass) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._refuse_other_columns(p_attempt coldfront.archive_attempt, p_root regclass)
+    RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_attempt.columns_hash <> coldfront._columns_hash(p_root) THEN
-        RAISE EXCEPTION 'coldfront: %.% was altered or truncated during archiving', quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
+        RAISE EXCEPTION 'coldfront: %.% was altered or truncated during archiving',
+            quote_ident(p_attempt.schema_name), quote_ident(p_attempt.table_name)
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
 END
@@ -14,9 +16,10 @@ $$;
 -- Applies the captured changes to the copy. It computes the net count of each distinct row, so the table needs no key.
 -- With p_verify, it also returns the row count and checksum of the heap, in the same snapshot as the captured changes.
 -- The write lock is taken only if there are changes to apply.
-CREATE OR REPLACE FUNCTION coldfront._attempt_replay(p_attempt bigint, p_verify boolean, OUT changes bigint, OUT row_count bigint, OUT checksum numeric)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
-    SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex'
+CREATE OR REPLACE FUNCTION coldfront._attempt_replay(p_attempt bigint, p_verify boolean, OUT changes bigint,
+                                                     OUT row_count bigint, OUT checksum numeric)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
+    SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex'
     -- A nested loop would query the engine once for each changed row.
     SET enable_nestloop = off SET row_security = off AS $$
 DECLARE
@@ -36,32 +39,43 @@ BEGIN
     IF (v.a).phase <> 'exported' THEN
         RAISE EXCEPTION 'coldfront: archive attempt % has not been exported', p_attempt USING ERRCODE = '55000';
     END IF;
-    EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT "coldfront sign", %s FROM %s WHERE false', v.capture_columns, v.capture);
-    EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING "coldfront sign", %s), kept AS (INSERT INTO coldfront_moved SELECT * FROM moved)'
-        ' SELECT (SELECT count(*) FROM moved) AS changes, h.rows, h.checksum FROM (SELECT %s FROM %s AS h) AS h',
-        v.capture, v.capture_columns, CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
-        CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END) INTO changes, row_count, checksum;
+    EXECUTE format(
+        'CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT "coldfront sign", %s FROM %s WHERE false',
+        v.capture_columns, v.capture);
+    EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING "coldfront sign", %s), '
+                   'kept AS (INSERT INTO coldfront_moved SELECT * FROM moved) '
+                   'SELECT (SELECT count(*) FROM moved) AS changes, h.rows, h.checksum '
+                   'FROM (SELECT %s FROM %s AS h) AS h',
+                   v.capture, v.capture_columns,
+                   CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
+                   CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END)
+       INTO changes, row_count, checksum;
 
     IF changes > 0 THEN
         UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
         PERFORM coldfront._claim_iceberg_lock(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
         -- Keep one entry for each distinct row whose count has changed.
-        EXECUTE format('CREATE TEMPORARY TABLE coldfront_net ON COMMIT DROP AS SELECT * FROM ('
-            ' SELECT %1$s, "coldfront content", sum("coldfront sign") OVER same AS "coldfront net", row_number() OVER same AS "coldfront copy"'
-            '   FROM (SELECT "coldfront sign", %1$s, %2$s AS "coldfront content" FROM coldfront_moved) AS m'
-            ' WINDOW same AS (PARTITION BY "coldfront content" ORDER BY "coldfront sign" ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)) AS n'
-            ' WHERE "coldfront copy" = 1 AND "coldfront net" <> 0', v.columns, v.content);
+        EXECUTE format('CREATE TEMPORARY TABLE coldfront_net ON COMMIT DROP AS SELECT * '
+                       'FROM ( SELECT %1$s, "coldfront content", sum("coldfront sign") OVER same AS "coldfront net", '
+                       'row_number() OVER same AS "coldfront copy"'
+                       '   FROM (SELECT "coldfront sign", %1$s, %2$s AS "coldfront content" FROM coldfront_moved) AS m'
+                       ' WINDOW same AS (PARTITION BY "coldfront content" ORDER BY "coldfront sign" '
+                       'ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)) AS n '
+                       'WHERE "coldfront copy" = 1 AND "coldfront net" <> 0',
+                       v.columns, v.content);
         SELECT coalesce(sum(-"coldfront net"), 0) INTO v_expected FROM coldfront_net WHERE "coldfront net" < 0;
         IF v_expected > 0 THEN
             v_where := coldfront._keys_filter(v.key_column, v.key_type);
             -- It does not matter which of several identical rows are deleted.
-            EXECUTE format('SELECT array_agg(x.id) FROM ('
-                ' SELECT ctid AS id, %2$s AS content, row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
-                -- If the key filter is a range, avoid sorting the unaffected rows in it.
-                '  AND %5$I IN (SELECT %5$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x'
-                ' JOIN coldfront_net AS n ON n."coldfront content" = x.content AND x.copy <= -n."coldfront net"',
-                v.cold, v.content, v.range, v_where, v.key_column) INTO v_ids;
+            EXECUTE format('SELECT array_agg(x.id) FROM ( SELECT ctid AS id, %2$s AS content, '
+                           'row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
+                           -- If the key filter is a range, avoid sorting the unaffected rows in it.
+                           '  AND %5$I IN (SELECT %5$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x '
+                           'JOIN coldfront_net AS n ON n."coldfront content" = x.content '
+                           'AND x.copy <= -n."coldfront net"',
+                           v.cold, v.content, v.range, v_where, v.key_column)
+               INTO v_ids;
             EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s AND %s', v.cold, v.range, v_where) USING v_ids;
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_rows <> v_expected THEN
@@ -71,8 +85,9 @@ BEGIN
             END IF;
         END IF;
         IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
-            EXECUTE format('INSERT INTO %s (%s) SELECT %s FROM coldfront_net CROSS JOIN generate_series(1, "coldfront net") WHERE "coldfront net" > 0 ORDER BY %I',
-                v.cold, v.columns, v.columns, v.key_column);
+            EXECUTE format('INSERT INTO %s (%s) SELECT %s FROM coldfront_net CROSS JOIN generate_series(1, '
+                           '"coldfront net") WHERE "coldfront net" > 0 ORDER BY %I',
+                           v.cold, v.columns, v.columns, v.key_column);
         END IF;
         DROP TABLE coldfront_net;
     END IF;
@@ -83,8 +98,8 @@ $$;
 -- Compares the copy with the count and checksum from _attempt_replay. Only the archiver changes cold rows above the
 -- cutoff, so this needs no write lock and blocks no writer.
 CREATE OR REPLACE FUNCTION coldfront._attempt_verify(p_attempt bigint, p_rows bigint, p_checksum numeric) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
-    SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
+    SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
 DECLARE
     v          record := coldfront._attempt(p_attempt);
     v_rows     bigint;
@@ -92,8 +107,10 @@ DECLARE
 BEGIN
     EXECUTE format('SELECT %s FROM %s WHERE %s', coldfront._checksum(v.root), v.cold, v.range) INTO v_rows, v_checksum;
     IF (v_rows, v_checksum) IS DISTINCT FROM (p_rows, p_checksum) THEN
-        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: Iceberg holds % rows of %.% between % and %, and the heap holds %', v_rows,
-            quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).lower_bound, (v.a).upper_bound, p_rows
+        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: Iceberg holds % rows of %.% between % and %, '
+                        'and the heap holds %',
+            v_rows, quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).lower_bound,
+            (v.a).upper_bound, p_rows
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
     UPDATE coldfront.archive_attempt SET row_count = v_rows WHERE attempt_id = p_attempt;
@@ -106,12 +123,15 @@ CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_column name, p_type text) RE
 DECLARE
     v_keys text[];
 BEGIN
-    EXECUTE format('SELECT array_agg(k ORDER BY k::%2$s) FROM (SELECT DISTINCT %1$I::text AS k FROM coldfront_net WHERE "coldfront net" < 0) AS d',
-        p_column, p_type) INTO v_keys;
+    EXECUTE format('SELECT array_agg(k ORDER BY k::%2$s) FROM (SELECT DISTINCT %1$I::text AS k FROM coldfront_net '
+                   'WHERE "coldfront net" < 0) AS d',
+                   p_column, p_type)
+       INTO v_keys;
     IF cardinality(v_keys) <= 1000 THEN
         RETURN format('%I = ANY (%L::%s[])', p_column, v_keys, p_type);
     END IF;
-    RETURN format('%1$I >= %2$L::%4$s AND %1$I <= %3$L::%4$s', p_column, v_keys[1], v_keys[cardinality(v_keys)], p_type);
+    RETURN format('%1$I >= %2$L::%4$s AND %1$I <= %3$L::%4$s',
+                  p_column, v_keys[1], v_keys[cardinality(v_keys)], p_type);
 END
 $$;
 

@@ -4,14 +4,19 @@
 CREATE OR REPLACE FUNCTION coldfront._hot_name(p_table text) RETURNS name
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN octet_length(p_table) < 63 THEN '_' || p_table
-                ELSE '_' || left(regexp_replace(p_table, '[^\x20-\x7e]', '_', 'g'), 45) || '_' || left(md5(p_table), 16) END::name;
+                ELSE '_' || left(regexp_replace(p_table, '[^\x20-\x7e]', '_', 'g'), 45) || '_'
+                     || left(md5(p_table), 16) END::name;
 $$;
 
 -- Returns the Iceberg partition terms. The engine's month() is slow for timestamptz, but pruning depends on it.
 CREATE OR REPLACE FUNCTION coldfront._lake_partitioning(p_period text, p_key name, p_type text) RETURNS text[]
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_type IN ('integer', 'bigint', 'uuid') THEN '{}'::text[]
-                ELSE ARRAY[format('%s(%s)', CASE p_period WHEN 'weekly' THEN 'day' WHEN 'daily' THEN 'day' WHEN 'hourly' THEN 'hour' ELSE 'month' END,
+                ELSE ARRAY[format('%s(%s)',
+                                  CASE p_period WHEN 'weekly' THEN 'day'
+                                                WHEN 'daily' THEN 'day'
+                                                WHEN 'hourly' THEN 'hour'
+                                                ELSE 'month' END,
                                   coldfront._engine_ident(p_key))] END;
 $$;
 
@@ -24,21 +29,32 @@ $$;
 
 -- Creates the empty Iceberg table and its foreign table. The token identifies the Iceberg table if a crash leaves it
 -- behind.
-CREATE OR REPLACE FUNCTION coldfront._create_cold_tier(p_schema text, p_table text, p_root regclass, p_period text, p_ref text, p_foreign name) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._create_cold_tier(p_schema text, p_table text, p_root regclass, p_period text,
+                                                       p_ref text, p_foreign name)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_key        record := coldfront._range_key(p_root);
     v_names      text[] := ARRAY(SELECT name::text FROM coldfront._columns(p_root) ORDER BY "position");
-    v_types      text[] := ARRAY(SELECT coldfront._declared_type(p_root, name) FROM coldfront._columns(p_root) ORDER BY "position");
+    v_types      text[] :=
+        ARRAY(SELECT coldfront._declared_type(p_root, name) FROM coldfront._columns(p_root) ORDER BY "position");
     v_storage    text := coldfront._lake_definition(v_names, v_types, '{}');
 BEGIN
     PERFORM coldfront._claim_iceberg_lock(p_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('CREATE TABLE %s (%s)%s WITH %s', p_ref, v_storage,
-        coldfront._partition_clause(coldfront._lake_partitioning(p_period, v_key.key_column, v_key.key_type), v_names, v_types), coldfront._new_table_options(p_ref)));
+    PERFORM coldfront._exec_iceberg_with_claim(
+        p_ref,
+        format('CREATE TABLE %s (%s)%s WITH %s', p_ref, v_storage,
+               coldfront._partition_clause(coldfront._lake_partitioning(p_period, v_key.key_column, v_key.key_type),
+                                           v_names, v_types),
+               coldfront._new_table_options(p_ref)));
 
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L)', p_foreign,
-        (SELECT string_agg(format('%I %s', name, type) || coalesce(' COLLATE ' || "collation", ''), ', ' ORDER BY "position") FROM coldfront._columns(p_root)),
-        coldfront._lake_name(p_schema), (parse_ident(p_ref))[3], p_schema || '.' || p_table);
+    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
+                   'OPTIONS (namespace %L, table_name %L, relation %L)',
+                   p_foreign,
+                   (SELECT string_agg(format('%I %s', name, type) || coalesce(' COLLATE ' || "collation", ''), ', '
+                                      ORDER BY "position")
+                      FROM coldfront._columns(p_root)),
+                   coldfront._lake_name(p_schema), (parse_ident(p_ref))[3], p_schema || '.' || p_table);
 END
 $$;
 
@@ -49,7 +65,8 @@ DECLARE
     v_config    coldfront.partition_config;
     v_root      regclass;
     v_key       record;
-    v_ref       text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_table));
+    v_ref       text := coldfront._table_ref(coldfront._lake_name(p_schema),
+                                             coldfront._cold_tier_name(p_schema, p_table));
     v_foreign   name := coldfront._foreign_table_name(p_schema, p_table);
     v_hot       name := coldfront._hot_name(p_table);
     v_name      text := format('%I.%I', p_schema, p_table);
@@ -67,19 +84,25 @@ BEGIN
         RETURN false;
     END IF;
     IF getdatabaseencoding() <> 'UTF8' THEN
-        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding() USING ERRCODE = '0A000';
+        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding()
+            USING ERRCODE = '0A000';
     END IF;
     PERFORM coldfront._check_tree(p_schema, p_table, v_root);
     PERFORM coldfront._check_tierable(p_schema, p_table, v_root);
     -- Archiving creates triggers on the partitions, detaches them and drops them, which requires ownership.
     SELECT format('%s belongs to %I', c.oid::regclass, pg_get_userbyid(c.relowner)) INTO v_other
-      FROM pg_partition_tree(v_root) AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_has_role(c.relowner, 'USAGE') LIMIT 1;
+      FROM pg_partition_tree(v_root) AS t JOIN pg_class AS c ON c.oid = t.relid
+     WHERE NOT pg_has_role(c.relowner, 'USAGE') LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: % cannot be archived by role % because %', v_name, quote_ident(current_user), v_other USING ERRCODE = '42501',
-            HINT = 'Make the role a member of the owning role, or make the table''s owner the owner of all partitions.';
+        RAISE EXCEPTION 'coldfront: % cannot be archived by role % because %',
+            v_name, quote_ident(current_user), v_other
+            USING ERRCODE = '42501',
+                  HINT = 'Make the role a member of the owning role, '
+                         'or make the table''s owner the owner of all partitions.';
     END IF;
     IF to_regclass(format('%I.%I', p_schema, v_hot)) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot convert % to a tiered table because the name %.% is taken', v_name, quote_ident(p_schema), quote_ident(v_hot)
+        RAISE EXCEPTION 'coldfront: cannot convert % to a tiered table because the name %.% is taken',
+            v_name, quote_ident(p_schema), quote_ident(v_hot)
             USING ERRCODE = '42P07', HINT = 'Rename that relation. The hot table needs this name.';
     END IF;
     v_key := coldfront._range_key(v_root);
@@ -90,9 +113,11 @@ BEGIN
     PERFORM coldfront._lock_out(v_root, v_root);
     PERFORM coldfront._check_tree(p_schema, p_table, v_root), coldfront._check_tierable(p_schema, p_table, v_root);
     IF v_columns <> coldfront._query_of_nothing(v_root) THEN
-        RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_name USING ERRCODE = '40001', HINT = 'The next archiver pass will convert the table.';
+        RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_name
+            USING ERRCODE = '40001', HINT = 'The next archiver pass will convert the table.';
     END IF;
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table, is_iceberg_only)
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table,
+                                        is_iceberg_only)
     VALUES (p_schema, p_table, v_ref, v_foreign, v_hot, false);
     INSERT INTO coldfront.archive_watermark (schema_name, table_name, partition_column, cutoff)
     VALUES (p_schema, p_table, v_key.key_column, coldfront._key_min(v_key.key_type));
@@ -107,7 +132,8 @@ COMMENT ON FUNCTION coldfront._tier_convert IS 'Gives a partitioned table a hot 
 CREATE OR REPLACE FUNCTION coldfront._tier_prepare(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_ref   text := (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
+    v_ref   text :=
+        (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
     v_new   text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_table));
     v_token text;
     v_rows  bigint;
@@ -118,7 +144,8 @@ BEGIN
         PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
         v_token := coldfront._lake_token(v_new);
         IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN
-            SELECT (r ->> 'n')::bigint INTO v_rows FROM coldfront.query(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
+            SELECT (r ->> 'n')::bigint INTO v_rows
+              FROM coldfront.query(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
             IF v_rows = 0 THEN
                 -- A table that has snapshots keeps its files, in case an earlier one has rows.
                 PERFORM coldfront._drop_lake_table(v_new, p_purge => coldfront._lake_head(v_new) IS NULL);
@@ -143,12 +170,16 @@ DECLARE
 BEGIN
     SELECT cutoff INTO v_cutoff FROM coldfront.archive_watermark
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %I < %L::%s', p_entry.foreign_table, v_key.key_column, v_cutoff, v_key.key_type)
+    EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %I < %L::%s',
+                   p_entry.foreign_table, v_key.key_column, v_cutoff, v_key.key_type)
        INTO v_rows;
     IF v_rows > 0 THEN
-        RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows USING ERRCODE = '55000',
-            HINT = format('To keep them, run coldfront-archiver set --table %1$s --enabled false, then coldfront-archiver restore --table %1$s --from=-infinity. '
-                          'To discard them, pass p_purge = true.', quote_literal(v_name));
+        RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows
+            USING ERRCODE = '55000',
+                  HINT = format('To keep them, run coldfront-archiver set --table %1$s --enabled false, '
+                                'then coldfront-archiver restore --table %1$s --from=-infinity. '
+                                'To discard them, pass p_purge = true.',
+                                quote_literal(v_name));
     END IF;
 EXCEPTION WHEN undefined_table THEN
     -- The Iceberg table no longer exists.
@@ -156,8 +187,8 @@ EXCEPTION WHEN undefined_table THEN
 END
 $$;
 
--- Ends tiering. The cold tier is dropped with its rows, and the table gets its partitions back. DROP TABLE passes NULL for
--- p_purge, which keeps the files for the recovery window, and then drops the whole tree itself.
+-- Ends tiering. The cold tier is dropped with its rows, and the table gets its partitions back. DROP TABLE passes NULL
+-- for p_purge, which keeps the files for the recovery window, and then drops the whole tree itself.
 CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -178,12 +209,16 @@ BEGIN
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name) WHERE v_spared AND NOT p_purge;
     IF NOT (v_purge OR v_spared OR coldfront._is_lost(p_entry.iceberg_table)) THEN
         PERFORM coldfront._refuse_to_lose_rows(p_entry) WHERE NOT p_purge;
-        PERFORM coldfront._keep_table(p_entry, i.uuid, coldfront._lake_token(p_entry.iceberg_table), p_purge IS NULL,
-                    CASE WHEN p_purge IS NULL THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.'
+        PERFORM coldfront._keep_table(
+                    p_entry, i.uuid, coldfront._lake_token(p_entry.iceberg_table), p_purge IS NULL,
+                    CASE WHEN p_purge IS NULL
+                         THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.'
                          ELSE 'It was the cold tier of a tiered table, and had no visible rows.' END)
            FROM coldfront._identify(p_entry.iceberg_table) AS i;
     END IF;
-    PERFORM coldfront._attempt_abandon(attempt_id) FROM coldfront.archive_attempt WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
+    PERFORM coldfront._attempt_abandon(attempt_id)
+       FROM coldfront.archive_attempt
+      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     IF p_purge IS NOT NULL THEN
         PERFORM coldfront._release_hot_table(p_entry);
         PERFORM coldfront._for_owner(v_table, '_join_tiers');
@@ -195,11 +230,13 @@ BEGIN
     PERFORM coldfront._drop_delta(p_entry.foreign_table, true), coldfront._forget_drains(p_entry.iceberg_table);
     EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', p_entry.foreign_table);
     IF v_spared THEN
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept', v_name, p_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept',
+            v_name, p_entry.iceberg_table;
     ELSIF coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN
         RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
     ELSE
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog', v_name, p_entry.iceberg_table;
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog',
+            v_name, p_entry.iceberg_table;
     END IF;
 END
 $$;

@@ -1,10 +1,10 @@
 -- The cutover, which atomically moves a range from the hot tier to the cold tier, and the cleanup after it.
 
--- Locks the table and its hot tier exclusively, and returns the number of captured changes that remain to be applied. The
--- caller sets a short lock_timeout. The cold partition is not locked yet, so another session can still apply the last
--- changes. The write lock is not taken: only that session writes to Iceberg now, and a writer may hold the relation while it
--- waits for the write lock. A statement that names the hot table locks that first, so under contention the caller
--- alternates between the two orders.
+-- Locks the table and its hot tier exclusively, and returns the number of captured changes that remain to be applied.
+-- The caller sets a short lock_timeout. The cold partition is not locked yet, so another session can still apply the
+-- last changes. The write lock is not taken: only that session writes to Iceberg now, and a writer may hold the
+-- relation while it waits for the write lock. A statement that names the hot table locks that first, so under
+-- contention the caller alternates between the two orders.
 CREATE OR REPLACE FUNCTION coldfront._attempt_lock(p_attempt bigint, p_hot_first boolean DEFAULT false) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -34,19 +34,25 @@ BEGIN
     v := coldfront._attempt(p_attempt);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     IF (v.a).phase <> 'exported' OR v_waiting > 0 THEN
-        RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting USING ERRCODE = '55000';
+        RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting
+            USING ERRCODE = '55000';
     END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
     IF (v.a).leaves <> coldfront._leaves_between(v.root, v.key_type, (v.a).lower_bound, (v.a).upper_bound)
-       OR (v.a).lower_bound <> (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = (v.a).schema_name AND table_name = (v.a).table_name) THEN
-        RAISE EXCEPTION 'coldfront: partitions of %.% changed during archiving', quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
+       OR (v.a).lower_bound <> (SELECT cutoff FROM coldfront.archive_watermark
+                                 WHERE schema_name = (v.a).schema_name AND table_name = (v.a).table_name) THEN
+        RAISE EXCEPTION 'coldfront: partitions of %.% changed during archiving',
+            quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
             USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
     END IF;
-    PERFORM coldfront._refuse_rows_left_behind(v.root, (v.a).upper_bound, format('%I.%I', (v.a).schema_name, (v.a).table_name));
+    PERFORM coldfront._refuse_rows_left_behind(v.root, (v.a).upper_bound,
+                                               format('%I.%I', (v.a).schema_name, (v.a).table_name));
     PERFORM coldfront._check_archivable((v.a).schema_name, (v.a).table_name, (v.a).leaves);
     SELECT min(leaf) INTO v_leaf FROM unnest((v.a).leaves) AS leaf
-     WHERE (SELECT count(*) FROM pg_trigger WHERE tgrelid = leaf AND tgenabled = 'A'
-               AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate')) <> 2;
+     WHERE (SELECT count(*) FROM pg_trigger
+             WHERE tgrelid = leaf AND tgenabled = 'A'
+               AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate'))
+           <> 2;
     IF v_leaf IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: change capture on partition % was interrupted during archiving', v_leaf::regclass
             USING ERRCODE = 'XX001', HINT = 'Keep the partition''s triggers enabled. The range will be exported again.';
@@ -54,9 +60,11 @@ BEGIN
     PERFORM coldfront._keep_row_versions(coldfront._heap_part((parse_ident(v.cold))[2]::name), (v.a).leaves);
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         PERFORM coldfront._for_owner(v_leaf, '_release_references');
-        EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
+        EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
+                       (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
         -- Drop the foreign keys, or referential actions would keep modifying the detached rows.
-        FOR v_key IN SELECT conname FROM pg_constraint WHERE conrelid = v_leaf AND contype = 'f' AND conparentid = 0 LOOP
+        FOR v_key IN SELECT conname FROM pg_constraint
+                      WHERE conrelid = v_leaf AND contype = 'f' AND conparentid = 0 LOOP
             EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I', v_leaf::regclass, v_key);
         END LOOP;
     END LOOP;
@@ -82,28 +90,38 @@ BEGIN
     IF (v.a).phase <> 'cut_over' THEN
         RAISE EXCEPTION 'coldfront: archive attempt % has not been cut over', p_attempt USING ERRCODE = '55000';
     END IF;
-    IF ((v.a).row_count > 0 OR (v.a).snapshot_id IS NOT NULL) AND EXISTS (SELECT FROM pg_class WHERE oid = ANY ((v.a).leaves)) THEN
+    IF ((v.a).row_count > 0 OR (v.a).snapshot_id IS NOT NULL)
+       AND EXISTS (SELECT FROM pg_class WHERE oid = ANY ((v.a).leaves)) THEN
         v_known := coldfront._lake_has_snapshot(v.iceberg_table, (v.a).snapshot_id::bigint)
             AND coldfront._compare_with_catalog(v.iceberg_table) ->> 'standing' IS DISTINCT FROM 'missing';
         IF v_known IS NOT TRUE THEN
-            RAISE EXCEPTION 'coldfront: the catalog does not know snapshot % of %, which holds the rows of the detached partitions',
-                coalesce((v.a).snapshot_id, '(none)'), v.iceberg_table USING ERRCODE = '55000',
-                HINT = 'The partitions were kept. Check whether the catalog was restored from a backup.';
+            RAISE EXCEPTION
+                'coldfront: the catalog does not know snapshot % of %, which holds the rows of the detached partitions',
+                coalesce((v.a).snapshot_id, '(none)'), v.iceberg_table
+                USING ERRCODE = '55000',
+                      HINT = 'The partitions were kept. Check whether the catalog was restored from a backup.';
         END IF;
     END IF;
-    FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) ORDER BY 1 LOOP
+    FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition
+                    FROM pg_class c
+                   WHERE c.oid = ANY ((v.a).leaves)
+                   ORDER BY 1 LOOP
         EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_leaf.relation);
         IF v_leaf.relispartition THEN
-            RAISE EXCEPTION 'coldfront: archived partition % was attached again', v_leaf.relation USING ERRCODE = '55000',
-                HINT = 'Detach it. Its rows are already in Iceberg.';
+            RAISE EXCEPTION 'coldfront: archived partition % was attached again', v_leaf.relation
+                USING ERRCODE = '55000', HINT = 'Detach it. Its rows are already in Iceberg.';
         END IF;
     END LOOP;
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     IF v_waiting > 0 THEN
-        RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, and are kept: %',
+        RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, '
+                        'and are kept: %',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).upper_bound, v_waiting,
             (SELECT string_agg(l::regclass::text, ', ') FROM unnest((v.a).leaves) AS l)
-            USING ERRCODE = '55000', HINT = format('The changes are recorded in %s. Apply them to the tiered table, delete them from that table, and run the archiver again.', v.capture);
+            USING ERRCODE = '55000',
+                  HINT = format('The changes are recorded in %s. Apply them to the tiered table, '
+                                'delete them from that table, and run the archiver again.',
+                                v.capture);
     END IF;
     FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;

@@ -1,19 +1,25 @@
--- Checks that the values of a partition column are ids of the configured scheme. Other values of the same type decode to wrong
--- timestamps, so that recent rows would be archived and expired.
+-- Checks that the values of a partition column are ids of the configured scheme. Other values of the same type decode
+-- to wrong timestamps, so that recent rows would be archived and expired.
 
-CREATE OR REPLACE FUNCTION coldfront._has_key_between(p_relation regclass, p_column name, p_from numeric, p_to numeric DEFAULT 9223372036854775807)
-    RETURNS boolean LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION coldfront._has_key_between(p_relation regclass, p_column name, p_from numeric,
+                                                      p_to numeric DEFAULT 9223372036854775807)
+    RETURNS boolean
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_found boolean;
 BEGIN
     -- Unlike max(), this prunes partitions and stops at the first match.
-    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I BETWEEN $1 AND $2)', p_relation, p_column) INTO v_found USING p_from::bigint, p_to::bigint;
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I BETWEEN $1 AND $2)', p_relation, p_column)
+       INTO v_found USING p_from::bigint, p_to::bigint;
     RETURN v_found;
 END
 $$;
 
--- Returns the evidence that a bigint column has no snowflake ids, or NULL. p_rows is NULL if the caller cannot read the rows.
-CREATE OR REPLACE FUNCTION coldfront._snowflake_mismatch(p_root regclass, p_rows regclass, p_column name, p_epoch timestamptz) RETURNS text
+-- Returns the evidence that a bigint column has no snowflake ids, or NULL.
+-- p_rows is NULL if the caller cannot read the rows.
+CREATE OR REPLACE FUNCTION coldfront._snowflake_mismatch(p_root regclass, p_rows regclass, p_column name,
+                                                         p_epoch timestamptz)
+    RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_day     constant numeric := 86400;
@@ -32,9 +38,11 @@ BEGIN
     ELSIF coldfront._has_key_between(p_rows, p_column, (v_unix - 30 * v_day) * 1e3, (v_unix + v_day) * 1e3)
        OR coldfront._has_key_between(p_rows, p_column, v_unix - 30 * v_day, v_unix + v_day) THEN
         RETURN 'Some values are Unix times of the last 30 days, in seconds or milliseconds.';
-    -- Nanoseconds are as large as real ids. They differ in that the largest value is recent as a Unix time, and not as an id.
-    ELSIF abs(v_current - v_unix * 1e9) > 365 * v_day * 1e9 AND NOT coldfront._has_key_between(p_rows, p_column, (v_unix + v_day) * 1e9)
-       AND coldfront._has_key_between(p_rows, p_column, (v_unix - 30 * v_day) * 1e9) THEN
+    -- Nanoseconds are as large as real ids.
+    -- They differ in that the largest value is recent as a Unix time, and not as an id.
+    ELSIF abs(v_current - v_unix * 1e9) > 365 * v_day * 1e9
+          AND NOT coldfront._has_key_between(p_rows, p_column, (v_unix + v_day) * 1e9)
+          AND coldfront._has_key_between(p_rows, p_column, (v_unix - 30 * v_day) * 1e9) THEN
         RETURN 'The largest value is a Unix time of the last 30 days, in nanoseconds.';
     END IF;
     RETURN NULL;
@@ -47,14 +55,16 @@ CREATE OR REPLACE FUNCTION coldfront._uuidv7_mismatch(p_rows regclass, p_column 
 DECLARE
     v_version text;
 BEGIN
-    EXECUTE format($q$ SELECT substr(%2$I::text, 15, 1) FROM %1$s WHERE %2$I > $1 AND substr(%2$I::text, 15, 1) ~ '[1-6]' LIMIT 1 $q$, p_rows, p_column)
+    EXECUTE format($q$ SELECT substr(%2$I::text, 15, 1) FROM %1$s
+                        WHERE %2$I > $1 AND substr(%2$I::text, 15, 1) ~ '[1-6]' LIMIT 1 $q$,
+                   p_rows, p_column)
        INTO v_version USING coldfront._time_to_key(now() + interval '100 years', 'uuid', now())::uuid;
     RETURN 'Some values are UUIDs of version ' || v_version || '.';
 END
 $$;
 
--- Raises an error if rows would be archived or expired by values that do not fit the id scheme. p_with_cold examines the cold rows
--- too, which needs the lake.
+-- Raises an error if rows would be archived or expired by values that do not fit the id scheme. p_with_cold examines
+-- the cold rows too, which needs the lake.
 CREATE OR REPLACE FUNCTION coldfront._check_ids(p_config coldfront.partition_config, p_with_cold boolean) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -73,26 +83,33 @@ BEGIN
     ELSE
         SELECT coldfront._configured_table(p_config), p_config.time_column INTO v_root, v_column;
     END IF;
-    -- An administrator may register a table without being able to read it. The archiver has the privileges of the owner.
+    -- An administrator may register a table without being able to read it.
+    -- The archiver has the privileges of the owner.
     SELECT c.oid INTO v_rows FROM pg_class AS r JOIN pg_class AS c USING (relnamespace)
      WHERE r.oid = v_root AND c.relname = CASE WHEN p_with_cold THEN p_config.table_name ELSE r.relname END;
-    IF row_security_active(v_rows) OR NOT (has_schema_privilege(p_config.schema_name, 'USAGE') AND has_table_privilege(v_rows, 'SELECT')) THEN
+    IF row_security_active(v_rows)
+       OR NOT (has_schema_privilege(p_config.schema_name, 'USAGE') AND has_table_privilege(v_rows, 'SELECT')) THEN
         v_rows := NULL;
     END IF;
     IF p_config.id_scheme = 'snowflake' THEN
         v_evidence := coldfront._snowflake_mismatch(v_root, v_rows, v_column, p_config.id_epoch);
     ELSIF p_config.id_scheme = 'uuidv7' THEN
         v_evidence := coldfront._uuidv7_mismatch(v_rows, v_column);
-    ELSIF coldfront._has_key_between(v_rows, v_column, 1) AND NOT coldfront._has_key_between(v_rows, v_column,
-              coldfront._key_at('1990-01-01 UTC', 'bigint', p_config)::numeric, coldfront._key_at(now() + '100 years', 'bigint', p_config)::numeric) THEN
-        RAISE EXCEPTION 'coldfront: column % of % does not contain Unix times in %, so the age of its rows is unknown', quote_ident(v_column), v_name, p_config.id_scheme
-            USING ERRCODE = '22023', DETAIL = 'No value lies between 1990 and a hundred years from now.', HINT = 'Choose another unit.';
+    ELSIF coldfront._has_key_between(v_rows, v_column, 1)
+          AND NOT coldfront._has_key_between(v_rows, v_column,
+                                             coldfront._key_at('1990-01-01 UTC', 'bigint', p_config)::numeric,
+                                             coldfront._key_at(now() + '100 years', 'bigint', p_config)::numeric) THEN
+        RAISE EXCEPTION 'coldfront: column % of % does not contain Unix times in %, so the age of its rows is unknown',
+            quote_ident(v_column), v_name, p_config.id_scheme
+            USING ERRCODE = '22023', DETAIL = 'No value lies between 1990 and a hundred years from now.',
+                  HINT = 'Choose another unit.';
     END IF;
     IF v_evidence IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown', quote_ident(v_column), v_name, p_config.id_scheme
+        RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown',
+            quote_ident(v_column), v_name, p_config.id_scheme
             USING ERRCODE = '22023', DETAIL = v_evidence,
-                  HINT = 'Unix times need the id scheme seconds or milliseconds. There is none for serial numbers or random UUIDs. '
-                         'If it is already registered, run coldfront-archiver remove.';
+                  HINT = 'Unix times need the id scheme seconds or milliseconds. There is none for serial numbers or '
+                         'random UUIDs. If it is already registered, run coldfront-archiver remove.';
     END IF;
 END
 $$;

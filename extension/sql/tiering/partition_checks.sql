@@ -6,11 +6,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_lifecycle(p_config coldfront.partiti
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name     text := format('%I.%I', p_config.schema_name, p_config.table_name);
-    v_expected text := CASE WHEN p_config.id_scheme = 'uuidv7' THEN 'uuid' WHEN (p_config.id_scheme, p_key_type) = ('seconds', 'integer') THEN 'integer'
+    v_expected text := CASE WHEN p_config.id_scheme = 'uuidv7' THEN 'uuid'
+                            WHEN (p_config.id_scheme, p_key_type) = ('seconds', 'integer') THEN 'integer'
                             WHEN p_config.id_scheme IS NOT NULL THEN 'bigint' END;
 BEGIN
     IF p_config.hot_period < interval '0' OR p_config.retention_period <= interval '0' THEN
-        RAISE EXCEPTION 'coldfront: periods of % must be positive, but the hot period is % and the retention period is %',
+        RAISE EXCEPTION
+            'coldfront: periods of % must be positive, but the hot period is % and the retention period is %',
             v_name, coalesce(p_config.hot_period::text, 'none'), coalesce(p_config.retention_period::text, 'none')
             USING ERRCODE = '22023', HINT = 'Specify an interval such as "3 months", or NULL to disable the period.';
     END IF;
@@ -21,30 +23,43 @@ BEGIN
     IF (p_config.part_mode = 'id') <> (p_config.id_scheme IS NOT NULL) THEN
         RAISE EXCEPTION 'coldfront: part_mode % of % %', p_config.part_mode, v_name,
             CASE WHEN p_config.id_scheme IS NULL THEN 'needs an id scheme' ELSE 'takes no id scheme' END
-            USING ERRCODE = '22023', HINT = 'Mode "id" requires the scheme seconds, milliseconds, snowflake or uuidv7. Mode "time" does not use a scheme.';
+            USING ERRCODE = '22023',
+                  HINT = 'Mode "id" requires the scheme seconds, milliseconds, snowflake or uuidv7. '
+                         'Mode "time" does not use a scheme.';
     END IF;
     IF p_config.retention_period <= p_config.hot_period THEN
         RAISE EXCEPTION 'coldfront: the retention period of % (%) is not longer than its hot period (%)',
-            v_name, p_config.retention_period, p_config.hot_period USING ERRCODE = '22023',
-            HINT = 'Rows would be deleted before they are archived. To drop old partitions without archiving, omit the hot period.';
+            v_name, p_config.retention_period, p_config.hot_period
+            USING ERRCODE = '22023',
+                  HINT = 'Rows would be deleted before they are archived. '
+                         'To drop old partitions without archiving, omit the hot period.';
     END IF;
     IF p_config.hot_period IS NOT NULL AND p_config.expiration = 'detach' THEN
-        RAISE EXCEPTION 'coldfront: cannot use expiration "detach" for % because it has a hot period', v_name USING ERRCODE = '22023',
-            HINT = 'Archived partitions are dropped once Iceberg holds their rows; expired cold rows are deleted.';
+        RAISE EXCEPTION 'coldfront: cannot use expiration "detach" for % because it has a hot period', v_name
+            USING ERRCODE = '22023',
+                  HINT = 'Archived partitions are dropped once Iceberg holds their rows; '
+                         'expired cold rows are deleted.';
     END IF;
     IF v_expected IS NULL AND p_key_type IN ('integer', 'bigint', 'uuid') THEN
-        RAISE EXCEPTION 'coldfront: the time column of % has type %, which is not a timestamp or a date', v_name, p_key_type
-            USING ERRCODE = '22023', HINT = CASE p_key_type
-                WHEN 'uuid' THEN 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.'
-                ELSE 'Set time_unit, or the id scheme, to seconds or milliseconds for Unix times. Use snowflake only if the values are snowflake ids '
-                     '(milliseconds shifted left by 22 bits). Serial numbers are not supported.' END;
+        RAISE EXCEPTION 'coldfront: the time column of % has type %, which is not a timestamp or a date',
+            v_name, p_key_type
+            USING ERRCODE = '22023',
+                  HINT = CASE p_key_type
+                             WHEN 'uuid' THEN 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.'
+                             ELSE 'Set time_unit, or the id scheme, to seconds or milliseconds for Unix times. '
+                                  'Use snowflake only if the values are snowflake ids '
+                                  '(milliseconds shifted left by 22 bits). Serial numbers are not supported.' END;
     END IF;
     IF v_expected <> p_key_type THEN
-        RAISE EXCEPTION 'coldfront: id scheme % requires a partition column of type %, but the partition column of % has type %',
-            p_config.id_scheme, v_expected, v_name, p_key_type USING ERRCODE = '22023';
+        RAISE EXCEPTION
+            'coldfront: id scheme % requires a partition column of type %, but the partition column of % has type %',
+            p_config.id_scheme, v_expected, v_name, p_key_type
+            USING ERRCODE = '22023';
     END IF;
     IF p_config.period = 'hourly' AND p_key_type = 'date' THEN
-        RAISE EXCEPTION 'coldfront: cannot create hourly partitions for % because its partition column is a date', v_name USING ERRCODE = '22023';
+        RAISE EXCEPTION 'coldfront: cannot create hourly partitions for % because its partition column is a date',
+            v_name
+            USING ERRCODE = '22023';
     END IF;
 END
 $$;
@@ -63,16 +78,19 @@ BEGIN
      WHERE lower(schema_name) = lower(p_schema) AND lower(table_name) = lower(p_table)
        AND (schema_name, table_name) IS DISTINCT FROM (p_schema::name, p_table::name) LIMIT 1;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: %.% differs only in case from the registered %.%', quote_ident(p_schema), quote_ident(p_table),
-            quote_ident(v_found.schema_name), quote_ident(v_found.table_name) USING ERRCODE = '42710', HINT = 'Rename one of them.';
+        RAISE EXCEPTION 'coldfront: %.% differs only in case from the registered %.%', quote_ident(p_schema),
+            quote_ident(p_table), quote_ident(v_found.schema_name), quote_ident(v_found.table_name)
+            USING ERRCODE = '42710', HINT = 'Rename one of them.';
     END IF;
     SELECT table_name INTO v_found FROM coldfront.tiered_views WHERE schema_name = p_schema AND hot_table = p_table;
     IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: %.% holds the hot rows of %.%', quote_ident(p_schema), quote_ident(p_table), quote_ident(p_schema),
-            quote_ident(v_found.table_name) USING ERRCODE = '42710', HINT = 'Register the tiered table, or change its lifecycle, instead.';
+        RAISE EXCEPTION 'coldfront: %.% holds the hot rows of %.%',
+            quote_ident(p_schema), quote_ident(p_table), quote_ident(p_schema), quote_ident(v_found.table_name)
+            USING ERRCODE = '42710', HINT = 'Register the tiered table, or change its lifecycle, instead.';
     END IF;
     IF (SELECT relispartition FROM pg_class WHERE oid = format('%I.%I', p_schema, p_table)::regclass) THEN
-        RAISE EXCEPTION 'coldfront: % is itself a partition', p_root USING ERRCODE = '0A000', HINT = 'Register the root of the partition tree.';
+        RAISE EXCEPTION 'coldfront: % is itself a partition', p_root
+            USING ERRCODE = '0A000', HINT = 'Register the root of the partition tree.';
     END IF;
     v_key := coldfront._range_key(p_root);
     SELECT c.oid::regclass AS relation, c.relpersistence, c.relkind INTO v_found
@@ -88,7 +106,8 @@ BEGIN
      WHERE t.level > d.depth OR (t.level = d.depth AND NOT t.isleaf) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: partition % is at an unsupported level of %', v_found.relation, p_root
-            USING ERRCODE = '0A000', HINT = 'The partition tree must have the form RANGE(time) or LIST(key) -> RANGE(time).';
+            USING ERRCODE = '0A000',
+                  HINT = 'The partition tree must have the form RANGE(time) or LIST(key) -> RANGE(time).';
     END IF;
 END
 $$;
@@ -97,14 +116,17 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT pg_describe_object(d.classid, d.objid, d.objsubid)
-      FROM pg_depend d JOIN pg_class c ON c.reltype = d.refobjid OR EXISTS (SELECT FROM pg_type a WHERE a.oid = d.refobjid AND a.typelem = c.reltype)
-     WHERE d.refclassid = 'pg_type'::regclass AND c.oid = p_rel AND d.deptype = 'n' AND d.classid <> 'pg_type'::regclass LIMIT 1;
+      FROM pg_depend d
+      JOIN pg_class c
+        ON c.reltype = d.refobjid OR EXISTS (SELECT FROM pg_type a WHERE a.oid = d.refobjid AND a.typelem = c.reltype)
+     WHERE d.refclassid = 'pg_type'::regclass AND c.oid = p_rel AND d.deptype = 'n' AND d.classid <> 'pg_type'::regclass
+     LIMIT 1;
 $$;
 
--- The server copies the defaults and constraints of a view to its foreign table, and the archiver attaches partitions. Neither
--- may execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type containing the
--- domain is parsed. Functions in generated columns and constraints run for each row, or during planning if their
--- arguments are constant.
+-- The server copies the defaults and constraints of a view to its foreign table, and the archiver attaches partitions.
+-- Neither may execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type
+-- containing the domain is parsed. Functions in generated columns and constraints run for each row, or during planning
+-- if their arguments are constant.
 CREATE OR REPLACE FUNCTION coldfront._refuse_running_code(p_rel regclass, p_name text) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -113,27 +135,37 @@ DECLARE
 BEGIN
     SELECT format_type(t.oid, NULL) INTO v_type
       FROM (SELECT 'pg_attrdef'::regclass AS class, oid FROM pg_attrdef WHERE adrelid = p_rel
-            UNION ALL SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
+            UNION ALL
+            SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
       JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = (e.class, e.oid, 'pg_type'::regclass)
       JOIN pg_type AS t ON t.oid = d.refobjid
       LEFT JOIN pg_type AS item ON item.oid = t.typelem
      WHERE t.typtype IN ('c', 'd', 'm', 'r') OR item.typtype IN ('c', 'd', 'm', 'r') LIMIT 1;
     IF v_type IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, whose checks would run with another role''s privileges',
-            p_name, v_type USING ERRCODE = '0A000', HINT = 'Use a built-in type for the column, or remove the default or constraint.';
+        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, '
+                        'whose checks would run with another role''s privileges',
+            p_name, v_type
+            USING ERRCODE = '0A000', HINT = 'Use a built-in type for the column, or remove the default or constraint.';
     END IF;
     SELECT f.oid INTO v_function
-      FROM (SELECT 'pg_attrdef'::regclass AS class, d.oid FROM pg_attrdef AS d JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
+      FROM (SELECT 'pg_attrdef'::regclass AS class, d.oid
+              FROM pg_attrdef AS d
+              JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
              WHERE d.adrelid = p_rel AND a.attgenerated <> ''
-            UNION ALL SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
+            UNION ALL
+            SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
       JOIN pg_depend AS d ON (d.classid, d.objid) = (e.class, e.oid)
       LEFT JOIN pg_operator AS o ON (d.refclassid, d.refobjid) = ('pg_operator'::regclass, o.oid)
       JOIN pg_proc AS f ON f.oid = CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid ELSE o.oprcode END
       JOIN pg_language AS l ON l.oid = f.prolang AND l.lanname NOT IN ('internal', 'c')
       JOIN pg_roles AS r ON r.oid = f.proowner AND NOT r.rolsuper LIMIT 1;
     IF v_function IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges', p_name, v_function
-            USING ERRCODE = '0A000', HINT = 'Have a superuser review the function and take ownership of it with ALTER FUNCTION … OWNER TO.';
+        RAISE EXCEPTION
+            'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges',
+            p_name, v_function
+            USING ERRCODE = '0A000',
+                  HINT = 'Have a superuser review the function and take ownership of it '
+                         'with ALTER FUNCTION … OWNER TO.';
     END IF;
 END
 $$;
@@ -158,10 +190,13 @@ BEGIN
     END IF;
     IF NEW.sub_partition_source IS NOT NULL THEN
         v_parts := parse_ident(NEW.sub_partition_source);
-        IF cardinality(v_parts) <> 3 OR NOT EXISTS (
-            SELECT FROM pg_attribute WHERE attrelid = to_regclass(format('%I.%I', v_parts[1], v_parts[2])) AND attname = v_parts[3]) THEN
-            RAISE EXCEPTION 'coldfront: sub_partition_source "%" of %.% is not an existing schema.table.column', NEW.sub_partition_source,
-                quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '22023';
+        IF cardinality(v_parts) <> 3
+           OR NOT EXISTS (
+               SELECT FROM pg_attribute
+                WHERE attrelid = to_regclass(format('%I.%I', v_parts[1], v_parts[2])) AND attname = v_parts[3]) THEN
+            RAISE EXCEPTION 'coldfront: sub_partition_source "%" of %.% is not an existing schema.table.column',
+                NEW.sub_partition_source, quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
+                USING ERRCODE = '22023';
         END IF;
         IF (coldfront._range_key(v_root)).list_column IS NULL THEN
             RAISE EXCEPTION 'coldfront: cannot set sub_partition_source because %.% is not partitioned by LIST',
@@ -170,19 +205,22 @@ BEGIN
     END IF;
     IF NEW.hot_period IS NOT NULL THEN
         PERFORM coldfront._check_tierable(NEW.schema_name, NEW.table_name, v_root);
-    ELSIF EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = NEW.schema_name AND table_name = NEW.table_name) THEN
-        RAISE EXCEPTION 'coldfront: tiered table %.% must have a hot period', quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
-            USING ERRCODE = '22023', HINT = 'Restore its cold rows and call coldfront.drop_iceberg_table() to end tiering.';
+    ELSIF EXISTS (SELECT FROM coldfront.tiered_views
+                   WHERE schema_name = NEW.schema_name AND table_name = NEW.table_name) THEN
+        RAISE EXCEPTION 'coldfront: tiered table %.% must have a hot period',
+            quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
+            USING ERRCODE = '22023',
+                  HINT = 'Restore its cold rows and call coldfront.drop_iceberg_table() to end tiering.';
     END IF;
     RETURN NEW;
 END
 $$;
 -- A restore loads the configuration before the tables are complete, so the check is skipped. A restore is recognized by
 -- the settings at the start of every dump.
-CREATE OR REPLACE TRIGGER check_config
-    BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake, part_mode, id_scheme, id_epoch, sub_partition_source, expiration
-    ON coldfront.partition_config FOR EACH ROW
-    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
+CREATE OR REPLACE TRIGGER check_config BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake,
+    part_mode, id_scheme, id_epoch, sub_partition_source, expiration ON coldfront.partition_config FOR EACH ROW
+    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on'
+          OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_config();
 
 -- The background worker runs the archiver as a superuser, so only the owner of a table may direct it.
@@ -191,10 +229,12 @@ CREATE OR REPLACE FUNCTION coldfront._check_automatic() RETURNS trigger
 BEGIN
     IF NOT pg_has_role(coalesce((SELECT c.relowner FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
                                   WHERE (n.nspname, c.relname) = (NEW.schema_name, NEW.table_name)), 10), 'USAGE') THEN
-        RAISE EXCEPTION 'coldfront: must be owner of table %.% to change its automatic lifecycle', quote_ident(NEW.schema_name), quote_ident(NEW.table_name) USING ERRCODE = '42501';
+        RAISE EXCEPTION 'coldfront: must be owner of table %.% to change its automatic lifecycle',
+            quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
+            USING ERRCODE = '42501';
     END IF;
     RETURN NEW;
 END
 $$;
-CREATE OR REPLACE TRIGGER check_automatic BEFORE INSERT OR UPDATE ON coldfront.partition_config FOR EACH ROW WHEN (NEW.is_automatic)
-    EXECUTE FUNCTION coldfront._check_automatic();
+CREATE OR REPLACE TRIGGER check_automatic BEFORE INSERT OR UPDATE ON coldfront.partition_config
+    FOR EACH ROW WHEN (NEW.is_automatic) EXECUTE FUNCTION coldfront._check_automatic();

@@ -25,11 +25,13 @@ CREATE OR REPLACE FUNCTION coldfront._follow_drop() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     DELETE FROM coldfront.lake_token WHERE iceberg_table = OLD.iceberg_table;
-    DELETE FROM coldfront.partition_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND time_column IS NOT NULL;
+    DELETE FROM coldfront.partition_config
+     WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND time_column IS NOT NULL;
     DELETE FROM coldfront.archive_watermark WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     DELETE FROM coldfront.maintenance_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     DELETE FROM coldfront.vector_config WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;
     RETURN NULL;
 END
 $$;
-CREATE OR REPLACE TRIGGER follow_drop AFTER DELETE ON coldfront.tiered_views FOR EACH ROW EXECUTE FUNCTION coldfront._follow_drop();
+CREATE OR REPLACE TRIGGER follow_drop AFTER DELETE ON coldfront.tiered_views
+    FOR EACH ROW EXECUTE FUNCTION coldfront._follow_drop();

@@ -13,11 +13,13 @@ BEGIN
     SELECT c.oid, c.relkind INTO v_oid, v_kind FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE n.nspname = p_schema AND c.relname = v_name;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation %.% does not exist', quote_ident(p_schema), quote_ident(v_name) USING ERRCODE = '42P01';
+        RAISE EXCEPTION 'coldfront: relation %.% does not exist', quote_ident(p_schema), quote_ident(v_name)
+            USING ERRCODE = '42P01';
     END IF;
     IF v_kind <> 'p' THEN
         RAISE EXCEPTION 'coldfront: %.% is not a partitioned table', quote_ident(p_schema), quote_ident(v_name)
-            USING ERRCODE = '42809', HINT = 'The table must be partitioned by RANGE on a timestamp, a date or a time-ordered ID.';
+            USING ERRCODE = '42809',
+                  HINT = 'The table must be partitioned by RANGE on a timestamp, a date or a time-ordered ID.';
     END IF;
     RETURN v_oid;
 END
@@ -30,7 +32,8 @@ CREATE OR REPLACE FUNCTION coldfront._relations_of(p_schema text, p_table text) 
 $$;
 
 -- Returns the range partition key of the root or, for a LIST root, the key that all its children share.
-CREATE OR REPLACE FUNCTION coldfront._range_key(p_root regclass, OUT key_column name, OUT key_type text, OUT list_column name)
+CREATE OR REPLACE FUNCTION coldfront._range_key(p_root regclass, OUT key_column name, OUT key_type text,
+                                                OUT list_column name)
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
     v_strategy "char";
@@ -44,7 +47,9 @@ BEGIN
      WHERE p.partrelid = p_root GROUP BY p.partstrat;
     IF v_strategy NOT IN ('r', 'l') OR cardinality(v_columns) <> 1 OR v_columns[1] IS NULL THEN
         RAISE EXCEPTION 'coldfront: partitioning scheme of % is not supported', p_root
-            USING ERRCODE = '0A000', HINT = 'Partition the table by RANGE on one timestamp, date or time-ordered ID column, optionally below a single-column LIST level.';
+            USING ERRCODE = '0A000',
+                  HINT = 'Partition the table by RANGE on one timestamp, date or time-ordered ID column, '
+                         'optionally below a single-column LIST level.';
     END IF;
     IF v_strategy = 'r' THEN
         key_column := v_columns[1];
@@ -59,21 +64,28 @@ BEGIN
         LOOP
             IF v_child.partstrat IS DISTINCT FROM 'r' OR cardinality(v_child.attributes) <> 1 OR v_child.attname IS NULL
                OR v_child.attname <> coalesce(key_column, v_child.attname) THEN
-                RAISE EXCEPTION 'coldfront: partition % of % must be partitioned by RANGE on the same single column as its siblings',
-                    v_child.child, p_root USING ERRCODE = '0A000', HINT = 'A two-level tree must have the form LIST(key) -> RANGE(time).';
+                RAISE EXCEPTION 'coldfront: partition % of % must be partitioned by RANGE on the same single '
+                                'column as its siblings',
+                    v_child.child, p_root
+                    USING ERRCODE = '0A000', HINT = 'A two-level tree must have the form LIST(key) -> RANGE(time).';
             END IF;
             key_column := v_child.attname;
         END LOOP;
         IF key_column IS NULL THEN
             RAISE EXCEPTION 'coldfront: % is partitioned by LIST and has no partitions yet', p_root
-                USING ERRCODE = '55000', HINT = 'First create one list partition that is partitioned by RANGE on the time column.';
+                USING ERRCODE = '55000',
+                      HINT = 'First create one list partition that is partitioned by RANGE on the time column.';
         END IF;
     END IF;
     SELECT format_type(a.atttypid, NULL) INTO key_type FROM pg_attribute a
      WHERE a.attrelid = p_root AND a.attname = key_column;
-    IF key_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
-        RAISE EXCEPTION 'coldfront: partition column % of % has unsupported type %', quote_ident(key_column), p_root, key_type
-            USING ERRCODE = '0A000', HINT = 'Supported types are timestamptz, timestamp, date, integer and bigint (Unix times or snowflake IDs), and uuid (version 7).';
+    IF key_type NOT IN ('timestamp with time zone',
+                        'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
+        RAISE EXCEPTION 'coldfront: partition column % of % has unsupported type %',
+            quote_ident(key_column), p_root, key_type
+            USING ERRCODE = '0A000',
+                  HINT = 'Supported types are timestamptz, timestamp, date, '
+                         'integer and bigint (Unix times or snowflake IDs), and uuid (version 7).';
     END IF;
 END
 $$;
@@ -90,7 +102,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._leaves(p_root regclass)
     RETURNS TABLE (leaf regclass, parent regclass, is_default boolean, lower_bound text, upper_bound text)
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC'
+    SET datestyle = 'ISO, YMD' AS $$
     SELECT c.oid::regclass, i.inhparent::regclass, b.bound = 'DEFAULT',
            CASE WHEN m.ends[1] <> 'MINVALUE' THEN btrim(m.ends[1], '''') END,
            CASE WHEN m.ends[2] <> 'MAXVALUE' THEN btrim(m.ends[2], '''') END
@@ -120,14 +133,17 @@ $$;
 -- session holds an exclusive lock on it.
 CREATE OR REPLACE FUNCTION coldfront._column_expression(p_rel regclass, p_column name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_get_expr(d.adbin, d.adrelid) FROM pg_attribute a JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+    SELECT pg_get_expr(d.adbin, d.adrelid)
+      FROM pg_attribute a
+      JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
      WHERE a.attrelid = p_rel AND a.attname = p_column AND NOT a.attisdropped;
 $$;
 
 -- Returns a hash that changes when a column is added, dropped or renamed, or changes its type.
 CREATE OR REPLACE FUNCTION coldfront._columns_hash(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
-    SELECT md5(string_agg(quote_ident(name) || ' ' || type || ' ' || generated, ',' ORDER BY "position")) FROM coldfront._columns(p_rel);
+    SELECT md5(string_agg(quote_ident(name) || ' ' || type || ' ' || generated, ',' ORDER BY "position"))
+      FROM coldfront._columns(p_rel);
 $$;
 
 -- Returns the smallest value of a key type, which is the cutoff until something is archived.
@@ -139,19 +155,21 @@ $$;
 
 -- Returns the smallest key that a row with this timestamp can have.
 CREATE OR REPLACE FUNCTION coldfront._time_to_key(p_time timestamptz, p_type text, p_epoch timestamptz) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC'
+    SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE p_type
-        WHEN 'timestamp with time zone' THEN p_time::text
-        WHEN 'timestamp without time zone' THEN (p_time AT TIME ZONE 'UTC')::text
-        WHEN 'date' THEN (p_time AT TIME ZONE 'UTC')::date::text
-        WHEN 'bigint' THEN (greatest(floor(extract(epoch FROM p_time - p_epoch) * 1000), 0)::bigint << 22)::text
-        WHEN 'uuid' THEN (lpad(to_hex(greatest(floor(extract(epoch FROM p_time) * 1000), 0)::bigint), 12, '0') || repeat('0', 20))::uuid::text
-    END;
+               WHEN 'timestamp with time zone' THEN p_time::text
+               WHEN 'timestamp without time zone' THEN (p_time AT TIME ZONE 'UTC')::text
+               WHEN 'date' THEN (p_time AT TIME ZONE 'UTC')::date::text
+               WHEN 'bigint' THEN (greatest(floor(extract(epoch FROM p_time - p_epoch) * 1000), 0)::bigint << 22)::text
+               WHEN 'uuid' THEN (lpad(to_hex(greatest(floor(extract(epoch FROM p_time) * 1000), 0)::bigint), 12, '0')
+                                 || repeat('0', 20))::uuid::text END;
 $$;
 
 -- Returns the timestamp that a key encodes.
 CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epoch timestamptz) RETURNS timestamptz
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC'
+    SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE p_type
         WHEN 'bigint' THEN p_epoch + (p_key::bigint >> 22) * interval '1 millisecond'
         WHEN 'uuid' THEN to_timestamp(('x' || left(replace(p_key, '-', ''), 12))::bit(48)::bigint / 1000.0)
@@ -159,17 +177,21 @@ CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epo
 $$;
 
 -- Like _time_to_key and _key_to_time, for the keys of a lifecycle, which may be Unix times.
-CREATE OR REPLACE FUNCTION coldfront._key_at(p_time timestamptz, p_type text, p_config coldfront.partition_config) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._key_at(p_time timestamptz, p_type text, p_config coldfront.partition_config)
+    RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_time IS NULL THEN NULL
-                WHEN p_type = 'integer' THEN greatest(least(floor(extract(epoch FROM p_time)), 2147483647), -2147483647)::text
-                WHEN p_time = '-infinity' AND p_config.id_scheme IN ('seconds', 'milliseconds') THEN coldfront._key_min(p_type)
+                WHEN p_type = 'integer'
+                    THEN greatest(least(floor(extract(epoch FROM p_time)), 2147483647), -2147483647)::text
+                WHEN p_time = '-infinity' AND p_config.id_scheme IN ('seconds', 'milliseconds')
+                    THEN coldfront._key_min(p_type)
                 WHEN p_config.id_scheme = 'seconds' THEN floor(extract(epoch FROM p_time))::text
                 WHEN p_config.id_scheme = 'milliseconds' THEN floor(extract(epoch FROM p_time) * 1000)::text
                 ELSE coldfront._time_to_key(p_time, p_type, p_config.id_epoch) END;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._time_of(p_key text, p_type text, p_config coldfront.partition_config) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION coldfront._time_of(p_key text, p_type text, p_config coldfront.partition_config)
+    RETURNS timestamptz
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_config.id_scheme IN ('seconds', 'milliseconds') THEN

@@ -1,10 +1,14 @@
 -- Creation of current and future partitions. Partitions are identified by their bounds, never by their names.
 
 -- Returns an unused name for a partition that starts at p_begin.
-CREATE OR REPLACE FUNCTION coldfront._partition_name(p_schema name, p_base text, p_begin timestamptz, p_period text) RETURNS name
+CREATE OR REPLACE FUNCTION coldfront._partition_name(p_schema name, p_base text, p_begin timestamptz, p_period text)
+    RETURNS name
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 DECLARE
-    v_suffix text := to_char(p_begin, CASE p_period WHEN 'monthly' THEN '"_p"YYYYMM' WHEN 'hourly' THEN '"_p"YYYYMMDD"_"HH24' ELSE '"_p"YYYYMMDD' END);
+    v_suffix text := to_char(p_begin,
+                             CASE p_period WHEN 'monthly' THEN '"_p"YYYYMM'
+                                           WHEN 'hourly' THEN '"_p"YYYYMMDD"_"HH24'
+                                           ELSE '"_p"YYYYMMDD' END);
     v_name   text := p_base || v_suffix;
     v_number integer := 1;
 BEGIN
@@ -26,7 +30,8 @@ BEGIN
 END
 $$;
 
--- Creates an empty table in the schema of p_parent that can be attached to it. p_clause sets its access method or its key.
+-- Creates an empty table in the schema of p_parent that can be attached to it.
+-- p_clause sets its access method or its key.
 CREATE OR REPLACE FUNCTION coldfront._create_like(p_parent regclass, p_name name, p_clause text) RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -37,8 +42,9 @@ BEGIN
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_tablespace s ON s.oid = c.reltablespace
      WHERE c.oid = p_parent;
     v_new := format('%I.%I', v_parent.nspname, p_name);
-    EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE '
-        'INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s', v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname));
+    EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED '
+                   'INCLUDING STORAGE INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s',
+                   v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname));
     EXECUTE format('ALTER TABLE %s OWNER TO %I', v_new, v_parent.owner);
     PERFORM coldfront._protect_partition(p_parent, v_new::regclass);
     RETURN v_new::regclass;
@@ -46,31 +52,42 @@ END
 $$;
 
 -- Creates a table that can be attached for the period starting at p_begin.
-CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base text, p_begin timestamptz, p_period text) RETURNS regclass
+CREATE OR REPLACE FUNCTION coldfront._new_partition(p_parent regclass, p_base text, p_begin timestamptz, p_period text)
+    RETURNS regclass
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._create_like(p_parent, coldfront._partition_name(nspname, p_base, p_begin, p_period), 'USING heap')
       FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_parent;
 $$;
 
--- Returns the replica identity that corresponds to that of a partition's root, unless that is the default. PostgreSQL does not pass
--- it on, and would refuse UPDATE and DELETE on a published or subscribed partition that has none.
+-- Returns the replica identity that corresponds to that of a partition's root, unless that is the default. PostgreSQL
+-- does not pass it on, and would refuse UPDATE and DELETE on a published or subscribed partition that has none.
 CREATE OR REPLACE FUNCTION coldfront._inherited_identity(p_partition regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE relreplident WHEN 'f' THEN 'FULL' WHEN 'i' THEN (
-               SELECT format('USING INDEX %I', c.relname) FROM pg_index AS own JOIN pg_class AS c ON c.oid = own.indexrelid
-                 JOIN pg_index AS root ON root.indexrelid = pg_partition_root(c.oid) WHERE own.indrelid = p_partition AND root.indisreplident) END
-      FROM pg_class WHERE oid = pg_partition_root(p_partition);
+    SELECT CASE relreplident WHEN 'f' THEN 'FULL'
+                             WHEN 'i' THEN (SELECT format('USING INDEX %I', c.relname)
+                                              FROM pg_index AS own
+                                              JOIN pg_class AS c ON c.oid = own.indexrelid
+                                              JOIN pg_index AS root ON root.indexrelid = pg_partition_root(c.oid)
+                                             WHERE own.indrelid = p_partition AND root.indisreplident) END
+      FROM pg_class
+     WHERE oid = pg_partition_root(p_partition);
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new regclass, p_from text, p_to text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new regclass, p_from text, p_to text)
+    RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._alter_as_owner(p_parent, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)', p_parent, p_new, p_from, p_to));
-    SELECT coldfront._alter_as_owner(p_new, format('ALTER TABLE %s REPLICA IDENTITY %s', p_new, i)) FROM coldfront._inherited_identity(p_new) AS i WHERE i IS NOT NULL;
+    SELECT coldfront._alter_as_owner(p_parent,
+                                     format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)',
+                                            p_parent, p_new, p_from, p_to));
+    SELECT coldfront._alter_as_owner(p_new, format('ALTER TABLE %s REPLICA IDENTITY %s', p_new, i))
+      FROM coldfront._inherited_identity(p_new) AS i
+     WHERE i IS NOT NULL;
 $$;
 
 -- Creates partitions for the parts of [p_from, p_to) that p_parent does not cover yet, and returns their names.
-CREATE OR REPLACE FUNCTION coldfront._fill_range(p_root regclass, p_parent regclass, p_type text, p_from text, p_to text, p_base text, p_begin timestamptz,
-                                      p_period text) RETURNS SETOF text
+CREATE OR REPLACE FUNCTION coldfront._fill_range(p_root regclass, p_parent regclass, p_type text, p_from text,
+                                                 p_to text, p_base text, p_begin timestamptz, p_period text)
+    RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_gap record;
@@ -78,11 +95,15 @@ DECLARE
 BEGIN
     -- A gap begins at p_from or where a partition ends, and ends at p_to or where the next one begins.
     FOR v_gap IN EXECUTE format($q$
-        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi FROM coldfront._leaves($1) WHERE parent = $2 AND NOT is_default),
+        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
+                        FROM coldfront._leaves($1) WHERE parent = $2 AND NOT is_default),
              start AS (SELECT $3::%1$s AS at UNION SELECT hi FROM leaf WHERE hi > $3::%1$s AND hi < $4::%1$s)
-        SELECT s.at::text AS lo, coalesce((SELECT lo FROM leaf WHERE lo > s.at AND lo < $4::%1$s ORDER BY lo LIMIT 1), $4::%1$s)::text AS hi
+        SELECT s.at::text AS lo,
+               coalesce((SELECT lo FROM leaf WHERE lo > s.at AND lo < $4::%1$s ORDER BY lo LIMIT 1),
+                        $4::%1$s)::text AS hi
           FROM start s
-         WHERE s.at < $4::%1$s AND NOT EXISTS (SELECT FROM leaf WHERE coalesce(lo <= s.at, true) AND coalesce(hi > s.at, true))
+         WHERE s.at < $4::%1$s
+           AND NOT EXISTS (SELECT FROM leaf WHERE coalesce(lo <= s.at, true) AND coalesce(hi > s.at, true))
          ORDER BY s.at $q$, p_type) USING p_root, p_parent, p_from, p_to
     LOOP
         v_new := coldfront._new_partition(p_parent, p_base, p_begin, p_period);
@@ -92,20 +113,27 @@ BEGIN
 END
 $$;
 
--- Returns the condition on the key column p_column of the rows that belong in a list partition. Unlike PostgreSQL's partition
--- constraint, it does not include the bounds of the hot table.
+-- Returns the condition on the key column p_column of the rows that belong in a list partition. Unlike PostgreSQL's
+-- partition constraint, it does not include the bounds of the hot table.
 CREATE OR REPLACE FUNCTION coldfront._list_values(p_partition oid, p_column name) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH siblings AS (
-        SELECT c.oid, format('(%1$I IN %2$s OR %1$I IS NULL AND %3$s) IS TRUE', p_column, substr(b, length('FOR VALUES IN ')),
-                             (c.relpartbound::text LIKE '%:constisnull true%')::text) AS condition
-          FROM pg_inherits AS own JOIN pg_inherits AS i USING (inhparent) JOIN pg_class AS c ON c.oid = i.inhrelid, pg_get_expr(c.relpartbound, c.oid) AS b
-         WHERE own.inhrelid = p_partition AND b <> 'DEFAULT')
-    SELECT coalesce((SELECT condition FROM siblings WHERE oid = p_partition), (SELECT 'NOT (' || string_agg(condition, ' OR ') || ')' FROM siblings), 'true');
+    WITH siblings AS (SELECT c.oid,
+                             format('(%1$I IN %2$s OR %1$I IS NULL AND %3$s) IS TRUE',
+                                    p_column, substr(b, length('FOR VALUES IN ')),
+                                    (c.relpartbound::text LIKE '%:constisnull true%')::text) AS condition
+                        FROM pg_inherits AS own
+                        JOIN pg_inherits AS i USING (inhparent)
+                        JOIN pg_class AS c ON c.oid = i.inhrelid,
+                             pg_get_expr(c.relpartbound, c.oid) AS b
+                       WHERE own.inhrelid = p_partition AND b <> 'DEFAULT')
+    SELECT coalesce((SELECT condition FROM siblings WHERE oid = p_partition),
+                    (SELECT 'NOT (' || string_agg(condition, ' OR ') || ')' FROM siblings), 'true');
 $$;
 
 -- Creates list partitions for the key values that have none yet.
-CREATE OR REPLACE FUNCTION coldfront._premake_values(p_config coldfront.partition_config, p_root regclass, p_key name, p_list name) RETURNS SETOF text
+CREATE OR REPLACE FUNCTION coldfront._premake_values(p_config coldfront.partition_config, p_root regclass,
+                                                     p_key name, p_list name)
+    RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_source text[] := parse_ident(p_config.sub_partition_source);
@@ -119,15 +147,18 @@ BEGIN
     SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
     SELECT format_type(atttypid, atttypmod) INTO v_type FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
-    FOR v_value IN EXECUTE format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v'
-        ' WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1', p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken)
-    LOOP
+    FOR v_value IN EXECUTE format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
+                                  'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
+                                  p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken) LOOP
         v_name := left(p_config.table_name || '_' || v_value, 40);
         IF v_name !~ '^[A-Za-z0-9_]+$' OR to_regclass(format('%I.%I', v_schema, v_name)) IS NOT NULL THEN
-            v_name := left(regexp_replace(p_config.table_name::text, '[^\x20-\x7e]', '_', 'g'), 40) || '_' || left(md5(v_value), 12);
+            v_name := left(regexp_replace(p_config.table_name::text, '[^\x20-\x7e]', '_', 'g'), 40) || '_'
+                      || left(md5(v_value), 12);
         END IF;
-        EXECUTE format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)', v_schema, v_name, p_root, v_value, p_key);
-        EXECUTE format('ALTER TABLE %I.%I OWNER TO %I', v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root));
+        EXECUTE format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
+                       v_schema, v_name, p_root, v_value, p_key);
+        EXECUTE format('ALTER TABLE %I.%I OWNER TO %I',
+                       v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root));
         PERFORM coldfront._protect_partition(p_root, format('%I.%I', v_schema, v_name)::regclass);
         RETURN NEXT format('%I.%I', v_schema, v_name);
     END LOOP;
@@ -164,10 +195,13 @@ BEGIN
         EXECUTE format('SELECT greatest($1::%1$s, $2::%1$s)::text', v_key.key_type) INTO v_from
           USING v_from, coalesce(v_cutoff, v_from);
         FOR v_parent IN SELECT coldfront._range_parents(v_root) LOOP
-            RETURN QUERY SELECT * FROM coldfront._fill_range(v_root, v_parent, v_key.key_type, v_from,
-                coldfront._key_at(v_begin + v_step, v_key.key_type, v_config),
-                CASE WHEN v_parent = v_root THEN p_table ELSE (SELECT relname::text FROM pg_class WHERE oid = v_parent) END,
-                v_begin, v_config.period);
+            RETURN QUERY
+                SELECT *
+                  FROM coldfront._fill_range(v_root, v_parent, v_key.key_type, v_from,
+                                             coldfront._key_at(v_begin + v_step, v_key.key_type, v_config),
+                                             CASE WHEN v_parent = v_root THEN p_table
+                                                  ELSE (SELECT relname::text FROM pg_class WHERE oid = v_parent) END,
+                                             v_begin, v_config.period);
         END LOOP;
     END LOOP;
 END

@@ -5,7 +5,8 @@
 -- relation lock, because they would hold their own relation lock while waiting for the write lock. The rows left in
 -- Iceberg are then above the cutoff, and invisible until _purge_invisible removes them. Empty periods before the first
 -- row remain cold.
-CREATE OR REPLACE FUNCTION coldfront._restore(p_schema text, p_table text, p_from timestamptz, OUT partitions text[], OUT row_count bigint)
+CREATE OR REPLACE FUNCTION coldfront._restore(p_schema text, p_table text, p_from timestamptz,
+                                              OUT partitions text[], OUT row_count bigint)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views;
@@ -17,19 +18,29 @@ BEGIN
         RAISE EXCEPTION 'coldfront: restoring rows requires isolation level READ COMMITTED' USING ERRCODE = '25001',
             HINT = 'At a higher level, rows committed while the restore waits for its lock would be missed.';
     END IF;
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table AND hot_table IS NOT NULL;
+    SELECT * INTO v_entry FROM coldfront.tiered_views
+     WHERE schema_name = p_schema AND table_name = p_table AND hot_table IS NOT NULL;
     SELECT * INTO v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     IF v_config.time_column IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot restore a range of %.% because it is tiered by rows', quote_ident(p_schema), quote_ident(p_table)
+        RAISE EXCEPTION 'coldfront: cannot restore a range of %.% because it is tiered by rows',
+            quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '0A000', HINT = 'coldfront.untier_table() brings all its rows back.';
     ELSIF v_entry IS NULL AND v_config.table_name IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% has no cold rows: it has not been archived yet', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
+        RAISE EXCEPTION 'coldfront: %.% has no cold rows: it has not been archived yet',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P01';
     ELSIF v_entry IS NULL OR v_config IS NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% is not a tiered table with a registered lifecycle', quote_ident(p_schema), quote_ident(p_table) USING ERRCODE = '42P01';
+        RAISE EXCEPTION 'coldfront: %.% is not a tiered table with a registered lifecycle',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P01';
     END IF;
-    IF EXISTS (SELECT FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
-        RAISE EXCEPTION 'coldfront: an archive attempt for %.% is in progress', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '55000', HINT = 'Finish it with coldfront-archiver run, or abandon it with coldfront-archiver set --enabled false.';
+    IF EXISTS (SELECT FROM coldfront.archive_attempt
+                WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
+        RAISE EXCEPTION 'coldfront: an archive attempt for %.% is in progress',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000',
+                  HINT = 'Finish it with coldfront-archiver run, '
+                         'or abandon it with coldfront-archiver set --enabled false.';
     END IF;
     PERFORM coldfront._convert_if_view(v_entry);
     v_begin := coldfront._next_cold_period(v_entry, v_config, p_from);
@@ -39,14 +50,19 @@ BEGIN
         RETURN;
     END IF;
     IF v_begin IS NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% has no cold rows from % onward', quote_ident(p_schema), quote_ident(p_table), p_from
-            USING ERRCODE = '22023', HINT = format('Rows at or after the cutoff %s are already hot.',
-                (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table));
+        RAISE EXCEPTION 'coldfront: %.% has no cold rows from % onward',
+            quote_ident(p_schema), quote_ident(p_table), p_from
+            USING ERRCODE = '22023',
+                  HINT = format('Rows at or after the cutoff %s are already hot.',
+                                (SELECT cutoff FROM coldfront.archive_watermark
+                                  WHERE schema_name = p_schema AND table_name = p_table));
     END IF;
     FOR v_try IN 1 .. 60 LOOP
         BEGIN
             -- After repeated conflicts, block readers too.
-            SELECT * INTO partitions, row_count FROM coldfront._bring_back(v_entry, v_config, v_begin, CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
+            SELECT * INTO partitions, row_count
+              FROM coldfront._bring_back(v_entry, v_config, v_begin,
+                                         CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
             IF v_try = 60 THEN
@@ -63,9 +79,11 @@ $$;
 
 -- One attempt of _restore. Rolling back the enclosing block releases all its locks. That includes the write lock, which
 -- it takes in shared mode to keep the cold rows from changing.
-CREATE OR REPLACE FUNCTION coldfront._bring_back(p_entry coldfront.tiered_views, p_config coldfront.partition_config, p_begin timestamptz, p_lock text, OUT partitions text[], OUT row_count bigint)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
-    SET timezone = 'UTC' SET datestyle = 'ISO, YMD' SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
+CREATE OR REPLACE FUNCTION coldfront._bring_back(p_entry coldfront.tiered_views, p_config coldfront.partition_config,
+                                                 p_begin timestamptz, p_lock text, OUT partitions text[],
+                                                 OUT row_count bigint)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
+    SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
 DECLARE
     v_name   text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
     v_root   regclass := coldfront._hot_table(p_entry.schema_name, p_entry.table_name);
@@ -89,33 +107,43 @@ BEGIN
     PERFORM coldfront._lock_briefly(v_name, p_lock);
     PERFORM coldfront._share_lock(hashtextextended('coldfront_iceberg:' || p_entry.iceberg_table, 0));
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name);
-    SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
+    SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
+     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     EXECUTE format('SELECT $1::%1$s < $2::%1$s AS below', v_key.key_type) INTO v_part USING v_lower, v_cutoff;
     IF NOT v_part.below THEN
         RAISE EXCEPTION 'coldfront: the cutoff of % was moved concurrently', v_name
             USING ERRCODE = '40001', HINT = 'Try again.';
     END IF;
-    SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") INTO v_columns FROM coldfront._columns(v_root) WHERE NOT generated;
+    SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") INTO v_columns FROM coldfront._columns(v_root)
+     WHERE NOT generated;
     -- Generated columns are not compared, because their expressions may now give different values, for example after a
     -- dump was restored.
     v_sum := format('SELECT %s FROM ', coldfront._checksum(v_root, false));
 
     LOOP
-        EXECUTE format('SELECT $1::%1$s AS lo, least($2::%1$s, $3::%1$s)::text AS hi, $1::%1$s < $3::%1$s AS more', v_key.key_type) INTO v_part
+        EXECUTE format('SELECT $1::%1$s AS lo, least($2::%1$s, $3::%1$s)::text AS hi, $1::%1$s < $3::%1$s AS more',
+                       v_key.key_type)
+           INTO v_part
           USING coldfront._key_at(v_begin, v_key.key_type, p_config),
                 coldfront._key_at(v_begin + v_step, v_key.key_type, p_config), v_cutoff;
         EXIT WHEN NOT v_part.more;
         v_period := '[]';
         v_moved := 0;
-        FOR v_new, v_list IN SELECT p, CASE WHEN p <> v_root THEN coldfront._list_values(p, v_key.list_column) END FROM coldfront._range_parents(v_root) AS p LOOP
+        FOR v_new, v_list IN SELECT p, CASE WHEN p <> v_root THEN coldfront._list_values(p, v_key.list_column) END
+                               FROM coldfront._range_parents(v_root) AS p LOOP
             v_period := v_period || jsonb_build_object('parent', v_new::text, 'lo', v_part.lo::text);
             v_new := coldfront._new_partition(v_new,
-                CASE WHEN v_new = v_root THEN p_entry.table_name ELSE (SELECT relname::text FROM pg_class WHERE oid = v_new) END, v_begin, p_config.period);
+                                              CASE WHEN v_new = v_root THEN p_entry.table_name
+                                                   ELSE (SELECT relname::text FROM pg_class WHERE oid = v_new) END,
+                                              v_begin, p_config.period);
             v_period := jsonb_set(v_period, ARRAY['-1', 'new'], to_jsonb(v_new::text));
             v_sources := v_sources || format('SELECT %s FROM %s', v_columns, v_new);
-            v_moved := v_moved + coldfront._move_as_owner(v_root, format(
-                'INSERT INTO %1$s (%2$s) SELECT %2$s FROM %3$s WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
-                v_new, v_columns, coldfront._heap_part(p_entry.foreign_table), v_key.key_column, v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true')));
+            v_moved := v_moved + coldfront._move_as_owner(
+                v_root,
+                format('INSERT INTO %1$s (%2$s) SELECT %2$s FROM %3$s '
+                       'WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
+                       v_new, v_columns, coldfront._heap_part(p_entry.foreign_table), v_key.key_column,
+                       v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true')));
             PERFORM coldfront._give_way(v_name);
         END LOOP;
         v_begin := v_begin + v_step;
@@ -124,21 +152,24 @@ BEGIN
             v_begin := coldfront._next_cold_period(p_entry, p_config, v_begin);
             v_part.hi := coalesce(coldfront._key_at(v_begin, v_key.key_type, p_config), v_cutoff);
         END IF;
-        v_parts := v_parts || coalesce((SELECT jsonb_agg(p || jsonb_build_object('hi', v_part.hi)) FROM jsonb_array_elements(v_period) AS p), '[]');
+        v_parts := v_parts || coalesce((SELECT jsonb_agg(p || jsonb_build_object('hi', v_part.hi))
+                                          FROM jsonb_array_elements(v_period) AS p), '[]');
         EXIT WHEN v_begin IS NULL;
     END LOOP;
     EXECUTE v_sum || format('(%s) AS h', array_to_string(v_sources, ' UNION ALL ')) INTO v_heap;
-    EXECUTE v_sum || format('coldfront_cold.%1$I WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s', p_entry.foreign_table, v_key.key_column, v_lower, v_cutoff, v_key.key_type)
+    EXECUTE v_sum || format('coldfront_cold.%1$I WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s',
+                            p_entry.foreign_table, v_key.key_column, v_lower, v_cutoff, v_key.key_type)
        INTO v_cold;
     IF v_cold IS DISTINCT FROM v_heap THEN
-        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: % rows of % were restored, and Iceberg holds %', v_heap.rows,
-            v_name, v_cold.rows USING ERRCODE = 'XX001',
-            HINT = 'Check that every value of the LIST key still has a partition.';
+        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: % rows of % were restored, and Iceberg holds %',
+            v_heap.rows, v_name, v_cold.rows
+            USING ERRCODE = 'XX001', HINT = 'Check that every value of the LIST key still has a partition.';
     END IF;
     row_count := v_heap.rows;
     PERFORM coldfront._lock_briefly(v_name, 'ACCESS EXCLUSIVE');
     PERFORM coldfront._set_cutoff(p_entry.schema_name, p_entry.table_name, v_lower);
-    FOR v_part IN SELECT e ->> 'parent' AS parent, e ->> 'new' AS new, e ->> 'lo' AS lo, e ->> 'hi' AS hi FROM jsonb_array_elements(v_parts) AS e LOOP
+    FOR v_part IN SELECT e ->> 'parent' AS parent, e ->> 'new' AS new, e ->> 'lo' AS lo, e ->> 'hi' AS hi
+                    FROM jsonb_array_elements(v_parts) AS e LOOP
         PERFORM coldfront._attach_partition(v_part.parent::regclass, v_part.new::regclass, v_part.lo, v_part.hi);
         partitions := partitions || v_part.new;
     END LOOP;
@@ -146,7 +177,9 @@ END
 $$;
 
 -- Returns the start of the first period at or after p_from that has cold rows, or NULL if there is none.
-CREATE OR REPLACE FUNCTION coldfront._next_cold_period(p_entry coldfront.tiered_views, p_config coldfront.partition_config, p_from timestamptz) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION coldfront._next_cold_period(p_entry coldfront.tiered_views,
+                                                       p_config coldfront.partition_config, p_from timestamptz)
+    RETURNS timestamptz
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_key    record := coldfront._range_key(coldfront._hot_table(p_entry.schema_name, p_entry.table_name));
@@ -156,8 +189,11 @@ DECLARE
 BEGIN
     SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT c.%1$I::text FROM coldfront_cold.%2$I AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s ORDER BY c.%1$I LIMIT 1', v_key.key_column,
-        p_entry.foreign_table, coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type) INTO v_first;
+    EXECUTE format('SELECT c.%1$I::text FROM coldfront_cold.%2$I AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s '
+                   'ORDER BY c.%1$I LIMIT 1',
+                   v_key.key_column, p_entry.foreign_table,
+                   coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type)
+       INTO v_first;
     RETURN date_trunc(v_unit, coldfront._time_of(v_first, v_key.key_type, p_config));
 END
 $$;
@@ -170,7 +206,8 @@ DECLARE
     v_others text := coldfront._readers_that_may_write(p_relation::regclass);
 BEGIN
     IF v_others = 'waiting' THEN
-        RAISE EXCEPTION 'coldfront: a transaction that has read % is waiting to write to it', p_relation USING ERRCODE = '40P01';
+        RAISE EXCEPTION 'coldfront: a transaction that has read % is waiting to write to it', p_relation
+            USING ERRCODE = '40P01';
     END IF;
     RETURN v_others;
 END
@@ -189,13 +226,15 @@ BEGIN
             -- Wait longer on a busy table, but stay below deadlock_timeout so that no other session fails.
             PERFORM set_config('lock_timeout', 100 * 2 ^ least(v_try / 3, 3) || 'ms', true);
             v_others := CASE WHEN p_mode = 'ACCESS EXCLUSIVE' THEN coldfront._give_way(p_relation) END;
-            EXECUTE format('LOCK TABLE %s IN %s MODE %s', p_relation, p_mode, CASE WHEN v_others = 'open' THEN 'NOWAIT' END);
+            EXECUTE format('LOCK TABLE %s IN %s MODE %s',
+                           p_relation, p_mode, CASE WHEN v_others = 'open' THEN 'NOWAIT' END);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             PERFORM pg_sleep(least(0.05 * (v_try + 1), 1) * (0.5 + random()));
         END;
     END LOOP;
-    RAISE EXCEPTION 'coldfront: could not obtain lock on % because it is continuously in use', p_relation USING ERRCODE = '55P03';
+    RAISE EXCEPTION 'coldfront: could not obtain lock on % because it is continuously in use', p_relation
+        USING ERRCODE = '55P03';
 END
 $$;
 
@@ -209,7 +248,8 @@ DECLARE
     v_rows  bigint := 0;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF EXISTS (SELECT FROM coldfront.archive_attempt WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
+    IF EXISTS (SELECT FROM coldfront.archive_attempt
+                WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
         RETURN 0;
     END IF;
     SELECT format('%I >= %L::%s', v_key.key_column, cutoff, v_key.key_type) INTO STRICT v_where

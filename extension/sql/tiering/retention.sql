@@ -23,7 +23,8 @@ DECLARE
     v_expiry text;
 BEGIN
     -- least() ignores NULL, so without the CASE it would return the cutoff when there is no retention period.
-    EXECUTE format('SELECT CASE WHEN $1 IS NOT NULL THEN least($1::%1$s, cutoff::%1$s) END::text FROM coldfront.archive_watermark WHERE schema_name = $2 AND table_name = $3', v_type)
+    EXECUTE format('SELECT CASE WHEN $1 IS NOT NULL THEN least($1::%1$s, cutoff::%1$s) END::text '
+                   'FROM coldfront.archive_watermark WHERE schema_name = $2 AND table_name = $3', v_type)
        INTO v_expiry USING coldfront._expiry(p_schema, p_table), p_schema, p_table;
     RETURN v_expiry;
 END
@@ -35,16 +36,20 @@ CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text)
     SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid = format('%I.%I', p_schema, p_table)::regclass);
 $$;
 
--- Deletes the expired cold rows as a superuser, who can keep triggers from firing, as they do not when whole files are removed.
+-- Deletes the expired cold rows as a superuser, who can keep triggers from firing, as they do not when whole
+-- files are removed.
 CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
     v_key   record := coldfront._range_key(coldfront._hot_table(v_entry.schema_name, v_entry.table_name));
 BEGIN
-    PERFORM set_config('session_replication_role', 'origin', true) WHERE coldfront._is_referenced(v_entry.schema_name, v_entry.table_name);
-    RETURN coldfront._as_owner(p_table, format('DELETE FROM %s WHERE %I < %L::%s', coldfront._heap_part(v_entry.foreign_table), v_key.key_column,
-                                               coldfront._cold_expiry(v_entry.schema_name, v_entry.table_name), v_key.key_type));
+    PERFORM set_config('session_replication_role', 'origin', true)
+      WHERE coldfront._is_referenced(v_entry.schema_name, v_entry.table_name);
+    RETURN coldfront._as_owner(p_table,
+                               format('DELETE FROM %s WHERE %I < %L::%s',
+                                      coldfront._heap_part(v_entry.foreign_table), v_key.key_column,
+                                      coldfront._cold_expiry(v_entry.schema_name, v_entry.table_name), v_key.key_type));
 END
 $$;
 
@@ -81,7 +86,8 @@ BEGIN
         IF v_found = 0 THEN
             RETURN 0;
         END IF;
-        PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table)), coldfront._claim_iceberg_lock(v_entry.iceberg_table);
+        PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table)),
+                coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     END LOOP;
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
     RETURN coldfront._for_owner(coldfront._view_of(v_entry), '_delete_expired');
@@ -89,14 +95,17 @@ END
 $$;
 
 -- Returns the fully expired partitions of a table that is not tiered, oldest first.
-CREATE OR REPLACE FUNCTION coldfront._expired_partitions(p_schema text, p_table text) RETURNS TABLE (leaf oid, name text)
+CREATE OR REPLACE FUNCTION coldfront._expired_partitions(p_schema text, p_table text)
+    RETURNS TABLE (leaf oid, name text)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_root regclass := coldfront._hot_table(p_schema, p_table);
     v_key  record := coldfront._range_key(v_root);
 BEGIN
-    RETURN QUERY EXECUTE format('SELECT l.leaf::oid, l.leaf::text FROM coldfront._leaves($1) AS l WHERE upper_bound::%1$s <= $2::%1$s ORDER BY upper_bound::%1$s, 2',
-        v_key.key_type) USING v_root, coldfront._expiry(p_schema, p_table);
+    RETURN QUERY EXECUTE format('SELECT l.leaf::oid, l.leaf::text FROM coldfront._leaves($1) AS l '
+                                'WHERE upper_bound::%1$s <= $2::%1$s ORDER BY upper_bound::%1$s, 2',
+                                v_key.key_type)
+                   USING v_root, coldfront._expiry(p_schema, p_table);
 END
 $$;
 
@@ -106,11 +115,14 @@ CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table te
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront._expired_partitions(p_schema, p_table) AS e WHERE e.leaf = p_leaf)
        OR EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
-        RAISE EXCEPTION 'coldfront: % is not an expired partition of %.%', p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
+        RAISE EXCEPTION 'coldfront: % is not an expired partition of %.%',
+            p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
-    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s', (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
-    IF (SELECT expiration FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table) = 'drop' THEN
+    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
+                   (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
+    IF (SELECT expiration FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table)
+       = 'drop' THEN
         EXECUTE format('DROP TABLE %s', p_leaf::regclass);
     END IF;
 END

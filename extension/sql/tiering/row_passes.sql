@@ -1,9 +1,12 @@
 -- The steps of the archiver's pass over a table that is tiered by rows. Each step is a short transaction.
 
-CREATE OR REPLACE FUNCTION coldfront._due_rows(p_table oid, p_first_block bigint, p_limit bigint, OUT rows tid[], OUT next_block bigint) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._due_rows(p_table oid, p_first_block bigint, p_limit bigint, OUT rows tid[],
+                                               OUT next_block bigint)
+    RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_due_rows_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._drain_rows(p_table oid, p_rows tid[], OUT moved bigint, OUT next_block bigint) RETURNS SETOF record
+CREATE OR REPLACE FUNCTION coldfront._drain_rows(p_table oid, p_rows tid[], OUT moved bigint, OUT next_block bigint)
+    RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drain_rows_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._pack_rows(p_table oid, p_end_block bigint) RETURNS bigint
@@ -13,14 +16,17 @@ CREATE OR REPLACE FUNCTION coldfront._pack_rows(p_table oid, p_end_block bigint)
 CREATE OR REPLACE FUNCTION coldfront._row_tiers(p_schema text, p_table text) RETURNS TABLE (relation oid, name text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET constraint_exclusion = on SET row_security = off AS $$
 DECLARE
-    v_config coldfront.partition_config := (SELECT p FROM coldfront.partition_config AS p WHERE (schema_name, table_name) = (p_schema, p_table));
+    v_config coldfront.partition_config := (SELECT p FROM coldfront.partition_config AS p
+                                             WHERE (schema_name, table_name) = (p_schema, p_table));
     v_root   regclass := coldfront._configured_table(v_config);
     v_is_due boolean;
 BEGIN
     FOR relation, name IN SELECT t, t FROM coldfront._leaf_tables(v_root) AS t LOOP
         v_is_due := relation = v_root OR coldfront._is_real(relation);
         IF NOT v_is_due THEN
-            EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I < %L)', name, v_config.time_column, coldfront._row_cutoff(v_config)) INTO v_is_due;
+            EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I < %L)',
+                           name, v_config.time_column, coldfront._row_cutoff(v_config))
+               INTO v_is_due;
         END IF;
         CONTINUE WHEN NOT v_is_due;
         RETURN NEXT;
@@ -38,21 +44,29 @@ BEGIN
     PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
     -- A restored copy of this database needs the cutoff to take the table over.
     IF coldfront._published_cutoff(v_entry.iceberg_table) IS DISTINCT FROM v_cutoff THEN
-        PERFORM coldfront._write_lake_table(v_entry.iceberg_table, jsonb_build_array(jsonb_build_object('set_properties', jsonb_build_object('coldfront.cutoff', v_cutoff))));
+        PERFORM coldfront._write_lake_table(
+            v_entry.iceberg_table,
+            jsonb_build_array(jsonb_build_object('set_properties', jsonb_build_object('coldfront.cutoff', v_cutoff))));
     END IF;
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase = 'done';
     -- Returning space may keep failing, and must not delay the rows that have become due since.
-    UPDATE coldfront.row_pass SET phase = 'moving rows', next_block = 0, blocks = pg_relation_size(p_table) / current_setting('block_size')::integer
+    UPDATE coldfront.row_pass
+       SET phase = 'moving rows', next_block = 0,
+           blocks = pg_relation_size(p_table) / current_setting('block_size')::integer
      WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'moving rows';
     INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before)
-    VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer, pg_total_relation_size(p_table)) ON CONFLICT DO NOTHING;
+    VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer,
+            pg_total_relation_size(p_table))
+        ON CONFLICT DO NOTHING;
     RETURN (SELECT phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table);
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._published_cutoff(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT r ->> 'value' FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.cutoff''', p_ref)) AS r;
+    SELECT r ->> 'value'
+      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.cutoff''',
+                                  p_ref)) AS r;
 $$;
 
 -- Takes the locks of a drain, which the table's writers wait for.
@@ -62,7 +76,8 @@ DECLARE
     v_ref text := (coldfront._entry_of(p_table)).iceberg_table;
 BEGIN
     IF coldfront._is_being_restored(v_ref, 'tiered_views') THEN
-        RAISE EXCEPTION 'coldfront: cannot move rows of % until the session that restores it has ended', p_table USING ERRCODE = '55006';
+        RAISE EXCEPTION 'coldfront: cannot move rows of % until the session that restores it has ended', p_table
+            USING ERRCODE = '55006';
     END IF;
     EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', p_table);
     PERFORM coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref));
@@ -76,21 +91,25 @@ CREATE OR REPLACE FUNCTION coldfront._blocks_others() RETURNS boolean
 $$;
 
 -- Moves the next batch of at most about p_limit rows to the lake.
-CREATE OR REPLACE FUNCTION coldfront._move_rows(p_table regclass, p_limit bigint, OUT moved bigint, OUT percent bigint, OUT is_done boolean, OUT blocks_others boolean)
+CREATE OR REPLACE FUNCTION coldfront._move_rows(p_table regclass, p_limit bigint, OUT moved bigint, OUT percent bigint,
+                                                OUT is_done boolean, OUT blocks_others boolean)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref  text := (coldfront._entry_of(p_table)).iceberg_table;
     v_due  record;
     v_next bigint;
 BEGIN
-    SELECT d.* INTO STRICT v_due FROM coldfront.row_pass AS p, coldfront._due_rows(p_table, p.next_block, p_limit) AS d WHERE iceberg_table = v_ref;
+    SELECT d.* INTO STRICT v_due FROM coldfront.row_pass AS p, coldfront._due_rows(p_table, p.next_block, p_limit) AS d
+     WHERE iceberg_table = v_ref;
     moved := 0;
     IF cardinality(v_due.rows) > 0 THEN
         PERFORM coldfront._lock_for_batch(p_table);
         SELECT * INTO moved, v_next FROM coldfront._drain_rows(p_table, v_due.rows);
     END IF;
     v_next := coalesce(v_next, v_due.next_block);
-    UPDATE coldfront.row_pass SET next_block = coalesce(v_next, greatest(blocks, next_block)), rows_moved = rows_moved + moved WHERE iceberg_table = v_ref
+    UPDATE coldfront.row_pass
+       SET next_block = coalesce(v_next, greatest(blocks, next_block)), rows_moved = rows_moved + moved
+     WHERE iceberg_table = v_ref
     RETURNING least(100, 100 * next_block / greatest(blocks, 1)) INTO percent;
     is_done := v_next IS NULL;
     blocks_others := coldfront._blocks_others();
@@ -101,10 +120,14 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.row_pass AS p
-       SET (phase, finished_at) = (SELECT n, CASE WHEN n = 'done' THEN clock_timestamp() END FROM coalesce(CASE
-               WHEN p.phase = 'moving rows' AND p.rows_moved > greatest(c.reltuples, 1000) THEN 'shrinking the heap'
-               WHEN p.phase = 'shrinking the heap' THEN 'rebuilding indexes' END, 'done') AS n)
-      FROM pg_class AS c WHERE c.oid = p_table AND p.iceberg_table = (coldfront._entry_of(p_table)).iceberg_table RETURNING phase;
+       SET (phase, finished_at)
+           = (SELECT n, CASE WHEN n = 'done' THEN clock_timestamp() END
+                FROM coalesce(CASE WHEN p.phase = 'moving rows' AND p.rows_moved > greatest(c.reltuples, 1000)
+                                       THEN 'shrinking the heap'
+                                   WHEN p.phase = 'shrinking the heap' THEN 'rebuilding indexes' END, 'done') AS n)
+      FROM pg_class AS c
+     WHERE c.oid = p_table AND p.iceberg_table = (coldfront._entry_of(p_table)).iceberg_table
+    RETURNING phase;
 $$;
 
 -- Whether a pass has moved so many rows that it should vacuum the table instead of leaving that to autovacuum.
@@ -117,9 +140,10 @@ $$;
 -- Returns the invalid indexes that an interrupted REINDEX CONCURRENTLY has left on a table.
 CREATE OR REPLACE FUNCTION coldfront._abandoned_indexes(p_table regclass) RETURNS SETOF text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT c.oid::regclass::text FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
-     WHERE indrelid IN (p_table, (SELECT reltoastrelid FROM pg_class WHERE oid = p_table)) AND NOT indisvalid AND c.relname ~ '_cc(new|old)\d*$'
-       AND has_schema_privilege(c.relnamespace, 'USAGE');
+    SELECT c.oid::regclass::text
+      FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
+     WHERE indrelid IN (p_table, (SELECT reltoastrelid FROM pg_class WHERE oid = p_table)) AND NOT indisvalid
+       AND c.relname ~ '_cc(new|old)\d*$' AND has_schema_privilege(c.relnamespace, 'USAGE');
 $$;
 
 -- Returns a process whose snapshot or transaction began before p_horizon, and so keeps VACUUM from removing rows.
@@ -137,7 +161,8 @@ DECLARE
     v_rows tid[];
     v_next bigint := 0;
 BEGIN
-    PERFORM coldfront._set_row_cutoff(p_table, coldfront._published_cutoff((coldfront._entry_of(p_table)).iceberg_table));
+    PERFORM coldfront._set_row_cutoff(p_table,
+                                      coldfront._published_cutoff((coldfront._entry_of(p_table)).iceberg_table));
     WHILE v_next IS NOT NULL LOOP
         SELECT * INTO v_rows, v_next FROM coldfront._due_rows(p_table, v_next, 1000000);
         RETURN QUERY SELECT unnest(v_rows);

@@ -1,5 +1,6 @@
--- Tiering by rows. The table, or each of its partitions that has old rows, becomes a real table whose heap part is the hot tier.
--- The options time_column and cutoff of its foreign table bound the cold rows. See docs/internals/row-tiers.md.
+-- Tiering by rows. The table, or each of its partitions that has old rows, becomes a real table whose heap part is the
+-- hot tier. The options time_column and cutoff of its foreign table bound the cold rows. See
+-- docs/internals/row-tiers.md.
 
 CREATE OR REPLACE FUNCTION coldfront._cold_option(p_foreign_table name, p_option text) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -17,8 +18,10 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_row_tiers(p_entry coldfront.tiered_
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._keeps_hot_rows(p_entry.foreign_table) THEN
-        RAISE EXCEPTION 'coldfront: cannot % while %.% is tiered by rows', p_action, quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
-            USING ERRCODE = '0A000', HINT = 'Its hot rows are not in Iceberg. coldfront.untier_table() makes it an ordinary table again.';
+        RAISE EXCEPTION 'coldfront: cannot % while %.% is tiered by rows',
+            p_action, quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
+            USING ERRCODE = '0A000',
+                  HINT = 'Its hot rows are not in Iceberg. coldfront.untier_table() makes it an ordinary table again.';
     END IF;
 END
 $$;
@@ -31,41 +34,53 @@ $$;
 -- Returns a table's leaf partitions, or the table itself. This takes no locks.
 CREATE OR REPLACE FUNCTION coldfront._leaf_tables(p_table regclass) RETURNS SETOF regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE tree AS (
-        SELECT oid, relkind FROM pg_class WHERE oid = p_table
-        UNION ALL SELECT c.oid, c.relkind FROM tree JOIN pg_inherits ON inhparent = tree.oid AND tree.relkind = 'p' JOIN pg_class AS c ON c.oid = inhrelid)
+    WITH RECURSIVE tree AS (SELECT oid, relkind FROM pg_class WHERE oid = p_table
+                            UNION ALL
+                            SELECT c.oid, c.relkind
+                              FROM tree
+                              JOIN pg_inherits ON inhparent = tree.oid AND tree.relkind = 'p'
+                              JOIN pg_class AS c ON c.oid = inhrelid)
     SELECT oid::regclass FROM tree WHERE relkind <> 'p' ORDER BY oid;
 $$;
 
 -- Returns the lifecycle that tiers a table by rows, which for a partition may be that of an ancestor.
 CREATE OR REPLACE FUNCTION coldfront._row_lifecycle(p_table regclass) RETURNS coldfront.partition_config
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p.* FROM coldfront.partition_config AS p JOIN pg_namespace AS n ON n.nspname = p.schema_name
+    SELECT p.*
+      FROM coldfront.partition_config AS p
+      JOIN pg_namespace AS n ON n.nspname = p.schema_name
       JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
-     WHERE p.time_column IS NOT NULL AND (c.oid = p_table OR c.oid IN (SELECT pg_partition_ancestors(p_table))) ORDER BY c.oid = p_table DESC LIMIT 1;
+     WHERE p.time_column IS NOT NULL AND (c.oid = p_table OR c.oid IN (SELECT pg_partition_ancestors(p_table)))
+     ORDER BY c.oid = p_table DESC LIMIT 1;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._time_type(p_table regclass, p_column name) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
 DECLARE
-    v_type text := (SELECT format_type(atttypid, NULL) FROM pg_attribute WHERE (attrelid, attname) = (p_table, p_column) AND attnum > 0 AND NOT attisdropped);
+    v_type text := (SELECT format_type(atttypid, NULL) FROM pg_attribute
+                     WHERE (attrelid, attname) = (p_table, p_column) AND attnum > 0 AND NOT attisdropped);
 BEGIN
     IF v_type IS NULL THEN
         RAISE EXCEPTION 'coldfront: column "%" of % does not exist', p_column, p_table
-            USING ERRCODE = '42703', HINT = 'Pass the name as it is stored, without double quotes, to coldfront.tier_table().';
-    ELSIF v_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
+            USING ERRCODE = '42703',
+                  HINT = 'Pass the name as it is stored, without double quotes, to coldfront.tier_table().';
+    ELSIF v_type NOT IN ('timestamp with time zone',
+                         'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
         RAISE EXCEPTION 'coldfront: time column % of % has unsupported type %', quote_ident(p_column), p_table, v_type
-            USING ERRCODE = '0A000', HINT = 'Supported types are timestamptz, timestamp, date, integer, bigint and uuid (version 7).';
+            USING ERRCODE = '0A000',
+                  HINT = 'Supported types are timestamptz, timestamp, date, integer, bigint and uuid (version 7).';
     END IF;
     RETURN v_type;
 END
 $$;
 
--- Returns the cutoff that a lifecycle calls for now. It moves once in each period, because that needs an exclusive lock.
+-- Returns the cutoff that a lifecycle calls for now.
+-- It moves once in each period, because that needs an exclusive lock.
 CREATE OR REPLACE FUNCTION coldfront._row_cutoff(p_config coldfront.partition_config) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
     SELECT coldfront._key_at(date_trunc(coldfront._period_unit(p_config.period), now() - p_config.hot_period),
-                             coldfront._time_type(coldfront._configured_table(p_config), p_config.time_column), p_config);
+                             coldfront._time_type(coldfront._configured_table(p_config), p_config.time_column),
+                             p_config);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_below(p_key text, p_other text, p_type text) RETURNS boolean
@@ -79,34 +94,63 @@ END
 $$;
 
 -- Lists everything that keeps a table from being tiered by rows.
-CREATE OR REPLACE FUNCTION coldfront._row_obstacles(p_config coldfront.partition_config) RETURNS SETOF coldfront._obstacle
+CREATE OR REPLACE FUNCTION coldfront._row_obstacles(p_config coldfront.partition_config)
+    RETURNS SETOF coldfront._obstacle
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_root   regclass := coldfront._configured_table(p_config);
-    v_tables oid[] := ARRAY(SELECT t::oid FROM coldfront._leaf_tables(v_root) AS t WHERE NOT coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table));
+    v_tables oid[] := ARRAY(SELECT t::oid FROM coldfront._leaf_tables(v_root) AS t
+                             WHERE NOT coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table));
 BEGIN
-    RETURN QUERY SELECT * FROM coldfront._obstacle_of(format('SELECT coldfront._check_new_relation(%L, '''')', p_config.schema_name));
-    RETURN QUERY SELECT * FROM coldfront._obstacle_of(format('SELECT coldfront._check_lifecycle(%L, coldfront._time_type(%L, %L))', p_config, v_root, p_config.time_column));
+    RETURN QUERY
+        SELECT *
+          FROM coldfront._obstacle_of(format('SELECT coldfront._check_new_relation(%L, '''')', p_config.schema_name));
+    RETURN QUERY
+        SELECT *
+          FROM coldfront._obstacle_of(format('SELECT coldfront._check_lifecycle(%L, coldfront._time_type(%L, %L))',
+                                             p_config, v_root, p_config.time_column));
     RETURN QUERY SELECT * FROM coldfront._column_obstacles(v_root, v_root::text);
-    RETURN QUERY SELECT '0A000', format('%s is tiered by rows, which needs a hot period and has no retention period', v_root),
-                        'Delete expired rows with DELETE, or drop their partitions.' WHERE p_config.hot_period IS NULL OR p_config.retention_period IS NOT NULL;
+    RETURN QUERY
+        SELECT '0A000', format('%s is tiered by rows, which needs a hot period and has no retention period', v_root),
+               'Delete expired rows with DELETE, or drop their partitions.'
+         WHERE p_config.hot_period IS NULL OR p_config.retention_period IS NOT NULL;
     RETURN QUERY SELECT '0A000', format('%s is tiered by rows, so the archiver cannot create its partitions', v_root),
                         'Omit premake, and remove an existing lifecycle.' WHERE p_config.makes_partitions;
-    RETURN QUERY SELECT '0A000', format('%s cannot be tiered by rows on a member of a mesh', v_root), 'Partition it by time.'
-                   FROM pg_publication WHERE pubname = 'coldfront_news';
-    RETURN QUERY SELECT '0A000', format('%s is %s', c.oid::regclass, CASE WHEN m.amname = 'iceberg' THEN 'stored in Iceberg already' ELSE 'not an ordinary, logged heap table' END),
-                        'Only ordinary, logged heap tables can be tiered.'
-                   FROM pg_class AS c LEFT JOIN pg_am AS m ON m.oid = c.relam
-                  WHERE c.oid = ANY (v_tables) AND (c.relkind, c.relpersistence, m.amname) IS DISTINCT FROM ('r', 'p', 'heap');
-    RETURN QUERY SELECT '42710', format('%s is related to %I.%I, which has a lifecycle of its own', v_root, p.schema_name, p.table_name), 'Change that lifecycle instead.'
-                   FROM coldfront.partition_config AS p JOIN pg_namespace AS n ON n.nspname = p.schema_name JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
-                  WHERE c.oid <> v_root AND (c.oid IN (SELECT pg_partition_ancestors(v_root)) OR v_root IN (SELECT pg_partition_ancestors(c.oid)));
+    RETURN QUERY
+        SELECT '0A000', format('%s cannot be tiered by rows on a member of a mesh', v_root), 'Partition it by time.'
+          FROM pg_publication
+         WHERE pubname = 'coldfront_news';
+    RETURN QUERY
+        SELECT '0A000',
+               format('%s is %s', c.oid::regclass,
+                      CASE WHEN m.amname = 'iceberg' THEN 'stored in Iceberg already'
+                           ELSE 'not an ordinary, logged heap table' END),
+               'Only ordinary, logged heap tables can be tiered.'
+          FROM pg_class AS c
+          LEFT JOIN pg_am AS m ON m.oid = c.relam
+         WHERE c.oid = ANY (v_tables) AND (c.relkind, c.relpersistence, m.amname) IS DISTINCT FROM ('r', 'p', 'heap');
+    RETURN QUERY
+        SELECT '42710',
+               format('%s is related to %I.%I, which has a lifecycle of its own', v_root, p.schema_name, p.table_name),
+               'Change that lifecycle instead.'
+          FROM coldfront.partition_config AS p
+          JOIN pg_namespace AS n ON n.nspname = p.schema_name
+          JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
+         WHERE c.oid <> v_root
+           AND (c.oid IN (SELECT pg_partition_ancestors(v_root)) OR v_root IN (SELECT pg_partition_ancestors(c.oid)));
     RETURN QUERY SELECT o.state, format('%s (index %s)', o.problem, indexrelid::regclass), o.hint
-                   FROM pg_index, coldfront._obstacle_of(format('SELECT coldfront._check_index(%L)', indexrelid)) AS o WHERE indrelid = ANY (v_tables);
-    RETURN QUERY SELECT '0A000', format('subscription %I writes to %s, which has an exclusion constraint and no primary key', s.subname, v_root), 'Add a primary key.'
-                   FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid
-                  WHERE (r.srrelid = v_root OR r.srrelid = ANY (v_tables))
-                    AND (SELECT bool_or(indisexclusion) AND NOT bool_or(indisreplident OR (indisprimary AND indimmediate)) FROM pg_index WHERE indrelid = r.srrelid);
+                   FROM pg_index, coldfront._obstacle_of(format('SELECT coldfront._check_index(%L)', indexrelid)) AS o
+                  WHERE indrelid = ANY (v_tables);
+    RETURN QUERY
+        SELECT '0A000',
+               format('subscription %I writes to %s, which has an exclusion constraint and no primary key',
+                      s.subname, v_root),
+               'Add a primary key.'
+          FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid
+         WHERE (r.srrelid = v_root OR r.srrelid = ANY (v_tables))
+           AND (SELECT bool_or(indisexclusion) AND NOT bool_or(indisreplident OR (indisprimary AND indimmediate))
+                  FROM pg_index
+                 WHERE indrelid = r.srrelid);
 END
 $$;
 
@@ -126,30 +170,42 @@ CREATE OR REPLACE FUNCTION coldfront._set_row_cutoff(p_table regclass, p_cutoff 
 DECLARE
     v_foreign name := (coldfront._entry_of(p_table)).foreign_table;
 BEGIN
-    IF coldfront._is_below(coldfront._cold_option(v_foreign, 'cutoff'), p_cutoff, coldfront._time_type(p_table, coldfront._cold_option(v_foreign, 'time_column'))) THEN
+    IF coldfront._is_below(coldfront._cold_option(v_foreign, 'cutoff'), p_cutoff,
+                           coldfront._time_type(p_table, coldfront._cold_option(v_foreign, 'time_column'))) THEN
         PERFORM coldfront._lock_for_cutoff(p_table);
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET cutoff %L)', v_foreign, p_cutoff)), coldfront._forget_plans(p_table);
+        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET cutoff %L)',
+                                            v_foreign, p_cutoff)),
+                coldfront._forget_plans(p_table);
     END IF;
 END
 $$;
 
--- Gives a heap table an empty cold tier. Its storage is valid for the access method iceberg as it is, so no row is read.
+-- Gives a heap table an empty cold tier. Its storage is valid for the access method iceberg as it is, so no
+-- row is read.
 CREATE OR REPLACE FUNCTION coldfront._add_cold_tier(p_table regclass, p_column name, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_foreign name;
 BEGIN
-    SELECT coldfront._create_storage(n.nspname, c.relname, (
-               SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', name, 'type', declared, 'collation', "collation")) ORDER BY "position")
-                 FROM coldfront._stored_columns(p_table)), NULL, NULL) INTO v_foreign
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
-    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (ADD time_column %L, ADD cutoff %L)', v_foreign, p_column, p_cutoff);
+    SELECT coldfront._create_storage(
+               n.nspname, c.relname,
+               (SELECT jsonb_agg(jsonb_strip_nulls(
+                           jsonb_build_object('name', name, 'type', declared, 'collation', "collation"))
+                                 ORDER BY "position")
+                  FROM coldfront._stored_columns(p_table)),
+               NULL, NULL)
+      INTO v_foreign
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE c.oid = p_table;
+    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (ADD time_column %L, ADD cutoff %L)',
+                   v_foreign, p_column, p_cutoff);
     PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
     PERFORM coldfront._copy_statistics_settings(p_table, format('coldfront_cold.%I', v_foreign)::regclass);
 END
 $$;
 
--- Advances the cutoff of a table or a partition, and converts it if it is still a heap table. A superuser calls this for the owner.
+-- Advances the cutoff of a table or a partition, and converts it if it is still a heap table.
+-- A superuser calls this for the owner.
 CREATE OR REPLACE FUNCTION coldfront._advance_row_cutoff(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
@@ -170,7 +226,8 @@ BEGIN
     END IF;
     v_entry := coldfront._entry_of(p_table);
     IF coldfront._cold_option(v_entry.foreign_table, 'time_column') <> v_config.time_column THEN
-        RAISE EXCEPTION 'coldfront: % is already tiered by column %', p_table, quote_ident(coldfront._cold_option(v_entry.foreign_table, 'time_column'))
+        RAISE EXCEPTION 'coldfront: % is already tiered by column %',
+            p_table, quote_ident(coldfront._cold_option(v_entry.foreign_table, 'time_column'))
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
     PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
@@ -178,7 +235,8 @@ END
 $$;
 
 -- Follows the renaming of a time column, and rejects any other change of it. The lake still has the former columns.
-CREATE OR REPLACE FUNCTION coldfront._follow_time_column(p_table regclass, p_renames jsonb, p_dropped text[]) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._follow_time_column(p_table regclass, p_renames jsonb, p_dropped text[])
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
@@ -186,11 +244,15 @@ DECLARE
     v_config coldfront.partition_config;
 BEGIN
     IF p_renames ? v_column THEN
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET time_column %L)', v_entry.foreign_table, p_renames ->> v_column));
+        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET time_column %L)',
+                                            v_entry.foreign_table, p_renames ->> v_column));
         v_config := coldfront._row_lifecycle(p_table);
-        UPDATE coldfront.partition_config SET time_column = p_renames ->> v_column WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-    ELSIF v_column = ANY (p_dropped) OR (SELECT count(DISTINCT atttypid) FROM pg_attribute
-                                          WHERE attname = v_column AND attrelid IN (p_table, format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) > 1 THEN
+        UPDATE coldfront.partition_config SET time_column = p_renames ->> v_column
+         WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+    ELSIF v_column = ANY (p_dropped)
+          OR (SELECT count(DISTINCT atttypid) FROM pg_attribute
+               WHERE attname = v_column
+                 AND attrelid IN (p_table, format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) > 1 THEN
         PERFORM coldfront._refuse_row_tiers(v_entry, format('drop column %I or change its type', v_column));
     END IF;
 END

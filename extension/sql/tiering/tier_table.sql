@@ -3,7 +3,8 @@
 -- Returns the table, or those of its partitions, that are tiered by rows.
 CREATE OR REPLACE FUNCTION coldfront._row_tiered_parts(p_table regclass) RETURNS SETOF regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT t FROM coldfront._leaf_tables(p_table) AS t WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table);
+    SELECT t FROM coldfront._leaf_tables(p_table) AS t
+     WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table);
 $$;
 
 -- Returns the unit of a time column if its type or its values leave no doubt.
@@ -16,39 +17,55 @@ BEGIN
     IF (v_type IN ('integer', 'bigint')) IS NOT TRUE THEN
         RETURN CASE v_type WHEN 'uuid' THEN 'uuidv7' END;
     END IF;
-    EXECUTE format('SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM (SELECT %1$I FROM %2$s WHERE %1$I > 0 LIMIT 10000) AS s (v)', p_column, p_table) INTO v_typical;
+    EXECUTE format('SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM (SELECT %1$I FROM %2$s '
+                   'WHERE %1$I > 0 LIMIT 10000) AS s (v)',
+                   p_column, p_table)
+       INTO v_typical;
     RETURN coalesce((SELECT unit FROM (VALUES ('seconds', 1), ('milliseconds', 1000)) AS u (unit, per_second)
-                      WHERE v_typical / per_second BETWEEN extract(epoch FROM date '2000-01-01') AND extract(epoch FROM now() + '10 years')),
+                      WHERE v_typical / per_second
+                            BETWEEN extract(epoch FROM date '2000-01-01') AND extract(epoch FROM now() + '10 years')),
                     CASE WHEN v_type = 'integer' AND v_typical IS NULL THEN 'seconds' END);
 END
 $$;
 
 -- Lists everything that keeps the partitions of a table from being archived whole.
-CREATE OR REPLACE FUNCTION coldfront._partition_obstacles(p_config coldfront.partition_config, p_column name) RETURNS SETOF coldfront._obstacle
+CREATE OR REPLACE FUNCTION coldfront._partition_obstacles(p_config coldfront.partition_config, p_column name)
+    RETURNS SETOF coldfront._obstacle
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_names text := format('%L, %L', p_config.schema_name, p_config.table_name);
     v_root  regclass;
     v_key   record;
 BEGIN
-    RETURN QUERY SELECT * FROM coldfront._obstacle_of(format('SELECT coldfront._check_tree(%1$s, coldfront._hot_table(%1$s))', v_names));
+    RETURN QUERY SELECT *
+                   FROM coldfront._obstacle_of(format('SELECT coldfront._check_tree(%1$s, coldfront._hot_table(%1$s))',
+                                                      v_names));
     IF FOUND THEN
         RETURN;
     END IF;
     v_root := coldfront._hot_table(p_config.schema_name, p_config.table_name);
     v_key := coldfront._range_key(v_root);
     IF v_key.key_column <> p_column THEN
-        RETURN QUERY SELECT '0A000', format('%s is partitioned by %I, not by %I', coldfront._configured_table(p_config), v_key.key_column, p_column), NULL;
+        RETURN QUERY SELECT '0A000',
+                            format('%s is partitioned by %I, not by %I',
+                                   coldfront._configured_table(p_config), v_key.key_column, p_column), NULL;
         RETURN;
     END IF;
-    RETURN QUERY SELECT * FROM coldfront._obstacle_of(format('SELECT coldfront._check_lifecycle(%L, %L)', p_config, v_key.key_type));
+    RETURN QUERY
+        SELECT *
+          FROM coldfront._obstacle_of(format('SELECT coldfront._check_lifecycle(%L, %L)', p_config, v_key.key_type));
     IF NOT FOUND THEN
-        RETURN QUERY SELECT * FROM coldfront._obstacle_of(format('SELECT coldfront._refuse_default_rows(%L, %L, %L)',
-            v_root, coldfront._configured_table(p_config), coldfront._key_at(now() - p_config.hot_period, v_key.key_type, p_config)));
+        RETURN QUERY SELECT *
+                       FROM coldfront._obstacle_of(
+                                format('SELECT coldfront._refuse_default_rows(%L, %L, %L)',
+                                       v_root, coldfront._configured_table(p_config),
+                                       coldfront._key_at(now() - p_config.hot_period, v_key.key_type, p_config)));
     END IF;
     RETURN QUERY SELECT * FROM coldfront._tier_obstacles(p_config.schema_name, p_config.table_name, v_root);
-    RETURN QUERY SELECT '42P07', format('the name %s, which the hot table needs, is taken', t), 'Rename that relation.'
-                   FROM to_regclass(format('%I.%I', p_config.schema_name, coldfront._hot_name(p_config.table_name))) AS t WHERE t <> v_root;
+    RETURN QUERY
+        SELECT '42P07', format('the name %s, which the hot table needs, is taken', t), 'Rename that relation.'
+          FROM to_regclass(format('%I.%I', p_config.schema_name, coldfront._hot_name(p_config.table_name))) AS t
+         WHERE t <> v_root;
 END
 $$;
 
@@ -62,18 +79,24 @@ DECLARE
     v_due     bigint;
     v_rows    bigint;
 BEGIN
-    SELECT coalesce(sum(pg_total_relation_size(t)), 0), least(100, 100000.0 * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
-      INTO v_bytes, v_percent FROM coldfront._leaf_tables(v_table) AS t;
+    SELECT coalesce(sum(pg_total_relation_size(t)), 0),
+           least(100, 100000.0 * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
+      INTO v_bytes, v_percent
+      FROM coldfront._leaf_tables(v_table) AS t;
     EXECUTE format('SELECT count(*) FILTER (WHERE %I < %L), count(*) FROM %s TABLESAMPLE SYSTEM ($1)', p_column,
-                   coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column), p_config), v_table) INTO v_due, v_rows USING v_percent;
-    RETURN format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL', round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),
+                   coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column), p_config),
+                   v_table)
+       INTO v_due, v_rows USING v_percent;
+    RETURN format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL',
+                  round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),
                   pg_size_pretty(round(v_bytes * v_due / greatest(v_rows, 1))), pg_size_pretty(v_bytes));
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._list_obstacles(p_obstacles coldfront._obstacle[]) RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT string_agg(concat_ws(' ', '*', rtrim(problem, '.') || '.', nullif(hint, '')), E'\n') FROM unnest(p_obstacles);
+    SELECT string_agg(concat_ws(' ', '*', rtrim(problem, '.') || '.', nullif(hint, '')), E'\n')
+      FROM unnest(p_obstacles);
 $$;
 
 -- Returns the stored lifecycle of a table that the caller owns, or one with the defaults of tier_table().
@@ -83,16 +106,20 @@ DECLARE
     v_class  record;
     v_config coldfront.partition_config;
 BEGIN
-    SELECT n.nspname, c.relname, c.relowner, c.relkind INTO v_class FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
+    SELECT n.nspname, c.relname, c.relowner, c.relkind INTO v_class
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE c.oid = p_table;
     IF (v_class.relkind IN ('r', 'p')) IS NOT TRUE THEN
         RAISE EXCEPTION 'coldfront: % is not a table', coalesce(p_table::text, 'NULL') USING ERRCODE = '42809';
     ELSIF NOT pg_has_role(v_class.relowner, 'USAGE') THEN
         RAISE EXCEPTION 'coldfront: must be owner of table %', p_table USING ERRCODE = '42501';
     END IF;
-    SELECT * INTO v_config FROM coldfront.partition_config WHERE (schema_name, table_name) = (v_class.nspname, v_class.relname);
+    SELECT * INTO v_config FROM coldfront.partition_config
+     WHERE (schema_name, table_name) = (v_class.nspname, v_class.relname);
     IF NOT FOUND THEN
         SELECT v_class.nspname, v_class.relname, 0, '2023-01-01 00:00:00+00', 'drop', false
-          INTO v_config.schema_name, v_config.table_name, v_config.premake, v_config.id_epoch, v_config.expiration, v_config.makes_partitions;
+          INTO v_config.schema_name, v_config.table_name, v_config.premake, v_config.id_epoch,
+               v_config.expiration, v_config.makes_partitions;
     END IF;
     RETURN v_config;
 END
@@ -102,34 +129,44 @@ CREATE OR REPLACE FUNCTION coldfront._store_lifecycle(p coldfront.partition_conf
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     SELECT true, true, coalesce(p.created_at, now()) INTO p.enabled, p.is_automatic, p.created_at;
-    INSERT INTO coldfront.partition_config SELECT p.* ON CONFLICT (schema_name, table_name) DO UPDATE
-       SET (period, hot_period, retention_period, premake, part_mode, id_scheme, enabled, time_column, makes_partitions, is_automatic)
-         = (p.period, p.hot_period, p.retention_period, p.premake, p.part_mode, p.id_scheme, p.enabled, p.time_column, p.makes_partitions, p.is_automatic);
+    INSERT INTO coldfront.partition_config
+    SELECT p.*
+        ON CONFLICT (schema_name, table_name) DO UPDATE
+       SET (period, hot_period, retention_period, premake, part_mode, id_scheme, enabled, time_column,
+            makes_partitions, is_automatic)
+           = (p.period, p.hot_period, p.retention_period, p.premake, p.part_mode, p.id_scheme, p.enabled,
+              p.time_column, p.makes_partitions, p.is_automatic);
     -- The next visit of the background worker begins a pass.
     DELETE FROM coldfront.last_pass WHERE (schema_name, table_name) = (p.schema_name, p.table_name);
 END
 $$;
 
 -- Completes the lifecycle that the arguments of tier_table() describe. Its time_column is set for both methods.
-CREATE OR REPLACE FUNCTION coldfront._complete_lifecycle(p coldfront.partition_config) RETURNS coldfront.partition_config
+CREATE OR REPLACE FUNCTION coldfront._complete_lifecycle(p coldfront.partition_config)
+    RETURNS coldfront.partition_config
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table regclass := coldfront._configured_table(p);
 BEGIN
-    p.time_column := coalesce(p.time_column, coldfront._cold_option((coldfront._entry_of(v_table)).foreign_table, 'time_column'));
+    p.time_column := coalesce(p.time_column,
+                              coldfront._cold_option((coldfront._entry_of(v_table)).foreign_table, 'time_column'));
     IF p.time_column IS NULL AND EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = v_table) THEN
         p.time_column := (coldfront._range_key(coldfront._hot_table(p.schema_name, p.table_name))).key_column;
     END IF;
     IF p.time_column IS NULL OR p.hot_period IS NULL THEN
         RAISE EXCEPTION 'coldfront: tiering % requires a time column and a hot period', v_table
-            USING ERRCODE = '22023', HINT = 'Pass, for example, time_column => ''created_at'', hot_period => ''3 months''.';
+            USING ERRCODE = '22023',
+                  HINT = 'Pass, for example, time_column => ''created_at'', hot_period => ''3 months''.';
     -- PostgreSQL reads a number without a unit as seconds.
     ELSIF least(nullif(p.hot_period, '0'), p.retention_period) BETWEEN '0' AND '59 minutes 59 seconds' THEN
-        RAISE EXCEPTION 'coldfront: a period of % is shorter than an hour', v_table USING ERRCODE = '22023', HINT = 'Give it a unit, as in ''90 days''.';
+        RAISE EXCEPTION 'coldfront: a period of % is shorter than an hour', v_table
+            USING ERRCODE = '22023', HINT = 'Give it a unit, as in ''90 days''.';
     ELSIF p.id_scheme NOT IN ('seconds', 'milliseconds', 'snowflake', 'uuidv7') THEN
-        RAISE EXCEPTION 'coldfront: invalid time unit "%"', p.id_scheme USING ERRCODE = '22023', HINT = 'Valid units are seconds, milliseconds, snowflake and uuidv7.';
+        RAISE EXCEPTION 'coldfront: invalid time unit "%"', p.id_scheme
+            USING ERRCODE = '22023', HINT = 'Valid units are seconds, milliseconds, snowflake and uuidv7.';
     ELSIF p.period NOT IN ('monthly', 'weekly', 'daily', 'hourly') THEN
-        RAISE EXCEPTION 'coldfront: invalid period "%"', p.period USING ERRCODE = '22023', HINT = 'Valid periods are monthly, weekly, daily and hourly.';
+        RAISE EXCEPTION 'coldfront: invalid period "%"', p.period
+            USING ERRCODE = '22023', HINT = 'Valid periods are monthly, weekly, daily and hourly.';
     END IF;
     p.id_scheme := coalesce(p.id_scheme, coldfront._guess_time_unit(v_table, p.time_column));
     p.part_mode := CASE WHEN p.id_scheme IS NULL THEN 'time' ELSE 'id' END;
@@ -137,15 +174,19 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE PROCEDURE coldfront.tier_table(relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
-    retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL, period text DEFAULT NULL, premake integer DEFAULT NULL,
-    dry_run boolean DEFAULT false) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE PROCEDURE coldfront.tier_table(
+    relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
+    retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,
+    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config    coldfront.partition_config := coldfront._own_lifecycle(relation);
     -- The method is fixed once the table has a cold tier.
     v_former    text := CASE WHEN (coldfront._entry_of(relation)).hot_table IS NOT NULL THEN 'partitions'
                              WHEN EXISTS (SELECT FROM coldfront._row_tiered_parts(relation)) THEN 'rows' END;
-    v_method    text := coalesce(lower(method), v_former, (SELECT 'rows' FROM pg_class WHERE oid = relation AND (relkind = 'r' OR v_config.time_column IS NOT NULL)));
+    v_method    text := coalesce(
+        lower(method), v_former,
+        (SELECT 'rows' FROM pg_class WHERE oid = relation AND (relkind = 'r' OR v_config.time_column IS NOT NULL)));
     v_has_times boolean;
     v_column    name;
     v_whole     coldfront._obstacle[] := '{}';
@@ -153,17 +194,24 @@ DECLARE
     v_summary   text;
 BEGIN
     IF v_method NOT IN ('partitions', 'rows') THEN
-        RAISE EXCEPTION 'coldfront: invalid method "%"', method USING ERRCODE = '22023', HINT = 'Valid methods are partitions and rows.';
-    ELSIF v_method <> v_former OR (v_former IS NOT NULL AND (time_column <> v_config.time_column OR lower(time_unit) <> v_config.id_scheme)) THEN
-        RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
+        RAISE EXCEPTION 'coldfront: invalid method "%"', method
+            USING ERRCODE = '22023', HINT = 'Valid methods are partitions and rows.';
+    ELSIF v_method <> v_former
+          OR (v_former IS NOT NULL
+              AND (time_column <> v_config.time_column OR lower(time_unit) <> v_config.id_scheme)) THEN
+        RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation
+            USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
-    SELECT coalesce(time_column, v_config.time_column), coalesce(hot_period, v_config.hot_period), coalesce(retention_period, v_config.retention_period),
-           coalesce(lower(time_unit), v_config.id_scheme), coalesce(lower(period), v_config.period), coalesce(premake, v_config.premake),
+    SELECT coalesce(time_column, v_config.time_column), coalesce(hot_period, v_config.hot_period),
+           coalesce(retention_period, v_config.retention_period), coalesce(lower(time_unit), v_config.id_scheme),
+           coalesce(lower(period), v_config.period), coalesce(premake, v_config.premake),
            premake IS NOT NULL OR v_config.makes_partitions
-      INTO v_config.time_column, v_config.hot_period, v_config.retention_period, v_config.id_scheme, v_config.period, v_config.premake, v_config.makes_partitions;
+      INTO v_config.time_column, v_config.hot_period, v_config.retention_period, v_config.id_scheme,
+           v_config.period, v_config.premake, v_config.makes_partitions;
     v_config := coldfront._complete_lifecycle(v_config);
     v_column := v_config.time_column;
-    v_has_times := NOT EXISTS (SELECT FROM coldfront._obstacle_of(format('SELECT coldfront._time_type(%L, %L)', relation, v_column)));
+    v_has_times := NOT EXISTS (
+        SELECT FROM coldfront._obstacle_of(format('SELECT coldfront._time_type(%L, %L)', relation, v_column)));
     IF v_method IS DISTINCT FROM 'rows' THEN
         v_whole := ARRAY(SELECT o FROM coldfront._partition_obstacles(v_config, v_column) AS o);
     END IF;
@@ -172,20 +220,28 @@ BEGIN
     END IF;
     v_method := coalesce(v_method, CASE WHEN v_whole = '{}' THEN 'partitions' ELSE 'rows' END);
     IF v_method = 'rows' THEN
-        v_config.period := coalesce(v_config.period, (SELECT 'hourly' FROM coldfront._columns(relation) WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'), 'daily');
+        v_config.period := coalesce(v_config.period,
+                                    (SELECT 'hourly' FROM coldfront._columns(relation)
+                                      WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'),
+                                    'daily');
         v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config) AS o);
     ELSE
-        SELECT coalesce(v_config.period, 'monthly'), NULL, v_whole, '{}' INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
+        SELECT coalesce(v_config.period, 'monthly'), NULL, v_whole, '{}'
+          INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
     END IF;
-    v_obstacles := v_obstacles || ARRAY(SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o WHERE v_former IS NULL AND v_has_times
-                                                  AND NOT EXISTS (SELECT FROM unnest(v_obstacles) WHERE state IN ('22023', '42809')));
+    v_obstacles := v_obstacles || ARRAY(
+        SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o
+         WHERE v_former IS NULL AND v_has_times
+           AND NOT EXISTS (SELECT FROM unnest(v_obstacles) WHERE state IN ('22023', '42809')));
     IF v_whole <> '{}' THEN
-        RAISE NOTICE 'coldfront: the partitions of % cannot be archived whole, so each is tiered by rows', relation USING DETAIL = coldfront._list_obstacles(v_whole);
+        RAISE NOTICE 'coldfront: the partitions of % cannot be archived whole, so each is tiered by rows', relation
+            USING DETAIL = coldfront._list_obstacles(v_whole);
     END IF;
     IF v_obstacles <> '{}' AND dry_run IS NOT FALSE THEN
         RAISE WARNING 'coldfront: % cannot be tiered', relation USING DETAIL = coldfront._list_obstacles(v_obstacles);
     ELSIF v_obstacles <> '{}' THEN
-        RAISE EXCEPTION 'coldfront: % cannot be tiered', relation USING ERRCODE = v_obstacles[1].state, DETAIL = coldfront._list_obstacles(v_obstacles);
+        RAISE EXCEPTION 'coldfront: % cannot be tiered', relation
+            USING ERRCODE = v_obstacles[1].state, DETAIL = coldfront._list_obstacles(v_obstacles);
     END IF;
     IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
@@ -198,13 +254,17 @@ BEGIN
     PERFORM coldfront._store_lifecycle(v_config);
     PERFORM coldfront._warn_of_publications(NULL, relation);
     PERFORM coldfront._for_owner(oid, '_advance_row_cutoff') FROM pg_class WHERE oid = relation AND relkind = 'r';
-    RAISE NOTICE 'coldfront: % is tiered by %', relation, concat(v_method, v_summary) USING HINT = CASE WHEN current_setting('coldfront.auto_maintenance')::boolean
-        THEN 'The rows move in the background. See coldfront.tiering_progress.' ELSE 'Turn coldfront.auto_maintenance on, or run coldfront-archiver, to move the rows.' END;
+    RAISE NOTICE 'coldfront: % is tiered by %', relation, concat(v_method, v_summary)
+        USING HINT = CASE WHEN current_setting('coldfront.auto_maintenance')::boolean
+                          THEN 'The rows move in the background. See coldfront.tiering_progress.'
+                          ELSE 'Turn coldfront.auto_maintenance on, or run coldfront-archiver, to move the rows.' END;
 END
 $$;
-COMMENT ON PROCEDURE coldfront.tier_table IS 'Keeps the recent rows of a table in PostgreSQL, and moves the others to Iceberg in the background';
+COMMENT ON PROCEDURE coldfront.tier_table IS
+    'Keeps the recent rows of a table in PostgreSQL, and moves the others to Iceberg in the background';
 
-CREATE OR REPLACE PROCEDURE coldfront.untier_table(relation regclass) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE PROCEDURE coldfront.untier_table(relation regclass)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._own_lifecycle(relation);
     v_entry  coldfront.tiered_views;
@@ -220,43 +280,57 @@ BEGIN
     v_entry := coldfront._entry_of(relation);
     v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(relation));
     IF v_config.time_column IS NULL AND (coldfront._row_lifecycle(relation)).time_column IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %', relation, coldfront._configured_table(coldfront._row_lifecycle(relation))
+        RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %',
+            relation, coldfront._configured_table(coldfront._row_lifecycle(relation))
             USING ERRCODE = '55000', HINT = 'Pass that table, or detach the partition first.';
     ELSIF v_entry.hot_table IS NOT NULL THEN
-        UPDATE coldfront.partition_config SET enabled = false WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+        UPDATE coldfront.partition_config SET enabled = false
+         WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
         PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
         PERFORM coldfront.drain(relation) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
         PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
         PERFORM coldfront._lock_briefly(relation::text, 'ACCESS EXCLUSIVE'), coldfront._untier(v_entry, false);
     ELSIF v_tiers = '{}' AND v_config.hot_period IS NULL THEN
         RAISE EXCEPTION 'coldfront: % is not tiered', relation
-            USING ERRCODE = '55000', HINT = 'ALTER TABLE … SET ACCESS METHOD heap converts a table whose rows are all in Iceberg.';
+            USING ERRCODE = '55000',
+                  HINT = 'ALTER TABLE … SET ACCESS METHOD heap converts a table whose rows are all in Iceberg.';
     END IF;
     FOREACH v_table IN ARRAY v_tiers LOOP
         -- The rewrite would make the indexes of an interrupted pass valid.
         EXECUTE format('LOCK TABLE ONLY %1$s; %2$s ALTER TABLE %1$s SET ACCESS METHOD heap', v_table,
-                       (SELECT string_agg(format('DROP INDEX %s;', i), ' ') FROM coldfront._abandoned_indexes(v_table) AS i));
+                       (SELECT string_agg(format('DROP INDEX %s;', i), ' ')
+                          FROM coldfront._abandoned_indexes(v_table) AS i));
     END LOOP;
-    DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+    DELETE FROM coldfront.partition_config
+     WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
 END
 $$;
-COMMENT ON PROCEDURE coldfront.untier_table IS 'Brings the cold rows of a tiered table back to PostgreSQL, and makes it an ordinary table';
+COMMENT ON PROCEDURE coldfront.untier_table IS
+    'Brings the cold rows of a tiered table back to PostgreSQL, and makes it an ordinary table';
 
--- A monitoring role has no privileges on the tables. This function takes no arguments, changes nothing and runs no code that a
--- user defined.
+-- A monitoring role has no privileges on the tables.
+-- This function takes no arguments, changes nothing and runs no code that a user defined.
 CREATE OR REPLACE FUNCTION coldfront._read_tiering_progress()
-    RETURNS TABLE (schema_name name, table_name name, method text, phase text, percent_done numeric, rows_moved bigint, bytes_before bigint,
-                   heap_bytes bigint, cutoff text, last_pass timestamptz, trouble text)
+    RETURNS TABLE (schema_name name, table_name name, method text, phase text, percent_done numeric, rows_moved bigint,
+                   bytes_before bigint, heap_bytes bigint, cutoff text, last_pass timestamptz, trouble text)
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT schema_name, table_name, CASE WHEN c.time_column IS NULL THEN 'partitions' ELSE 'rows' END,
-           CASE WHEN a.phase IS NOT NULL THEN a.phase WHEN NOT c.enabled THEN 'disabled' WHEN l.finished_at IS NULL OR a.due > 0 OR a.trouble IS NOT NULL THEN 'waiting' ELSE 'done' END,
-           round(100.0 * s.done / nullif(greatest(s.blocks, s.done), 0), 1), s.rows_moved, s.bytes_before, s.heap_bytes, a.cutoff, l.finished_at, a.trouble
-      FROM coldfront.partition_config AS c JOIN coldfront.archive_status() AS a USING (schema_name, table_name) LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name),
-           LATERAL (SELECT sum(p.next_block) AS done, sum(p.blocks) AS blocks, sum(p.rows_moved)::bigint AS rows_moved, sum(p.bytes_before)::bigint AS bytes_before,
-                           sum(pg_total_relation_size(t))::bigint AS heap_bytes
-                      FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t
-                      LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table) AS s
-     WHERE c.hot_period IS NOT NULL ORDER BY 1, 2;
+           CASE WHEN a.phase IS NOT NULL THEN a.phase
+                WHEN NOT c.enabled THEN 'disabled'
+                WHEN l.finished_at IS NULL OR a.due > 0 OR a.trouble IS NOT NULL THEN 'waiting'
+                ELSE 'done' END,
+           round(100.0 * s.done / nullif(greatest(s.blocks, s.done), 0), 1), s.rows_moved, s.bytes_before,
+           s.heap_bytes, a.cutoff, l.finished_at, a.trouble
+      FROM coldfront.partition_config AS c
+      JOIN coldfront.archive_status() AS a USING (schema_name, table_name)
+      LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name),
+           LATERAL (
+               SELECT sum(p.next_block) AS done, sum(p.blocks) AS blocks, sum(p.rows_moved)::bigint AS rows_moved,
+                      sum(p.bytes_before)::bigint AS bytes_before, sum(pg_total_relation_size(t))::bigint AS heap_bytes
+                 FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t
+                 LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table) AS s
+     WHERE c.hot_period IS NOT NULL
+     ORDER BY 1, 2;
 $$;
 
 CREATE OR REPLACE VIEW coldfront.tiering_progress AS SELECT * FROM coldfront._read_tiering_progress();

@@ -12,12 +12,17 @@ CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RE
 CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_wrapper';
 
--- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the current
--- user runs it, provided that the expressions are harmless.
-CREATE OR REPLACE FUNCTION coldfront._alter_as_owner(p_table regclass, p_statement text, p_privilege text DEFAULT 'USAGE') RETURNS void
+-- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the
+-- current user runs it, provided that the expressions are harmless.
+CREATE OR REPLACE FUNCTION coldfront._alter_as_owner(p_table regclass, p_statement text,
+                                                     p_privilege text DEFAULT 'USAGE')
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF (SELECT has_schema_privilege(relowner, relnamespace, 'USAGE') AND has_schema_privilege(relowner, relnamespace, p_privilege) FROM pg_class WHERE oid = p_table) THEN
+    IF (SELECT has_schema_privilege(relowner, relnamespace, 'USAGE')
+           AND has_schema_privilege(relowner, relnamespace, p_privilege)
+          FROM pg_class
+         WHERE oid = p_table) THEN
         PERFORM coldfront._as_owner(p_table, p_statement);
     ELSE
         PERFORM coldfront._refuse_running_code(p_table, p_table::text);
@@ -33,14 +38,17 @@ CREATE OR REPLACE FUNCTION coldfront._move_cutoff(p_table oid, p_cutoff text) RE
 CREATE OR REPLACE FUNCTION coldfront._set_cutoff(p_schema text, p_table text, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE coldfront.archive_watermark SET cutoff = p_cutoff, updated_at = now() WHERE schema_name = p_schema AND table_name = p_table;
+    UPDATE coldfront.archive_watermark SET cutoff = p_cutoff, updated_at = now()
+     WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._move_cutoff(format('%I.%I', p_schema, p_table)::regclass, p_cutoff);
-    PERFORM coldfront._publish_relation(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
+    PERFORM coldfront._publish_relation(iceberg_table)
+       FROM coldfront.tiered_views
+      WHERE schema_name = p_schema AND table_name = p_table;
 END
 $$;
 
--- Creates an empty table that can become a tier. Only its owner has privileges on it, because the policies of the tiered
--- table do not apply to it.
+-- Creates an empty table that can become a tier. Only its owner has privileges on it, because the policies of the
+-- tiered table do not apply to it.
 CREATE OR REPLACE FUNCTION coldfront._new_tier(p_table regclass, p_name name, p_clause text) RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET default_tablespace = '' AS $$
 DECLARE
@@ -53,7 +61,9 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._attach_hot_table(p_table regclass, p_hot regclass, p_cutoff text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._alter_as_owner(p_table, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (MAXVALUE)', p_table, p_hot, p_cutoff));
+    SELECT coldfront._alter_as_owner(p_table,
+                                     format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (MAXVALUE)',
+                                            p_table, p_hot, p_cutoff));
 $$;
 
 -- Creates the cold partition without reading the lake. The caller creates its delta.
@@ -61,14 +71,22 @@ CREATE OR REPLACE FUNCTION coldfront._add_cold_partition(p_table regclass, p_cut
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_cold  regclass := coldfront._new_tier(p_table, coldfront._unused_name(v_entry.schema_name, coldfront._hot_name(v_entry.table_name || '_cold')), 'USING iceberg');
+    v_cold  regclass := coldfront._new_tier(
+        p_table, coldfront._unused_name(v_entry.schema_name, coldfront._hot_name(v_entry.table_name || '_cold')),
+        'USING iceberg');
 BEGIN
     PERFORM coldfront._set_has_cold_rows(v_cold);
-    PERFORM coldfront._on_heap_part(v_cold, format('SELECT coldfront._alter_as_owner(%L, %L)', p_table,
-        format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)', p_table, v_cold, p_cutoff)), false);
+    PERFORM coldfront._on_heap_part(
+        v_cold,
+        format('SELECT coldfront._alter_as_owner(%L, %L)', p_table,
+               format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)',
+                      p_table, v_cold, p_cutoff)), false);
     -- Without a replica identity, PostgreSQL would refuse UPDATE and DELETE if the table is published or subscribed.
-    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(i, 'FULL')), false) FROM coldfront._inherited_identity(v_cold) AS i
-      WHERE i IS NOT NULL OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = v_cold AND indisprimary AND indimmediate);
+    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(i, 'FULL')),
+                                    false)
+       FROM coldfront._inherited_identity(v_cold) AS i
+      WHERE i IS NOT NULL
+         OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = v_cold AND indisprimary AND indimmediate);
     RETURN v_cold;
 END
 $$;
@@ -76,8 +94,12 @@ $$;
 -- pg_partman reads the partitions of the table that its configuration names, so that must be their parent.
 CREATE OR REPLACE FUNCTION coldfront._redirect_partman(p_schema name, p_from name, p_to name) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._as_owner(c.oid, format('UPDATE %s SET parent_table = %L WHERE parent_table = %L', c.oid::regclass, p_schema || '.' || p_to, p_schema || '.' || p_from))
-      FROM pg_extension JOIN pg_class AS c ON (relnamespace, relname) = (extnamespace, 'part_config') WHERE extname = 'pg_partman';
+    SELECT coldfront._as_owner(c.oid,
+                               format('UPDATE %s SET parent_table = %L WHERE parent_table = %L',
+                                      c.oid::regclass, p_schema || '.' || p_to, p_schema || '.' || p_from))
+      FROM pg_extension
+      JOIN pg_class AS c ON (relnamespace, relname) = (extnamespace, 'part_config')
+     WHERE extname = 'pg_partman';
 $$;
 
 -- Puts the two tiers between a newly registered table and its partitions.
@@ -95,23 +117,30 @@ BEGIN
     PERFORM coldfront._reparent(v_links, v_hot);
     PERFORM coldfront._show_partitions(v_links, v_hot);
     v_cold := coldfront._add_cold_partition(p_table, coldfront._key_min(v_key.key_type));
-    PERFORM coldfront._create_stubs(v_cold), coldfront._mark_write_path(v_entry.foreign_table, 'lake'), coldfront._note_indexed_columns(v_cold, NULL);
+    PERFORM coldfront._create_stubs(v_cold), coldfront._mark_write_path(v_entry.foreign_table, 'lake'),
+            coldfront._note_indexed_columns(v_cold, NULL);
     PERFORM coldfront._redirect_partman(v_entry.schema_name, v_entry.table_name, v_entry.hot_table);
 END
 $$;
 
--- Returns the statement that creates an index, or its constraint, on another table. PostgreSQL chooses the name if it is NULL.
+-- Returns the statement that creates an index, or its constraint, on another table.
+-- PostgreSQL chooses the name if it is NULL.
 CREATE OR REPLACE FUNCTION coldfront._index_statement(p_index oid, p_table text, p_name name) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
-    SELECT coalesce((SELECT format('ALTER TABLE %s ADD %s %s', p_table, 'CONSTRAINT ' || quote_ident(p_name), pg_get_constraintdef(oid))
-                       FROM pg_constraint WHERE conindid = p_index AND contype IN ('p', 'u', 'x')),
+    SELECT coalesce((SELECT format('ALTER TABLE %s ADD %s %s',
+                                   p_table, 'CONSTRAINT ' || quote_ident(p_name), pg_get_constraintdef(oid))
+                       FROM pg_constraint
+                      WHERE conindid = p_index AND contype IN ('p', 'u', 'x')),
                     format('%s %s ON %s %s', command, quote_ident(p_name), p_table,
-                           substr(pg_get_indexdef(p_index), length(format('%s %I ON ONLY %s ', command, relname, indrelid::regclass)))))
-      FROM pg_index JOIN pg_class ON oid = indexrelid, concat('CREATE ', CASE WHEN indisunique THEN 'UNIQUE ' END, 'INDEX') AS command
+                           substr(pg_get_indexdef(p_index),
+                                  length(format('%s %I ON ONLY %s ', command, relname, indrelid::regclass)))))
+      FROM pg_index JOIN pg_class ON oid = indexrelid,
+           concat('CREATE ', CASE WHEN indisunique THEN 'UNIQUE ' END, 'INDEX') AS command
      WHERE indexrelid = p_index;
 $$;
 
--- Returns the child of an index on the hot table. If the index was created with ONLY, both tiers get their children first.
+-- Returns the child of an index on the hot table.
+-- If the index was created with ONLY, both tiers get their children first.
 CREATE OR REPLACE FUNCTION coldfront._hot_index(p_index oid, p_hot oid, p_cold oid) RETURNS oid
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -120,7 +149,9 @@ DECLARE
     v_child regclass;
 BEGIN
     FOREACH v_tier IN ARRAY ARRAY[p_cold, p_hot] LOOP
-        v_child := (SELECT inhrelid FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid WHERE inhparent = p_index AND indrelid = v_tier);
+        v_child := (SELECT inhrelid
+                      FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid
+                     WHERE inhparent = p_index AND indrelid = v_tier);
         CONTINUE WHEN v_child IS NOT NULL;
         v_known := ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = v_tier);
         EXECUTE coldfront._index_statement(p_index, 'ONLY ' || v_tier, NULL);
@@ -131,35 +162,51 @@ BEGIN
 END
 $$;
 
--- Gives a table the indexes, constraints and statistics objects that only its hot table has, with their names and comments.
--- PostgreSQL then attaches those of the hot table, which must be the only partition and have its own ones hidden.
+-- Gives a table the indexes, constraints and statistics objects that only its hot table has, with their names
+-- and comments. PostgreSQL then attaches those of the hot table, which must be the only partition and have
+-- its own ones hidden.
 CREATE OR REPLACE FUNCTION coldfront._lift_definition(p_hot regclass, p_table regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET extra_float_digits = 3 AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off
+    SET extra_float_digits = 3 AS $$
 DECLARE
     v_schema name := (coldfront._entry_of(p_table)).schema_name;
     v_item   record;
 BEGIN
     FOR v_item IN
         -- PostgreSQL cannot attach the index of an exclusion constraint.
-        SELECT 1 AS step, format('ALTER INDEX %s RENAME TO %I', c.oid::regclass, coldfront._unused_name(v_schema, coldfront._hot_name(c.relname))) AS removal,
+        SELECT 1 AS step,
+               format('ALTER INDEX %s RENAME TO %I',
+                      c.oid::regclass, coldfront._unused_name(v_schema, coldfront._hot_name(c.relname))) AS removal,
                coldfront._index_statement(c.oid, p_table::text, c.relname) AS creation,
-               (SELECT format('COMMENT ON INDEX %s IS %L', c.oid::regclass, d) FROM obj_description(c.oid, 'pg_class') AS d WHERE d IS NOT NULL) AS comment
-          FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid WHERE indrelid = p_hot AND NOT c.relispartition AND NOT indisexclusion
+               (SELECT format('COMMENT ON INDEX %s IS %L', c.oid::regclass, d)
+                  FROM obj_description(c.oid, 'pg_class') AS d
+                 WHERE d IS NOT NULL) AS comment
+          FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
+         WHERE indrelid = p_hot AND NOT c.relispartition AND NOT indisexclusion
         UNION ALL
-        SELECT 2, NULL, CASE WHEN contype IN ('c', 'f') THEN format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname,
-                            CASE contype WHEN 'c' THEN coldfront._check_definition(oid, p_table) ELSE pg_get_constraintdef(oid) END) END,
-               (SELECT format('COMMENT ON CONSTRAINT %I ON %s IS %L', conname, p_table, d) FROM obj_description(oid, 'pg_constraint') AS d WHERE d IS NOT NULL)
-          FROM pg_constraint WHERE conrelid = p_hot AND contype IN ('c', 'f', 'p', 'u') AND coninhcount = 0
+        SELECT 2, NULL,
+               CASE WHEN contype IN ('c', 'f')
+                    THEN format('ALTER TABLE %s ADD CONSTRAINT %I %s', p_table, conname,
+                                CASE contype WHEN 'c' THEN coldfront._check_definition(oid, p_table)
+                                             ELSE pg_get_constraintdef(oid) END) END,
+               (SELECT format('COMMENT ON CONSTRAINT %I ON %s IS %L', conname, p_table, d)
+                  FROM obj_description(oid, 'pg_constraint') AS d
+                 WHERE d IS NOT NULL)
+          FROM pg_constraint
+         WHERE conrelid = p_hot AND contype IN ('c', 'f', 'p', 'u') AND coninhcount = 0
         UNION ALL
-        SELECT 3, format('DROP STATISTICS %s', name), left(pg_get_statisticsobjdef(oid), -length(p_hot::text)) || p_table,
+        SELECT 3, format('DROP STATISTICS %s', name),
+               left(pg_get_statisticsobjdef(oid), -length(p_hot::text)) || p_table,
                format('ALTER STATISTICS %s OWNER TO %s', name, stxowner::regrole)
-          FROM pg_statistic_ext, format('%s.%I', stxnamespace::regnamespace, stxname) AS name WHERE stxrelid = p_hot
-        ORDER BY 1
+          FROM pg_statistic_ext, format('%s.%I', stxnamespace::regnamespace, stxname) AS name
+         WHERE stxrelid = p_hot
+         ORDER BY 1
     LOOP
         PERFORM coldfront._unguarded(v_item.removal);
         -- Only a CHECK constraint and the input of a literal can run the owner's code as the current user.
         IF v_item.creation ~ ' CHECK \(' OR strpos(v_item.creation, '''') > 0 THEN
-            PERFORM coldfront._alter_as_owner(p_hot, v_item.creation, CASE v_item.step WHEN 2 THEN 'USAGE' ELSE 'CREATE' END);
+            PERFORM coldfront._alter_as_owner(p_hot, v_item.creation,
+                                              CASE v_item.step WHEN 2 THEN 'USAGE' ELSE 'CREATE' END);
         ELSE
             PERFORM coldfront._unguarded(v_item.creation);
         END IF;
@@ -178,16 +225,20 @@ DECLARE
     v_statement  text;
 BEGIN
     -- The definitions are read while the hot table has the table's name.
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I',
+                                        v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
-    v_statements := ARRAY(
-        SELECT statement FROM coldfront._dependents(v_hot)
-        UNION ALL
-        SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
-                      (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')' FROM pg_attribute WHERE attrelid = v_hot AND attnum = ANY (prattrs)),
-                      'WHERE (' || pg_get_expr(prqual, prrelid) || ')')
-          FROM pg_publication_rel AS r JOIN pg_publication AS p ON p.oid = prpubid
-         WHERE prrelid = v_hot AND NOT EXISTS (SELECT FROM pg_publication_rel AS o WHERE (o.prpubid, o.prrelid) = (p.oid, v_table)));
+    v_statements := ARRAY(SELECT statement FROM coldfront._dependents(v_hot)
+                          UNION ALL
+                          SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
+                                        (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')'
+                                           FROM pg_attribute
+                                          WHERE attrelid = v_hot AND attnum = ANY (prattrs)),
+                                        'WHERE (' || pg_get_expr(prqual, prrelid) || ')')
+                            FROM pg_publication_rel AS r JOIN pg_publication AS p ON p.oid = prpubid
+                           WHERE prrelid = v_hot
+                             AND NOT EXISTS (SELECT FROM pg_publication_rel AS o
+                                              WHERE (o.prpubid, o.prrelid) = (p.oid, v_table)));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.hot_table));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_entry.table_name));
     FOREACH v_statement IN ARRAY v_statements LOOP
@@ -204,15 +255,24 @@ DECLARE
     v_found boolean;
 BEGIN
     FOR v_key IN SELECT p.conname, k.conrelid::regclass AS child,
-                        (SELECT string_agg(format('p.%I OPERATOR(%s.%s) c.%I', a.attname, o.oprnamespace::regnamespace, o.oprname, b.attname), ' AND ')
-                           FROM unnest(k.confkey, k.conpfeqop, k.conkey) AS u (parent, operator, child), pg_attribute AS a, pg_operator AS o, pg_attribute AS b
-                          WHERE (a.attrelid, a.attnum, o.oid, b.attrelid, b.attnum) = (k.confrelid, u.parent, u.operator, k.conrelid, u.child)) AS condition
-                   FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid WHERE k.confrelid = p_partition LOOP
+                        (SELECT string_agg(format('p.%I OPERATOR(%s.%s) c.%I',
+                                                  a.attname, o.oprnamespace::regnamespace, o.oprname, b.attname),
+                                           ' AND ')
+                           FROM unnest(k.confkey, k.conpfeqop, k.conkey) AS u (parent, operator, child),
+                                pg_attribute AS a, pg_operator AS o, pg_attribute AS b
+                          WHERE (a.attrelid, a.attnum, o.oid, b.attrelid, b.attnum)
+                                = (k.confrelid, u.parent, u.operator, k.conrelid, u.child)) AS condition
+                   FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid
+                  WHERE k.confrelid = p_partition LOOP
         EXECUTE format('LOCK %s IN SHARE MODE', v_key.child);
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)', p_partition, v_key.child, v_key.condition) INTO v_found;
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)',
+                       p_partition, v_key.child, v_key.condition)
+           INTO v_found;
         IF v_found THEN
-            RAISE EXCEPTION 'coldfront: cannot remove % because foreign key % of % refers to its rows', p_partition, quote_ident(v_key.conname), v_key.child
-                USING ERRCODE = '23503', HINT = 'Delete the rows that refer to them first, or restore the cold rows of a tiered table.';
+            RAISE EXCEPTION 'coldfront: cannot remove % because foreign key % of % refers to its rows',
+                p_partition, quote_ident(v_key.conname), v_key.child
+                USING ERRCODE = '23503',
+                      HINT = 'Delete the rows that refer to them first, or restore the cold rows of a tiered table.';
         END IF;
     END LOOP;
 END
@@ -230,14 +290,23 @@ DECLARE
 BEGIN
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_table);
     -- A DEFAULT partition has the rows that no other one has.
-    SELECT format(CASE WHEN bool_or(oid = p_branch) THEN '%s' ELSE '(%s) IS NOT TRUE' END, coalesce(min(test) FILTER (WHERE oid = p_branch), string_agg(test, ' OR '), 'false'))
+    SELECT format(CASE WHEN bool_or(oid = p_branch) THEN '%s' ELSE '(%s) IS NOT TRUE' END,
+                  coalesce(min(test) FILTER (WHERE oid = p_branch), string_agg(test, ' OR '), 'false'))
       INTO v_rows
-      FROM pg_inherits JOIN pg_class ON oid = inhrelid, substring(pg_get_expr(relpartbound, oid) FROM '^FOR VALUES IN (\(.*\))$') AS list,
-           concat(quote_ident(v_column), ' IN ', list, CASE WHEN relpartbound::text LIKE '%:constisnull true%' THEN format(' OR %I IS NULL', v_column) END) AS test
+      FROM pg_inherits JOIN pg_class ON oid = inhrelid,
+           substring(pg_get_expr(relpartbound, oid) FROM '^FOR VALUES IN (\(.*\))$') AS list,
+           concat(quote_ident(v_column), ' IN ', list,
+                  CASE WHEN relpartbound::text LIKE '%:constisnull true%'
+                       THEN format(' OR %I IS NULL', v_column) END) AS test
      WHERE inhparent = v_hot AND list IS NOT NULL;
-    IF v_column IS NOT NULL AND coldfront._as_owner(v_table, format('SELECT FROM %s WHERE %s LIMIT 1', coldfront._heap_part(v_entry.foreign_table), v_rows)) > 0 THEN
-        RAISE EXCEPTION 'coldfront: partition % of % has cold rows, which this statement would leave in the table', p_branch, v_table
-            USING ERRCODE = '55000', HINT = format('To delete all its rows, run DELETE FROM %s WHERE %s first.', v_table, v_rows);
+    IF v_column IS NOT NULL
+       AND coldfront._as_owner(
+           v_table, format('SELECT FROM %s WHERE %s LIMIT 1', coldfront._heap_part(v_entry.foreign_table), v_rows))
+           > 0 THEN
+        RAISE EXCEPTION 'coldfront: partition % of % has cold rows, which this statement would leave in the table',
+            p_branch, v_table
+            USING ERRCODE = '55000',
+                  HINT = format('To delete all its rows, run DELETE FROM %s WHERE %s first.', v_table, v_rows);
     END IF;
 END
 $$;
@@ -252,10 +321,12 @@ DECLARE
     v_column name := (SELECT attname FROM pg_attribute WHERE (attrelid, attnum) = (v_hot, v_key.partattrs[0]));
     v_cold   regclass := coldfront._heap_part(v_entry.foreign_table);
     v_links  pg_inherits[];
-    v_local  name := (SELECT min(conname) FROM pg_constraint WHERE conrelid = v_hot AND contype = 'x' AND conparentid = 0);
+    v_local  name :=
+        (SELECT min(conname) FROM pg_constraint WHERE conrelid = v_hot AND contype = 'x' AND conparentid = 0);
 BEGIN
     IF v_local IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot end tiering of % because of the constraint % of %', p_table, quote_ident(v_local), v_hot
+        RAISE EXCEPTION 'coldfront: cannot end tiering of % because of the constraint % of %',
+            p_table, quote_ident(v_local), v_hot
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     PERFORM coldfront._refuse_referenced_rows(v_cold), coldfront._release_references(v_cold);

@@ -1,7 +1,8 @@
 -- Vector indexes. The index itself is part of the Iceberg table. PostgreSQL records only how to train and search it.
 
 -- Returns the registry entry of a table, or raises an error unless the table has this vector column.
-CREATE OR REPLACE FUNCTION coldfront._vector_table(p_schema text, p_table text, p_column text) RETURNS coldfront.tiered_views
+CREATE OR REPLACE FUNCTION coldfront._vector_table(p_schema text, p_table text, p_column text)
+    RETURNS coldfront.tiered_views
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -11,9 +12,12 @@ BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: % is not a cold table', v_name
-            USING ERRCODE = '42P01', HINT = 'Cold tables are listed in coldfront.tiered_views. A tiered table appears there after its first archive pass.';
+            USING ERRCODE = '42P01',
+                  HINT = 'Cold tables are listed in coldfront.tiered_views. '
+                         'A tiered table appears there after its first archive pass.';
     END IF;
-    SELECT type INTO v_type FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass) WHERE name = p_column;
+    SELECT type INTO v_type FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)
+     WHERE name = p_column;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: column "%" of % does not exist', p_column, v_name USING ERRCODE = '42703';
     ELSIF coldfront._iceberg_storage_type(v_type) <> 'FLOAT[]' THEN
@@ -33,7 +37,8 @@ BEGIN
 END
 $$;
 CREATE OR REPLACE TRIGGER check_vector_config BEFORE INSERT ON coldfront.vector_config FOR EACH ROW
-    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on' OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
+    WHEN (pg_catalog.current_setting('check_function_bodies') = 'on'
+          OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
     EXECUTE FUNCTION coldfront._check_vector_config();
 
 -- Touches the registry row, so that a mesh receives the configuration at COMMIT.
@@ -53,8 +58,11 @@ CREATE OR REPLACE TRIGGER publish_vector_config AFTER INSERT OR UPDATE OR DELETE
 -- Returns the vector columns and their configuration for the definition of a relation, or NULL if it has neither.
 CREATE OR REPLACE FUNCTION coldfront._describe_vectors(p_entry coldfront.tiered_views) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_build_object('columns', p_entry.vec_columns, 'config', coalesce(jsonb_agg(to_jsonb(c) - '{schema_name,table_name}'::text[] ORDER BY c.column_name), '[]'))
-      FROM coldfront.vector_config AS c WHERE (c.schema_name, c.table_name) = (p_entry.schema_name, p_entry.table_name)
+    SELECT jsonb_build_object('columns', p_entry.vec_columns,
+                              'config', coalesce(jsonb_agg(to_jsonb(c) - '{schema_name,table_name}'::text[]
+                                                           ORDER BY c.column_name), '[]'))
+      FROM coldfront.vector_config AS c
+     WHERE (c.schema_name, c.table_name) = (p_entry.schema_name, p_entry.table_name)
     HAVING count(*) > 0 OR p_entry.vec_columns <> '{}';
 $$;
 
@@ -65,8 +73,10 @@ CREATE OR REPLACE FUNCTION coldfront._apply_vectors(p_schema name, p_table name,
      WHERE (schema_name, table_name) = (p_schema, p_table) AND vec_columns <> d.columns;
     DELETE FROM coldfront.vector_config WHERE (schema_name, table_name) = (p_schema, p_table);
     INSERT INTO coldfront.vector_config
-    SELECT r.* FROM jsonb_array_elements(p_described -> 'config') AS c,
-           jsonb_populate_record(NULL::coldfront.vector_config, c || jsonb_build_object('schema_name', p_schema, 'table_name', p_table)) AS r;
+    SELECT r.*
+      FROM jsonb_array_elements(p_described -> 'config') AS c,
+           jsonb_populate_record(NULL::coldfront.vector_config,
+                                 c || jsonb_build_object('schema_name', p_schema, 'table_name', p_table)) AS r;
 $$;
 
 -- p_detail is a Detail of common/core/src/vector.rs.
@@ -75,15 +85,18 @@ CREATE OR REPLACE FUNCTION coldfront._vector_index(p_ref text, p_column text, p_
 
 CREATE OR REPLACE VIEW coldfront.vector_centroids AS
     SELECT c.schema_name, c.table_name, c.column_name, (i ->> 'generation')::integer AS generation,
-           (i ->> 'first_id')::integer + e.number::integer - 1 AS centroid_id, NULL::integer AS parent_id, coldfront.to_vector(e.centroid) AS centroid
-      FROM coldfront.vector_config AS c JOIN coldfront.tiered_views AS t USING (schema_name, table_name),
+           (i ->> 'first_id')::integer + e.number::integer - 1 AS centroid_id, NULL::integer AS parent_id,
+           coldfront.to_vector(e.centroid) AS centroid
+      FROM coldfront.vector_config AS c
+      JOIN coldfront.tiered_views AS t USING (schema_name, table_name),
            coldfront._vector_index(t.iceberg_table, c.column_name, '"centroids"') AS i,
            pg_catalog.jsonb_array_elements_text(i -> 'centroids') WITH ORDINALITY AS e (centroid, number);
 COMMENT ON VIEW coldfront.vector_centroids IS 'The centroids of the vector indexes, which are read from the lake';
 GRANT SELECT ON coldfront.vector_centroids TO coldfront_admin;
 
 -- Takes the locks of a change to an index. Readers continue, and so do inserts on the write path wal.
-CREATE OR REPLACE FUNCTION coldfront._lock_vector_index(p_schema text, p_table text, p_column text) RETURNS coldfront.tiered_views
+CREATE OR REPLACE FUNCTION coldfront._lock_vector_index(p_schema text, p_table text, p_column text)
+    RETURNS coldfront.tiered_views
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -95,7 +108,9 @@ BEGIN
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-        RAISE EXCEPTION 'coldfront: cannot change a vector index of % at isolation level REPEATABLE READ or SERIALIZABLE', coldfront._view_of(v_entry)
+        RAISE EXCEPTION
+            'coldfront: cannot change a vector index of % at isolation level REPEATABLE READ or SERIALIZABLE',
+            coldfront._view_of(v_entry)
             USING ERRCODE = '25001', HINT = 'Use READ COMMITTED.';
     END IF;
     PERFORM coldfront._share_relation(coldfront._view_of(v_entry));
@@ -106,8 +121,9 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE PROCEDURE coldfront.vector_train(p_schema text, p_table text, p_column text, p_nlist integer DEFAULT NULL,
-    p_sample integer DEFAULT 20000, p_iterations integer DEFAULT 8)
+CREATE OR REPLACE PROCEDURE coldfront.vector_train(p_schema text, p_table text, p_column text,
+                                                   p_nlist integer DEFAULT NULL,
+                                                   p_sample integer DEFAULT 20000, p_iterations integer DEFAULT 8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._lock_vector_index(p_schema, p_table, p_column);
@@ -118,40 +134,55 @@ BEGIN
     SELECT coalesce(p_nlist, nlist) INTO v_nlist FROM coldfront.vector_config
      WHERE (schema_name, table_name, column_name) = (p_schema, p_table, p_column) FOR UPDATE;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: column "%" of % has no row in coldfront.vector_config', p_column, v_view USING ERRCODE = '55000',
-            HINT = format('Run INSERT INTO coldfront.vector_config VALUES (%L, %L, %L, nlist, nprobe).', p_schema, p_table, p_column);
+        RAISE EXCEPTION 'coldfront: column "%" of % has no row in coldfront.vector_config', p_column, v_view
+            USING ERRCODE = '55000',
+                  HINT = format('Run INSERT INTO coldfront.vector_config VALUES (%L, %L, %L, nlist, nprobe).',
+                                p_schema, p_table, p_column);
     ELSIF (v_nlist BETWEEN 1 AND 65536 AND p_sample >= v_nlist AND p_iterations BETWEEN 0 AND 1000) IS NOT TRUE THEN
-        RAISE EXCEPTION 'coldfront: invalid arguments for training column "%" of %', p_column, v_view USING ERRCODE = '22023',
-            HINT = format('The number of clusters (%s) must be between 1 and 65536, p_sample must be at least that number, and p_iterations must be between 0 and 1000.', v_nlist);
+        RAISE EXCEPTION 'coldfront: invalid arguments for training column "%" of %', p_column, v_view
+            USING ERRCODE = '22023',
+                  HINT = format('The number of clusters (%s) must be between 1 and 65536, '
+                                'p_sample must be at least that number, and p_iterations must be between 0 and 1000.',
+                                v_nlist);
     ELSIF EXISTS (SELECT FROM coldfront._columns(v_view) WHERE lower(name) = lower('_cf_vec_list_' || p_column)) THEN
-        RAISE EXCEPTION 'coldfront: % has a column with the name that the clusters of "%" need', v_view, p_column USING ERRCODE = '42701',
-            HINT = format('Rename column "_cf_vec_list_%s". If it holds the clusters of an adopted table, release the table and adopt it again.', p_column);
+        RAISE EXCEPTION 'coldfront: % has a column with the name that the clusters of "%" need', v_view, p_column
+            USING ERRCODE = '42701',
+                  HINT = format('Rename column "_cf_vec_list_%s". '
+                                'If it holds the clusters of an adopted table, release the table and adopt it again.',
+                                p_column);
     END IF;
     PERFORM coldfront._prepare_rollback(v_entry.iceberg_table);
     PERFORM coldfront._write_lake_table(v_entry.iceberg_table, jsonb_build_array(jsonb_build_object('train_vectors',
         jsonb_build_object('column', p_column, 'clusters', v_nlist, 'sample', p_sample, 'iterations', p_iterations))));
     v_index := coldfront._vector_index(v_entry.iceberg_table, p_column, '"nothing"');
-    UPDATE coldfront.vector_config SET nlist = v_nlist, nprobe = least(nprobe, v_nlist), generation = v_index['generation']::integer
+    UPDATE coldfront.vector_config
+       SET nlist = v_nlist, nprobe = least(nprobe, v_nlist), generation = v_index['generation']::integer
      WHERE (schema_name, table_name, column_name) = (p_schema, p_table, p_column);
     UPDATE coldfront.tiered_views
-       SET vec_columns = ARRAY(SELECT name::text FROM coldfront._columns(v_view) WHERE name::text = ANY (vec_columns || p_column) ORDER BY "position")
+       SET vec_columns = ARRAY(SELECT name::text FROM coldfront._columns(v_view)
+                                WHERE name::text = ANY (vec_columns || p_column)
+                                ORDER BY "position")
      WHERE iceberg_table = v_entry.iceberg_table AND p_column <> ALL (vec_columns);
     RAISE NOTICE 'coldfront: trained % clusters for column "%" of %', v_index['clusters'], p_column, v_view;
     IF NOT v_index['orders_files']::boolean THEN
         RAISE WARNING 'coldfront: searches of column "%" of % still read all rows', p_column, v_view
-            USING HINT = 'Files are sorted by the first column that has an index. Call coldfront.vector_untrain() for the others, and train this one again.';
+            USING HINT = 'Files are sorted by the first column that has an index. '
+                         'Call coldfront.vector_untrain() for the others, and train this one again.';
     END IF;
 END
 $$;
-COMMENT ON PROCEDURE coldfront.vector_train IS 'Trains the vector index of a column, and rewrites the cold rows in the order of their clusters';
+COMMENT ON PROCEDURE coldfront.vector_train IS
+    'Trains the vector index of a column, and rewrites the cold rows in the order of their clusters';
 
 -- Removes the index and the cluster column of a column, if it has them.
 CREATE OR REPLACE FUNCTION coldfront._drop_vector_index(p_ref text, p_column text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE coldfront.tiered_views SET vec_columns = array_remove(vec_columns, p_column) WHERE iceberg_table = p_ref AND p_column = ANY (vec_columns);
+    UPDATE coldfront.tiered_views SET vec_columns = array_remove(vec_columns, p_column)
+     WHERE iceberg_table = p_ref AND p_column = ANY (vec_columns);
     IF FOUND THEN
-        PERFORM coldfront._write_lake_table(p_ref, jsonb_build_array(jsonb_build_object('drop_vector_index', p_column)));
+        PERFORM coldfront._write_lake_table(p_ref,
+                                            jsonb_build_array(jsonb_build_object('drop_vector_index', p_column)));
     END IF;
 END
 $$;
@@ -159,8 +190,10 @@ $$;
 CREATE OR REPLACE PROCEDURE coldfront.vector_untrain(p_schema text, p_table text, p_column text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._drop_vector_index((coldfront._lock_vector_index(p_schema, p_table, p_column)).iceberg_table, p_column);
-    UPDATE coldfront.vector_config SET generation = 0 WHERE (schema_name, table_name, column_name) = (p_schema, p_table, p_column);
+    PERFORM coldfront._drop_vector_index((coldfront._lock_vector_index(p_schema, p_table, p_column)).iceberg_table,
+                                         p_column);
+    UPDATE coldfront.vector_config SET generation = 0
+     WHERE (schema_name, table_name, column_name) = (p_schema, p_table, p_column);
 END
 $$;
 COMMENT ON PROCEDURE coldfront.vector_untrain IS 'Removes the vector index of a column';
@@ -173,36 +206,46 @@ DECLARE
 BEGIN
     IF p_new IS NULL THEN
         PERFORM coldfront._drop_vector_index(p_ref, p_old);
-        DELETE FROM coldfront.vector_config WHERE (schema_name, table_name, column_name) = (v_entry.schema_name, v_entry.table_name, p_old);
+        DELETE FROM coldfront.vector_config
+         WHERE (schema_name, table_name, column_name) = (v_entry.schema_name, v_entry.table_name, p_old);
         RETURN;
     END IF;
     IF p_old = ANY (v_entry.vec_columns) THEN
-        IF EXISTS (SELECT FROM coldfront.query(format('DESCRIBE %s', p_ref)) AS r WHERE r ->> 'column_name' = '_cf_vec_list_' || p_old) THEN
+        IF EXISTS (SELECT FROM coldfront.query(format('DESCRIBE %s', p_ref)) AS r
+                    WHERE r ->> 'column_name' = '_cf_vec_list_' || p_old) THEN
             PERFORM coldfront._rename_lake_column(p_ref, '_cf_vec_list_' || p_old, '_cf_vec_list_' || p_new);
         END IF;
-        UPDATE coldfront.tiered_views SET vec_columns = array_replace(vec_columns, p_old, p_new) WHERE iceberg_table = p_ref;
+        UPDATE coldfront.tiered_views SET vec_columns = array_replace(vec_columns, p_old, p_new)
+         WHERE iceberg_table = p_ref;
     END IF;
-    UPDATE coldfront.vector_config SET column_name = p_new WHERE (schema_name, table_name, column_name) = (v_entry.schema_name, v_entry.table_name, p_old);
+    UPDATE coldfront.vector_config SET column_name = p_new
+     WHERE (schema_name, table_name, column_name) = (v_entry.schema_name, v_entry.table_name, p_old);
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.vector_indexes(p_schema text DEFAULT NULL, p_table text DEFAULT NULL)
-    RETURNS TABLE (schema_name name, table_name name, column_name name, generation integer, nlist integer, nprobe integer, clusters integer,
-                   prunes boolean, rows_total bigint, rows_unassigned bigint, clusters_occupied integer, probe_fraction double precision, advice text)
+    RETURNS TABLE (schema_name name, table_name name, column_name name, generation integer, nlist integer,
+                   nprobe integer, clusters integer, prunes boolean, rows_total bigint, rows_unassigned bigint,
+                   clusters_occupied integer, probe_fraction double precision, advice text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT c.schema_name, c.table_name, c.column_name, c.generation, c.nlist, c.nprobe, i.clusters, p.prunes, i.rows_total, i.rows_unassigned,
-           i.clusters_occupied, CASE WHEN p.prunes THEN i.probe_fraction ELSE 1 END,
-           CASE WHEN i.generation = 0 OR c.generation = 0 THEN 'Searches are exact. Call coldfront.vector_train() to make them approximate.'
-                WHEN i.clusters IS NULL THEN 'The file of centroids is missing or damaged, so searches are exact. Call coldfront.vector_train().'
+    SELECT c.schema_name, c.table_name, c.column_name, c.generation, c.nlist, c.nprobe, i.clusters, p.prunes,
+           i.rows_total, i.rows_unassigned, i.clusters_occupied, CASE WHEN p.prunes THEN i.probe_fraction ELSE 1 END,
+           CASE WHEN i.generation = 0 OR c.generation = 0
+                    THEN 'Searches are exact. Call coldfront.vector_train() to make them approximate.'
+                WHEN i.clusters IS NULL THEN 'The file of centroids is missing or damaged, so searches are exact. '
+                                             'Call coldfront.vector_train().'
                 WHEN NOT p.prunes THEN 'Files are sorted by the index of an earlier column, so searches read all rows.'
-                WHEN i.rows_unassigned > i.rows_total / 20 THEN 'Every search reads the unassigned rows. Call coldfront.vector_train() to assign them.'
+                WHEN i.rows_unassigned > i.rows_total / 20
+                    THEN 'Every search reads the unassigned rows. Call coldfront.vector_train() to assign them.'
                 WHEN i.probe_fraction > 0.01 + 3.0 * c.nprobe / i.clusters
-                    THEN 'Searches read more than their clusters, which are small, unequal or spread over many files. Call coldfront.vector_train(), perhaps with another number of clusters.'
-           END
-      FROM coldfront.vector_config AS c JOIN coldfront.tiered_views AS t USING (schema_name, table_name),
-           jsonb_to_record(coldfront._vector_index(t.iceberg_table, c.column_name, jsonb_build_object('rows', c.nprobe)))
-               AS i (generation integer, clusters integer, orders_files boolean, rows_total bigint, rows_unassigned bigint, clusters_occupied integer,
-                     probe_fraction double precision),
+                    THEN 'Searches read more than their clusters, which are small, unequal or spread over many files. '
+                         'Call coldfront.vector_train(), perhaps with another number of clusters.' END
+      FROM coldfront.vector_config AS c
+      JOIN coldfront.tiered_views AS t USING (schema_name, table_name),
+           jsonb_to_record(coldfront._vector_index(t.iceberg_table, c.column_name,
+                                                   jsonb_build_object('rows', c.nprobe)))
+           AS i (generation integer, clusters integer, orders_files boolean, rows_total bigint, rows_unassigned bigint,
+                 clusters_occupied integer, probe_fraction double precision),
            LATERAL (SELECT i.orders_files AND c.generation > 0) AS p (prunes)
      WHERE c.schema_name = coalesce(p_schema, c.schema_name) AND c.table_name = coalesce(p_table, c.table_name)
      ORDER BY 1, 2, 3;
@@ -216,4 +259,5 @@ BEGIN
     CREATE TEMPORARY TABLE cf_vector_status USING heap AS SELECT * FROM coldfront.vector_indexes(p_schema, p_table);
 END
 $$;
-COMMENT ON PROCEDURE coldfront.vector_status IS 'Fills the temporary table cf_vector_status with the result of coldfront.vector_indexes()';
+COMMENT ON PROCEDURE coldfront.vector_status IS
+    'Fills the temporary table cf_vector_status with the result of coldfront.vector_indexes()';
