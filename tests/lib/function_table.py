@@ -87,8 +87,11 @@ def page() -> str:
             names = dict(zip(entry.used, NAMES, strict=False))
             types = ", ".join(entry.parameters[number - 1] for number in entry.used)
             rows.setdefault((entry.example(names).replace("|", r"\|"), requirements(entry, names)), []).append(f"`{types}`" if types else "")
-        lines += [f"## {section}\n", "| Example | Argument types | Requires |", "|---|---|---|"]
-        lines += [f"| `{example}` | {'; '.join(types)} | {required} |" for (example, required), types in rows.items()]
+        examples: dict[tuple[str, str], list[str]] = {}
+        for (example, required), overloads in rows.items():
+            examples.setdefault(("; ".join(overloads), required), []).append(f"`{example}`")
+        lines += [f"## {section}\n", "| Examples | Argument types | Requires |", "|---|---|---|"]
+        lines += [f"| {', '.join(alike)} | {types} | {required} |" for (types, required), alike in examples.items()]
         lines.append("")
     return "\n".join(lines)
 
