@@ -1,6 +1,6 @@
 """The examples in the README and the manual work and print what the pages show. lib/examples.py describes their format.
 
-The README, the guides and the pushdown reference run from top to bottom, each in a new database. On the other pages, only the
+The pages in TUTORIALS run from top to bottom, each in a new database. On the other pages, only the
 blocks that both create and drop a table are run.
 """
 
@@ -21,8 +21,9 @@ from stack import REPO, wait_until
 pytestmark = pytest.mark.coldfront
 
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
-TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), REPO / "docs/reference/pushdown.md"]
-WITH_OWN_TEST = {"README.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "replica.md"}
+ARCHIVER = REPO / "docs/operations/archiver.md"
+TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), ARCHIVER, REPO / "docs/operations/services.md", REPO / "docs/reference/pushdown.md"]
+WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "replica.md"}
 SELF_CONTAINED = [
     example
     for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
@@ -63,13 +64,15 @@ def mesh():
         yield servers
 
 
-def readme_examples():
-    """The README tiers the sample table of the guide that it links to."""
-    return [examples(GUIDES / "tiered-tables.md")[0], *examples(README)]
+def with_sample_table(page) -> list[Block]:
+    """Returns the examples of a page that starts from the table `events` of the guide to tiering."""
+    [sample] = [example for example in examples(GUIDES / "tiering.md") if example.text.startswith("CREATE TABLE events ")]
+    return [sample, *examples(page)]
 
 
-def test_readme(terminal):
-    terminal.run(readme_examples())
+@pytest.mark.parametrize("page", [README, ARCHIVER], ids=lambda page: page.stem)
+def test_page_with_the_sample_table(terminal, page):
+    terminal.run(with_sample_table(page))
 
 
 @pytest.mark.parametrize("page", [page for page in TUTORIALS if page.name not in WITH_OWN_TEST], ids=lambda page: page.stem)
@@ -100,7 +103,6 @@ def test_migrating(terminal, bare):
 
 
 def test_catalogs(terminal, bare, mesh):
-    """test_embedded_moves.py runs the Python scripts that move tables."""
     weed = mesh.stack.weed
     terminal.placeholders = {
         "DATABASE app": f"DATABASE {terminal.database}",
@@ -114,7 +116,7 @@ def test_catalogs(terminal, bare, mesh):
     # The database now uses a REST catalog, like the server of `make up`, on which readers try the README.
     with bare.connect(dbname=terminal.database) as db:
         assert db.execute("SELECT coldfront._lake_is_embedded()").fetchone() == (False,)
-    terminal.run(readme_examples())
+    terminal.run(with_sample_table(README))
 
 
 def test_cloud_services(terminal, bare):
@@ -152,6 +154,27 @@ def run_on_servers(page, terminals: dict[str, Terminal]) -> None:
                 wait_until(example.location, lambda t=terminal, e=example: t.failure(e) is None, 60, terminal.server.log)
             else:
                 terminal.run([example])
+
+
+def test_older_releases_are_named_only_where_they_matter():
+    """Apart from the page on upgrading, a release may only date a stored format or the measurements."""
+    current = re.search(r"default_version = '(.+)'", (REPO / "extension/coldfront.control").read_text())[1]
+    older = {script.stem.removeprefix("coldfront--") for script in (REPO / "extension/releases").glob("*.sql")} - {current}
+    pattern = "|".join(rf"\b{re.escape(words)}\b" for words in [*older, f"before {current}"])
+    mentions = {str(page.relative_to(REPO)): len(re.findall(pattern, page.read_text())) for page in [README, *(REPO / "docs").rglob("*.md")]}
+    assert mentions.pop("docs/operations/upgrading.md") > 0
+    allowed = {
+        "docs/reference/files.md": 1,  # Files without checksums
+        "docs/reference/system-columns.md": 1,  # Rows without a recorded version
+        "docs/reference/performance.md": 1,  # The release that was measured
+    }
+    assert [page for page, count in mentions.items() if count > allowed.get(page, 0)] == []
+
+
+def test_the_index_lists_every_page():
+    index = REPO / "docs/README.md"
+    listed = {index.parent / target for target in re.findall(r"\]\(([\w/-]+\.md)\)", index.read_text())}
+    assert set(index.parent.rglob("*.md")) - listed == {index}
 
 
 def test_few_blocks_escape_the_comparison():
