@@ -4,15 +4,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use coldfront_core::ident::TableRef;
-use coldfront_lake::catalog::{Catalog, Loaded, TableId};
+use coldfront_lake::catalog::{Catalog, TableId};
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change};
+use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::Reader;
 use coldfront_program::claim::Claim;
-use coldfront_program::embedded;
 use coldfront_program::error::ProgramError;
-use coldfront_program::lake;
 use coldfront_program::table::Table;
+use coldfront_program::{embedded, lake};
 use iceberg::spec::{DataContentType, DataFile, ManifestContentType, PrimitiveLiteral};
 use sqlx::PgConnection;
 

@@ -7,11 +7,10 @@ use coldfront_program::progress::Progress;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_lake::catalog::Loaded;
+use coldfront_lake::commit;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::writable;
-use coldfront_lake::commit::{self, now_ms};
 use coldfront_lake::history::{self, History};
+use coldfront_lake::metadata::{Loaded, now_ms, writable};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRetention, TableMetadata};
 

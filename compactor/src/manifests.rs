@@ -4,11 +4,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::writable;
 use coldfront_lake::commit::{self, Change};
 use coldfront_lake::manifest::needs_repair;
+use coldfront_lake::metadata::{Loaded, writable};
 use futures::TryStreamExt;
 use iceberg::spec::{ManifestFile, Operation, TableMetadata};
 

@@ -2,7 +2,7 @@
 
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableId, TableLocation};
-use coldfront_lake::commit::writable;
+use coldfront_lake::metadata::writable;
 use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 

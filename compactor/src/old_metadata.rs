@@ -5,9 +5,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::writable;
 use coldfront_lake::history;
+use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::store::ObjectUrl;
 use futures::TryStreamExt;
 

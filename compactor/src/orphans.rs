@@ -12,8 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use chrono::Utc;
 use coldfront_lake::LakeError;
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::writable;
+use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coldfront_lake::order::ascending;
 use coldfront_lake::{history, vectors, write};
 use iceberg::spec::{SortField, TableMetadata};
 
@@ -87,7 +88,7 @@ impl Policy {
             return Ok(self.table_order.clone());
         }
         let fields = self.sort_by.iter().map(|name| {
-            let field = metadata.current_schema().field_id_by_name(name).map(write::ascending);
+            let field = metadata.current_schema().field_id_by_name(name).map(ascending);
             field.ok_or_else(|| Error::Refused(format!("there is no column \"{name}\" to sort by")))
         });
         vectors::order(metadata).map(Ok).into_iter().chain(fields).collect()

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use coldfront_lake::Result as LakeResult;
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::now_ms;
-use coldfront_lake::embedded;
 use coldfront_lake::history::{self, Entry, History};
+use coldfront_lake::metadata::{Loaded, now_ms};
+use coldfront_lake::{Result as LakeResult, embedded};
 use iceberg::spec::{ManifestFile, Snapshot, SnapshotRef, Summary, TableMetadata};
 
 use crate::error::{Error, Result};

@@ -6,15 +6,12 @@ use std::time::Instant;
 
 use coldfront_core::frame::Lake;
 use coldfront_lake::catalog::Catalog;
-use coldfront_lake::catalog::Loaded;
 use coldfront_lake::history;
+use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::Cache;
-use coldfront_program::embedded;
 use coldfront_program::error::{EXIT_FAILED, ProgramError};
-use coldfront_program::lake;
-use coldfront_program::output;
-use coldfront_program::standby;
 use coldfront_program::table::Table;
+use coldfront_program::{embedded, lake, output, standby};
 use sqlx::PgConnection;
 
 use crate::cli::{PolicyArgs, Run, Task};

@@ -59,7 +59,7 @@ impl Measured {
             out.bytes_reclaimable +=
                 (u128::from(file.bytes) * u128::from(rows) / u128::from(file.records.max(1))) as u64;
         }
-        let expired = expire::plan(&state.head, policy, coldfront_lake::commit::now_ms()).snapshots;
+        let expired = expire::plan(&state.head, policy, coldfront_lake::metadata::now_ms()).snapshots;
         out.bytes_reclaimable += held_by(metadata, &expired);
         out
     }

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use coldfront_lake::catalog::{Catalog, Loaded};
+use coldfront_lake::catalog::Catalog;
+use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::{Cache, Reader};
 use coldfront_program::claim::Claim;
 use coldfront_program::database;

@@ -10,7 +10,7 @@ use coldfront_core::config::{
     ConfigError, ENGINE_CACHE_SIZE_MB, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig,
 };
 
-use crate::gateway::NEVER_EXPIRES;
+use crate::catalog::NEVER_EXPIRES;
 
 const EXAMPLES: &str = "\
 Examples:

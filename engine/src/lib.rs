@@ -1,16 +1,36 @@
 //! The engine as a library, so that its tests can start its parts; `main.rs` only wires them together.
+//!
+//! # Layers
+//!
+//! A module may import only from the rows below its own. `tests/repository/test_layers.py` enforces this table.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `server`, `cli` | the socket, sessions and request handlers; the command line |
+//! | `raw` | raw SQL, and everything else that needs DuckDB's Iceberg extension |
+//! | `txn` | the change list, savepoints and commits |
+//! | `publish`, `staging` | commits to a REST catalog; uncommitted files |
+//! | `instance`, `scan`, `files` | a DuckDB database with its lake; reading a snapshot; the files of COPY |
+//! | `storage`, `input` | object I/O; rows from the client |
+//! | `error` | SQLSTATEs, messages and hints |
+//! | `catalog`, `cache`, `request`, `spill` | the catalog client; the cache; cancellation; spill files |
+//! | `duckdb`, `ipc`, `journal`, `metrics`, `runtime`, `state` | wrappers around libraries and the state directory |
 
 pub mod cache;
+pub mod catalog;
 pub mod cli;
 pub mod duckdb;
-pub mod engine;
 pub mod error;
 pub mod files;
-pub mod gateway;
+pub mod input;
 pub mod instance;
 pub mod ipc;
+pub mod journal;
 pub mod metrics;
 pub mod publish;
+pub mod raw;
+pub mod request;
+pub mod runtime;
 pub mod scan;
 pub mod server;
 pub mod spill;

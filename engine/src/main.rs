@@ -7,15 +7,15 @@ use anyhow::Context;
 use clap::Parser;
 use coldfront_engine::cache::{Cache, CacheSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
+use coldfront_engine::duckdb::settings::Limits;
 use coldfront_engine::duckdb::{REQUIRED_VERSION, exempt_gateway_from_proxy, library_version};
-use coldfront_engine::engine::Engine;
-use coldfront_engine::gateway::Gateway;
-use coldfront_engine::instance::Instances;
-use coldfront_engine::instance::settings::Limits;
+use coldfront_engine::journal::JournalDir;
 use coldfront_engine::metrics;
+use coldfront_engine::raw::gateway::Gateway;
+use coldfront_engine::server::engine::Engine;
 use coldfront_engine::server::listen::{ListenError, Server};
+use coldfront_engine::server::pool::Instances;
 use coldfront_engine::spill::Spill;
-use coldfront_engine::staging::JournalDir;
 use coldfront_engine::state::{StateDir, StateError};
 use coldfront_telemetry::http::{self, IfInUse};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -102,7 +102,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
 }
 
 fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
-    let gateway = Gateway::start_with(settings.head_age)?;
+    let gateway = Gateway::start().context("could not listen on a loopback port for the Iceberg gateway")?;
     let spill = Spill::new(state.spill_dir(), settings.spill_limit_mb);
     let limits = Limits {
         extension_dir: settings.extension_dir.clone(),
@@ -118,7 +118,7 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
         directory: settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir()),
         disk_mb: settings.cache_size_mb,
     });
-    let instances = Instances::new(limits, gateway, journals, cache, wake.clone());
+    let instances = Instances::new(limits, gateway, settings.head_age, journals, cache, wake.clone());
     let engine = Engine::start(instances, spill, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
 }

@@ -1,4 +1,4 @@
-"""The extension's imports follow the table of layers in its lib.rs, and each hook is installed once."""
+"""The imports of each large crate follow the table of layers in its lib.rs, and each hook is installed once."""
 
 from __future__ import annotations
 
@@ -8,8 +8,17 @@ from pathlib import Path
 
 import pytest
 
-SOURCE = Path(__file__).resolve().parents[2] / "extension/src"
-FILES = {path.relative_to(SOURCE).as_posix(): path.read_text() for path in SOURCE.rglob("*.rs")}
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def sources(crate: str) -> dict[str, str]:
+    """Returns the files of a library without its unit tests, which may use any layer."""
+    source = ROOT / crate / "src"
+    paths = (path for path in source.rglob("*.rs") if path.name not in ("main.rs", "tests.rs"))
+    return {path.relative_to(source).as_posix(): path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
+
+
+FILES = sources("extension")
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|/\*.*?\*/|\b[bc]?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 
 
@@ -67,8 +76,9 @@ def violations(files: dict[str, str]) -> list[str]:
     return sorted(found)
 
 
-def test_modules_import_only_from_lower_layers():
-    assert violations(FILES) == []
+@pytest.mark.parametrize("crate", ["extension", "engine", "common/lake"])
+def test_modules_import_only_from_lower_layers(crate):
+    assert violations(sources(crate)) == []
 
 
 @pytest.mark.parametrize(

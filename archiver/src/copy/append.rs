@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use coldfront_lake::LakeError;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::{self, Change, NewFile};
+use coldfront_lake::commit::{self, Change};
+use coldfront_lake::metadata::NewFile;
 use sqlx::{Postgres, Transaction};
 
 use super::{Export, WHAT};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use coldfront_lake::commit::NewFile;
+use coldfront_lake::metadata::NewFile;
 use coldfront_lake::write::{Options, TableWriter};
 
 use super::Export;

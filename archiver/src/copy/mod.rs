@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use coldfront_lake::commit::NewFile;
-use coldfront_lake::commit::writable;
+use coldfront_lake::metadata::{NewFile, writable};
 use sqlx::{Connection, PgConnection};
 use tokio::task::JoinSet;
 

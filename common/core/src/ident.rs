@@ -13,6 +13,9 @@ pub const CATALOG_ALIAS: &str = "ice";
 /// A second alias of the catalog, under which DROP TABLE also removes the table's files.
 pub const PURGE_ALIAS: &str = "ice_drop_purge";
 
+/// Precedes the number in the alias and the endpoint of a raw statement's private catalog.
+pub const LEASE_MARK: char = '~';
+
 /// A namespace that never exists. Looking it up tests whether the catalog is reachable.
 pub const NO_NAMESPACE: &str = "coldfront_check";
 

@@ -45,6 +45,11 @@ pub fn blob(bytes: &[u8]) -> String {
     out
 }
 
+/// Returns a list of literals, separated by commas.
+pub fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
+    texts.map(literal).collect::<Vec<_>>().join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

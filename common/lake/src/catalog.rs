@@ -6,26 +6,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
-use iceberg::spec::{SnapshotReference, TableMetadata};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::embedded::catalog::{Embedded, Pointers};
 use crate::error::{LakeError, Result};
+use crate::metadata::{Loaded, Refs};
 use crate::net::Profile;
 use crate::rest::{Client, OnSend};
 pub use crate::rest::{TableCommit, TableId};
 use crate::store::Stores;
-
-/// A table as the catalog returned it.
-#[derive(Debug, Clone)]
-pub struct Loaded {
-    pub metadata: Arc<TableMetadata>,
-    /// Branches and tags.
-    pub refs: HashMap<String, SnapshotReference>,
-    pub metadata_location: Option<String>,
-}
 
 /// The fields that determine where a table keeps its files. They can be read even if the table is not supported.
 #[derive(Debug, Clone, Deserialize)]
@@ -40,12 +31,6 @@ pub struct TableLocation {
 struct LoadResponse<T> {
     metadata: T,
     metadata_location: Option<String>,
-}
-
-#[derive(Deserialize)]
-pub(crate) struct Refs {
-    #[serde(default)]
-    pub refs: HashMap<String, SnapshotReference>,
 }
 
 /// Commits on behalf of a batch program, with the same guarantees about errors as [`Catalog::commit`].

@@ -1,22 +1,41 @@
-//! What the archiver and the compactor need to read and commit Iceberg tables: the REST catalog, the object store,
+//! What the engine, the archiver and the compactor need to read and commit Iceberg tables: the REST catalog, the object store,
 //! manifests, and the kinds of commit that the `iceberg` crate lacks.
 //!
 //! It is a crate of its own because a PostgreSQL backend links `coldfront-core`, and may not link any of this.
 //! "Spec" in comments is the Iceberg table specification, by the name of its section.
+//!
+//! # Layers
+//!
+//! A module may import only from the rows below its own. `tests/repository/test_layers.py` enforces this table.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `commit` | building and rebasing snapshots |
+//! | `catalog`, `write`, `verify` | operations on either kind of catalog; the table writer; checks of a table's files |
+//! | `embedded` | the embedded catalog's file layout, relocation and ownership |
+//! | `rest`, `deletes`, `vectors` | the REST client; delete files; vector indexes |
+//! | `view`, `history` | the live files of a snapshot; history files |
+//! | `parquet`, `read` | single Parquet files; reading manifests |
+//! | `io`, `manifest`, `metadata`, `nested` | object I/O; the Avro codec; table metadata; lists and structs |
+//! | `store` | object stores |
+//! | `error` | errors |
+//! | `net`, `order`, `partition_schema`, `percent` | HTTP and credentials; sort keys; partition types; URL encoding |
 
 pub mod catalog;
 pub mod commit;
 pub mod deletes;
 pub mod embedded;
-mod error;
+pub mod error;
 pub mod history;
 pub mod io;
 pub mod manifest;
+pub mod metadata;
 pub mod nested;
 mod net;
 pub mod order;
 pub mod parquet;
 pub mod partition_schema;
+pub mod percent;
 pub mod read;
 pub mod rest;
 pub mod store;

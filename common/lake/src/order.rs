@@ -2,7 +2,7 @@
 //!
 //! Values from before and after a type promotion are comparable. A key is meaningful only for its order.
 
-use iceberg::spec::{PrimitiveLiteral, Struct};
+use iceberg::spec::{NullOrder, PrimitiveLiteral, SortDirection, SortField, Struct, Transform};
 
 /// The sort key of a value. In an `Option`, NULL sorts first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,6 +39,15 @@ impl OrderKey {
     fn real(value: f64) -> Self {
         let bits = value.to_bits() as i64;
         Self::Real(bits ^ (((bits >> 63) as u64) >> 1) as i64)
+    }
+}
+
+pub fn ascending(source_id: i32) -> SortField {
+    SortField {
+        source_id,
+        transform: Transform::Identity,
+        direction: SortDirection::Ascending,
+        null_order: NullOrder::First,
     }
 }
 

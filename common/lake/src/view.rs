@@ -6,11 +6,11 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, ManifestFile, StructType};
 
-use crate::catalog::Loaded;
-use crate::commit::summary::Totals;
-use crate::deletes::positions::referenced_data_file;
 use crate::error::{LakeError, Result};
 use crate::io::ObjectIo;
+use crate::manifest::referenced_data_file;
+use crate::metadata::Loaded;
+use crate::metadata::summary::Totals;
 pub use crate::parquet::data_file::Partition;
 use crate::parquet::source::Source;
 use crate::partition_schema::present_type;

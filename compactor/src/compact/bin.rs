@@ -7,12 +7,12 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Schema as ArrowSchema, SchemaRef};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::deletes::positions::{self, Positions};
+use coldfront_lake::metadata::writable;
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
+use coldfront_lake::parquet::{adapt, data_file, recode};
 use coldfront_lake::read::Reader;
-use coldfront_lake::{
-    InArrow, InParquet, LakeError, commit::writable, io, parquet::adapt, parquet::data_file, parquet::recode, write,
-};
+use coldfront_lake::{InArrow, InParquet, LakeError, io, vectors, write};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
 use parquet::arrow::ArrowSchemaConverter;
@@ -209,7 +209,9 @@ impl Rewriter<'_> {
         // The readers of a table that another engine writes may not support delta encoding.
         let is_ours =
             ["coldfront", "DuckDB"].iter().any(|name| file.created_by().is_some_and(|by| by.starts_with(name)));
-        let with_schema = |arrow| Format::new(self.metadata, arrow, codec(first), is_ours);
+        let with_schema = |arrow| {
+            Format::new(self.metadata, arrow, codec(first), is_ours).clustered_by(vectors::order(self.metadata))
+        };
         if let Some(arrow) = current {
             return Ok(with_schema(Arc::clone(arrow)));
         }

@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::{self, Change, NewFile};
+use coldfront_lake::commit::{self, Change};
+use coldfront_lake::metadata::NewFile;
 use coldfront_lake::view::File;
 use coldfront_lake::write;
 use iceberg::spec::Operation;

@@ -13,9 +13,8 @@ mod rows;
 use coldfront_program::progress::Progress;
 use std::sync::Arc;
 
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::writable;
 use coldfront_lake::deletes::Deletes;
+use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::view::{View, Viewer};
 use futures::StreamExt;
 

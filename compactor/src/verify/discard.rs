@@ -4,11 +4,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coldfront_lake::catalog::Loaded;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::commit::summary::Totals;
 use coldfront_lake::commit::{self, Change};
-use coldfront_lake::deletes::positions::referenced_data_file;
+use coldfront_lake::manifest::referenced_data_file;
+use coldfront_lake::metadata::Loaded;
+use coldfront_lake::metadata::summary::Totals;
 use coldfront_lake::read::Reader;
 use coldfront_lake::verify::{self, Fault, Kind, Verdict};
 use coldfront_program::claim::Claim;

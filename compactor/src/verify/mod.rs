@@ -7,7 +7,7 @@ pub mod monitor;
 
 use std::process::ExitCode;
 
-use coldfront_lake::catalog::Loaded;
+use coldfront_lake::metadata::Loaded;
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Fault, Inventory, Verdict};
 use coldfront_program::error::EXIT_FAILED;
 use coldfront_program::output;

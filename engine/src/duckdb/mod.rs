@@ -15,6 +15,7 @@ pub mod file_system;
 mod input;
 mod pending;
 mod proxy;
+pub mod settings;
 mod stream;
 pub mod table_scan;
 mod udf;

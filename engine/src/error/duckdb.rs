@@ -3,20 +3,21 @@
 
 use std::time::Instant;
 
-use coldfront_core::frame::{Failure, Lake};
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::{CATALOG_ALIAS, LEASE_MARK};
 use coldfront_core::sqlstate;
 
 use super::failure;
 use super::rules::{self, STATEMENT};
+use crate::catalog::problem::{Problem, ProblemKind};
+use crate::catalog::{LakeCatalog, client};
+use crate::duckdb::settings::Limits;
 use crate::duckdb::{Error, Kind};
-use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::{Registration, client};
-use crate::instance::settings::Limits;
 
 /// The environment in which a statement failed.
 pub struct ErrorContext<'a> {
-    pub lake: &'a Lake,
-    pub registration: Option<&'a Registration>,
+    /// The lake's catalog, and its endpoint in the gateway.
+    pub gateway: Option<(&'a LakeCatalog, &'a str)>,
     pub limits: &'a Limits,
     /// The start of the request. Earlier catalog problems cannot have caused its failure.
     pub since: Instant,
@@ -26,12 +27,14 @@ impl ErrorContext<'_> {
     /// Joins a DuckDB message into one line and removes the gateway's address.
     pub fn plain(&self, text: &str) -> String {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        self.registration.map_or(text.clone(), |registration| text.replace(&registration.endpoint, ""))
+        self.gateway.map_or(text.clone(), |(_, endpoint)| text.replace(endpoint, ""))
     }
 }
 
 /// Translates a DuckDB error.
 pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
+    let names = at.gateway.map(|(_, endpoint)| endpoint).into_iter().chain([CATALOG_ALIAS]);
+    let error = &Error::new(error.kind, names.fold(error.message.clone(), |text, name| without_numbers(&text, name)));
     let text = error.message.as_str();
     if error.is_interrupt() {
         return super::canceled();
@@ -134,25 +137,25 @@ fn out_of_memory(text: &str, at: &ErrorContext<'_>) -> Failure {
 }
 
 /// True if the text is about a request to the gateway.
-fn is_catalog_error(error: &Error, registration: &Registration) -> bool {
+fn is_catalog_error(error: &Error, endpoint: &str) -> bool {
     let text = &error.message;
-    text.contains(&registration.endpoint) || text.contains("endpoint returned response code")
+    text.contains(endpoint) || text.contains("endpoint returned response code")
 }
 
 fn catalog_error(error: &Error, at: &ErrorContext<'_>) -> Option<Failure> {
-    let registration = at.registration?;
+    let (lake, endpoint) = at.gateway?;
     // A missing warehouse is noticed only when a lookup in it fails.
     let is_missing = |text: &str| text.starts_with("Table with name") && text.contains("does not exist");
     if error.kind == Kind::Catalog && is_missing(&error.message) {
-        let _ = client::check_warehouse(registration);
-        let problem = registration.problem_since(at.since).filter(|p| p.kind == ProblemKind::NoWarehouse);
+        let _ = client::check_warehouse(lake);
+        let problem = lake.problem_since(at.since).filter(|p| p.kind == ProblemKind::NoWarehouse);
         return problem.map(|problem| from_problem(&problem, None));
     }
-    if !is_catalog_error(error, registration) {
+    if !is_catalog_error(error, endpoint) {
         return None;
     }
     let detail = at.plain(body(&error.message).0);
-    match registration.problem_since(at.since) {
+    match lake.problem_since(at.since) {
         Some(problem) => Some(from_problem(&problem, Some(detail))),
         None => Some(from_rejection(error, detail)),
     }
@@ -219,12 +222,19 @@ fn catalog_message(text: &str) -> Option<String> {
     Some(line.trim_end_matches('"').to_owned())
 }
 
+/// Removes the number of a lease after each occurrence of `name` in a message.
+fn without_numbers(text: &str, name: &str) -> String {
+    let marked = format!("{name}{LEASE_MARK}");
+    let mut parts = text.split(&marked);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, part| text + name + part.trim_start_matches(|c: char| c.is_ascii_digit()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn map(text: &str) -> Failure {
-        let lake = Lake::default();
         let limits = Limits {
             extension_dir: "/x".into(),
             spill_dir: "/state/spill".into(),
@@ -232,7 +242,7 @@ mod tests {
             threads: 1,
             spill_limit_mb: 100,
         };
-        let at = ErrorContext { lake: &lake, registration: None, limits: &limits, since: Instant::now() };
+        let at = ErrorContext { gateway: None, limits: &limits, since: Instant::now() };
         from_duckdb(&Error::from_text(text), &at)
     }
 

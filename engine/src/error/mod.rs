@@ -6,6 +6,8 @@ mod duckdb;
 mod lake;
 mod rules;
 
+use coldfront_core::commit::Standing;
+use coldfront_core::commit::rules::Refusal;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
@@ -14,7 +16,7 @@ use coldfront_lake::LakeError;
 pub use duckdb::{ErrorContext, from_duckdb};
 pub use lake::{embed, extract, from_lake};
 
-use crate::gateway::embedded::Refusal;
+use crate::catalog::embedded;
 use crate::spill::SpillError;
 
 /// A failure without detail and hint.
@@ -89,7 +91,7 @@ pub fn from_catalog(error: &LakeError) -> Failure {
 }
 
 /// Translates an error of the embedded catalog.
-pub fn from_embedded(error: &Refusal) -> Failure {
+pub fn from_embedded(error: &embedded::Refusal) -> Failure {
     failure(sqlstate::IO_ERROR, error.to_string())
 }
 
@@ -112,4 +114,41 @@ pub fn canceled() -> Failure {
 pub fn no_warehouse(error: &LakeError) -> Failure {
     let hint = "Check coldfront.warehouse, or create the warehouse.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::UNDEFINED_OBJECT, error.message()) }
+}
+
+/// Explains why the commit protocol refuses a change.
+pub fn refusal(table: &TableRef, refusal: Refusal) -> Failure {
+    match refusal {
+        Refusal::Moved => conflict(&format!("Another writer changed {table} concurrently.")),
+        Refusal::Reserved(tag) => {
+            let server = if tag.node == 0 { "Another server".to_owned() } else { format!("Server {}", tag.node) };
+            let hint = "Retry the transaction. If that server is down, start it or promote its standby. \
+                If it is lost, call coldfront.mesh_leave() or coldfront.take_over().";
+            let detail = format!("{server} has changed rows of {table} and has not published its commit yet.");
+            Failure { hint: Some(hint.into()), ..conflict(&detail) }
+        }
+        Refusal::Diverged(standing) => {
+            let (what, detail) = match standing {
+                Standing::Ahead => (
+                    "has commits that this database lacks",
+                    "The database is a copy, was restored to an earlier state, or lost transactions in a failover.",
+                ),
+                _ => (
+                    "lacks commits of this database",
+                    "The catalog was restored to an earlier state, or a copy of the database has changed the table.",
+                ),
+            };
+            let hint = "Call coldfront.take_over(schema, table, 'database') to continue with the rows that this \
+                database shows, or with 'lake' to accept those in the catalog.";
+            Failure {
+                detail: Some(detail.into()),
+                hint: Some(hint.into()),
+                ..failure(sqlstate::NOT_IN_PREREQUISITE_STATE, format!("Iceberg table {table} {what}"))
+            }
+        }
+    }
+}
+
+pub fn malformed(table: &TableRef, cause: impl std::fmt::Display) -> Failure {
+    failure(sqlstate::IO_ERROR, format!("could not parse the metadata of Iceberg table {table}: {cause}"))
 }

@@ -9,7 +9,7 @@ use coldfront_core::frame::{BATCH_TARGET_BYTES, Failure};
 use super::names::{Matcher, UNKNOWN_HINT};
 use super::store::{File, FileStore};
 use super::{bad_value, csv, json, lines, parquet, values, with_hint};
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 /// Passes the stream to `send`. After an error, it first sends the preceding rows, which may have an earlier error.
 pub fn run(

@@ -11,7 +11,7 @@ use coldfront_core::frame::Failure;
 use super::parquet::{self, Meaning, meaning};
 use super::store::{File, FileStore};
 use super::{bad_file, csv, json, lines, names};
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 /// PostgreSQL's limit.
 const COLUMNS_MAX: usize = 1600;

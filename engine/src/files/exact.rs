@@ -18,7 +18,7 @@ use coldfront_lake::parquet::adapt;
 use super::names::Matcher;
 use super::parquet::{self, Meaning, meaning};
 use super::store::{File, FileStore};
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 /// PostgreSQL's first and last date, in days since 1970.
 const DAYS: std::ops::RangeInclusive<i32> = -2_440_588..=2_145_042_905;

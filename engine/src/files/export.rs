@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::store::FileStore;
 use crate::error::{canceled, failure};
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 /// `next` returns `None` only if the client has sent all rows.
 pub fn run(

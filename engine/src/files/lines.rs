@@ -11,7 +11,7 @@ use object_store::GetOptions;
 use super::store::{Ahead, File, FileStore};
 use super::{bad_file, with_hint};
 use crate::error::{canceled, protocol};
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 const RANGE_BYTES: u64 = 4 << 20;
 const RANGES_AHEAD: usize = 8;

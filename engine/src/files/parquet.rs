@@ -20,7 +20,7 @@ use super::names::{Matcher, UNKNOWN_HINT};
 use super::store::{File, FileStore};
 use super::{bad_file, bad_row, bad_value, with_hint};
 use crate::error::canceled;
-use crate::txn::IsCanceled;
+use crate::request::IsCanceled;
 
 const FILES_AHEAD: usize = 8;
 const ROW_GROUPS_AHEAD: usize = 3;

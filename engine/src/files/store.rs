@@ -18,8 +18,8 @@ use tokio::task::JoinHandle;
 
 use super::with_hint;
 use crate::error::failure;
+use crate::request::IsCanceled;
 use crate::storage::Objects;
-use crate::txn::IsCanceled;
 
 const UNDEFINED_FILE: &str = "58P01";
 const MATCHING: MatchOptions =

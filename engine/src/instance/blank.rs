@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use super::inputs::ConnectionInputs;
 use super::optimizers;
-use super::settings::{self, Limits};
+use crate::duckdb::settings::{self, Limits};
 use crate::duckdb::{Database, Error};
 
 /// Extensions every instance loads, in an order that satisfies their dependencies.

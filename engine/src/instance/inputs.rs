@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use arrow_schema::SchemaRef;
 
 use crate::duckdb::{BatchSource, Connection, Database, InputReader, InputSource};
-use crate::server::{Input, SessionInputs};
+use crate::input::{Input, SessionInputs};
 
 /// The connections of one instance.
 pub struct ConnectionInputs {

@@ -12,11 +12,11 @@ use coldfront_lake::io::ObjectIo;
 use iceberg::spec::TableMetadata;
 use serde::de::DeserializeOwned;
 
-use super::{Instance, no_catalog};
+use super::catalog_table::CatalogTable;
+use super::{Instance, no_catalog, view};
+use crate::catalog::client::{self, Head};
+use crate::catalog::{LakeCatalog, embedded};
 use crate::error::{self, failure};
-use crate::gateway::client::{self, Head};
-use crate::gateway::{Registration, embedded};
-use crate::publish::{self, CatalogTable};
 use crate::storage::{self, TableIo};
 
 /// Parsed metadata takes about this many times the memory of its JSON.
@@ -30,15 +30,13 @@ impl Instance {
         source: Option<&Source>,
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<Arc<TableMetadata>, Failure> {
-        let registration = self.require_catalog()?;
-        let metadata = match (registration.embedded(), source) {
+        let lake = self.require_catalog()?;
+        let metadata = match (lake.embedded(), source) {
             (Some(catalog), Some(Source::File(location))) => {
                 self.metadata_file::<TableMetadata>(catalog, location, is_canceled)?
             }
             (Some(_), _) => return Err(error::no_table(table)),
-            (None, _) => {
-                self.rest_table(table, source, false, is_canceled)?.loaded(registration.catalog())?.metadata.clone()
-            }
+            (None, _) => self.rest_table(table, source, false, is_canceled)?.loaded(lake.catalog())?.metadata.clone(),
         };
         // A table of format version 1 may have no UUID.
         if !metadata.uuid().is_nil() {
@@ -47,9 +45,9 @@ impl Instance {
         Ok(metadata)
     }
 
-    /// Returns the lake's registration, or an error if no catalog is configured.
-    pub fn require_catalog(&self) -> Result<&Registration, Failure> {
-        self.registration.as_ref().map_err(no_catalog)
+    /// Returns the lake's catalog, or an error if none is configured.
+    pub fn require_catalog(&self) -> Result<&LakeCatalog, Failure> {
+        self.catalog.as_deref().map_err(no_catalog)
     }
 
     /// Fails if the client expects a table with a different UUID.
@@ -65,7 +63,7 @@ impl Instance {
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<Arc<CatalogTable>, Failure> {
         match source {
-            Some(Source::View(view)) => publish::resolve(self, table, view, is_fresh, is_canceled),
+            Some(Source::View(view)) => view::resolve(self, table, view, is_fresh, is_canceled),
             _ => self.catalog_table(table, is_fresh, is_canceled),
         }
     }
@@ -106,16 +104,15 @@ impl Instance {
         is_fresh: bool,
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<Arc<CatalogTable>, Failure> {
-        let registration = self.require_catalog()?;
+        let lake = self.require_catalog()?;
         let (cache, id) = (&self.objects.cache, TableId::new(&table.namespace, &table.name));
         let key = self.objects.key.child(table.to_string());
         let known = cache.parsed::<(Head, Arc<CatalogTable>)>(key);
-        let load =
-            async { Ok(client::head(registration, &id, known.as_deref().map(|(head, _)| head), is_fresh).await) };
+        let load = async { Ok(client::head(lake, &id, known.as_deref().map(|(head, _)| head), is_fresh).await) };
         let head = match self.objects.wait(is_canceled, load)? {
             Ok(head) => head,
             // A missing warehouse shows only when something is looked up in it.
-            Err(LakeError::NotFound { .. }) => match client::check_warehouse(registration) {
+            Err(LakeError::NotFound { .. }) => match client::check_warehouse(lake) {
                 Err(cause @ LakeError::NotFound { .. }) => return Err(error::no_warehouse(&cause)),
                 _ => return Err(error::no_table(table)),
             },

@@ -1,66 +1,53 @@
 //! DuckDB instances: one per PostgreSQL database and lake.
 //!
-//! The newest instance of a database stays open between sessions. An older one, whose lake configuration has changed,
-//! closes with its last session. The first statement that needs the catalog attaches it, and the next one retries after
-//! a failure, so an outage requires no restart.
+//! An instance also knows the state in which a PostgreSQL snapshot sees each table of its lake.
 
-pub mod attach;
 mod blank;
+pub mod catalog_table;
 mod inputs;
 mod metadata;
 mod optimizers;
-mod pool;
-mod private_catalog;
-pub mod settings;
 mod stats;
+pub mod view;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{Failure, Lake, Source, Stats, TableIdentity, TableStats};
-use coldfront_core::ident::{CATALOG_ALIAS, TableRef};
+use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
-use coldfront_lake::Profile;
-use coldfront_lake::history;
 use coldfront_lake::store::Stores;
+use coldfront_lake::{Profile, history};
 use metrics::gauge;
 
 use crate::cache::Cache;
+use crate::catalog::{LakeCatalog, OpenError};
+use crate::duckdb::settings::{self, Limits};
 use crate::duckdb::{Connection, Database, Error, Interrupter, Kind, ResultStream, TransactionStatus};
 use crate::error::{self, ErrorContext, failure};
-use crate::gateway::{Gateway, RegisterError, Registration, lease};
-use crate::metrics as names;
-use crate::server::{Request, SessionInputs};
-use crate::staging::{JournalDir, RawWrites};
-use crate::storage::{LakeFileSystem, Objects};
-pub use pool::Instances;
-pub use private_catalog::PrivateCatalog;
-
-use attach::Endpoint;
-use blank::Blank;
+use crate::input::SessionInputs;
+use crate::journal::JournalDir;
+use crate::request::Request;
+use crate::storage::Objects;
+use crate::{metrics as names, runtime};
+pub use blank::Blank;
 use inputs::ConnectionInputs;
-use settings::Limits;
 use stats::StatsCache;
 
 /// A DuckDB database that is connected to one lake.
 pub struct Instance {
     pub number: u64,
     pub lake: Lake,
-    /// Serves all object I/O of the lake. Its requests must run on [`Self::runtime`].
+    /// Serves all object I/O of the lake. Its requests must run on [`runtime::handle`].
     pub stores: Arc<Stores>,
-    pub runtime: tokio::runtime::Handle,
-    database: Arc<Database>,
+    pub database: Arc<Database>,
     inputs: Arc<ConnectionInputs>,
-    /// The lake's registration with the gateway, or an error if no catalog is configured.
-    registration: Result<Registration, RegisterError>,
-    /// Serialises calls of [`Instance::attach_for`].
-    attaching: Mutex<()>,
-    /// The catalog is attached as `ice`.
-    ice: AtomicBool,
+    catalog: Result<Arc<LakeCatalog>, OpenError>,
+    /// The endpoint by which DuckDB's errors refer to the catalog.
+    pub gateway_endpoint: OnceLock<String>,
     stats: StatsCache,
     pub objects: Arc<Objects>,
-    pub raw_writes: Arc<RawWrites>,
     pub journals: Arc<JournalDir>,
     pub limits: Limits,
     /// DuckDB refuses all work after a fatal error; the next session gets another instance.
@@ -74,48 +61,40 @@ pub struct SessionConnection {
     pub instance: Arc<Instance>,
     /// Whether raw SQL may have chosen a namespace of the lake with USE.
     pub may_default_to_lake: bool,
+    /// Whether a statement aborted DuckDB's transaction, after which it accepts only ROLLBACK.
+    pub failed: bool,
 }
 
 impl Instance {
     /// Assigns a lake to a blank instance, without any network access.
-    fn new(
+    pub fn new(
         blank: Blank,
         lake: Lake,
-        gateway: &Gateway,
+        head_age: Duration,
         journals: Arc<JournalDir>,
         cache: Arc<Cache>,
-    ) -> Result<Arc<Self>, Error> {
+    ) -> Arc<Self> {
         let Blank { number, database, inputs, limits } = blank;
-        let raw_writes = Arc::new(RawWrites::default());
-        let registration = gateway.register(&lake);
-        let stores = match &registration {
-            Ok(registration) => registration.catalog().stores().clone(),
+        let catalog = LakeCatalog::open(&lake, head_age);
+        let stores = match &catalog {
+            Ok(lake) => lake.catalog().stores().clone(),
             Err(_) => Arc::new(Stores::new(&lake, Profile::Interactive)),
         };
-        let objects = Objects::new(&lake, stores.clone(), cache, gateway.runtime());
-        let (observer, spill_dir) = (raw_writes.clone(), limits.spill_dir.clone());
-        database.install(Arc::new(LakeFileSystem { objects: objects.clone(), observer, spill_dir }))?;
-        if lake.is_embedded() {
-            database.connect()?.execute(&attach::confine(&lake))?;
-        }
         gauge!(names::INSTANCES).increment(1);
-        Ok(Arc::new(Self {
+        Arc::new(Self {
             number,
-            objects,
+            objects: Objects::new(&lake, stores.clone(), cache, runtime::handle().clone()),
             stores,
-            runtime: gateway.runtime(),
             lake,
             database,
             inputs,
-            registration,
-            attaching: Mutex::default(),
-            ice: AtomicBool::default(),
+            catalog,
+            gateway_endpoint: OnceLock::new(),
             stats: StatsCache::default(),
-            raw_writes,
             journals,
             limits,
             broken: AtomicBool::default(),
-        }))
+        })
     }
 
     /// Opens a connection for a session.
@@ -128,42 +107,13 @@ impl Instance {
             inputs: self.inputs.clone(),
             instance: self.clone(),
             may_default_to_lake: false,
+            failed: false,
         })
     }
 
-    /// Returns the lake's registration with the gateway, if a catalog is configured.
-    pub fn registration(&self) -> Option<&Registration> {
-        self.registration.as_ref().ok()
-    }
-
-    /// True if `sql` needs an attachment that is not there yet. Never waits.
-    pub fn lacks_attachment(&self, sql: &str) -> bool {
-        attach::mentions_lake(sql) && self.lacks_catalog_for(sql)
-    }
-
-    /// The catalog is not attached, or DuckDB may think that it lacks a namespace that `sql` names.
-    fn lacks_catalog_for(&self, sql: &str) -> bool {
-        !self.ice.load(Ordering::Acquire) || self.registration().is_some_and(|lake| lake.missing().are_in(sql))
-    }
-
-    /// Attaches what `sql` refers to, on behalf of `request`. After a failure, the next statement retries.
-    pub fn attach_for(&self, sql: &str, request: &Request) -> Result<(), Failure> {
-        let explain = |error: Error| self.explain(&error, request.began);
-        let _attaching = self.attaching.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut connection = self.database.connect().map_err(explain)?;
-        let mut run = |sql: &str| request.call(connection.interrupter(), || connection.execute(sql)).map_err(explain);
-        if attach::mentions_lake(sql) && self.lacks_catalog_for(sql) {
-            let registration = self.registration.as_ref().map_err(no_catalog)?;
-            // Clear the flag first, so that a failed attempt is retried.
-            self.ice.store(false, Ordering::Release);
-            let warehouse = registration.missing().forget();
-            let endpoint = Endpoint { uri: &registration.endpoint, token: &registration.token, warehouse: &warehouse };
-            run(&attach::catalog_secret(&endpoint))?;
-            run(&attach::attach(&endpoint))?;
-            registration.missing().attached();
-            self.ice.store(true, Ordering::Release);
-        }
-        Ok(())
+    /// Returns the lake's catalog, if one is configured.
+    pub fn catalog(&self) -> Option<&Arc<LakeCatalog>> {
+        self.catalog.as_ref().ok()
     }
 
     /// Translates the error of a request that began at `since`, and marks the instance as broken if it is fatal.
@@ -172,20 +122,14 @@ impl Instance {
             self.broken.store(true, Ordering::Release);
             tracing::error!(instance = self.number, %error, "a DuckDB instance is broken");
         }
-        let names = self.registration().map(|lake| lake.endpoint.as_str()).into_iter().chain([CATALOG_ALIAS]);
-        let message = names.fold(error.message.clone(), |text, name| lease::without_numbers(&text, name));
-        error::from_duckdb(&Error::new(error.kind, message), &self.error_context(since))
-    }
-
-    /// Returns the context for translating the errors of a request that began at `since`.
-    pub fn error_context(&self, since: Instant) -> ErrorContext<'_> {
-        ErrorContext { lake: &self.lake, registration: self.registration(), limits: &self.limits, since }
+        let gateway = self.catalog().map(Arc::as_ref).zip(self.gateway_endpoint.get().map(String::as_str));
+        error::from_duckdb(error, &ErrorContext { gateway, limits: &self.limits, since })
     }
 
     /// Discards what is cached about tables that a commit may have changed.
     pub fn forget_tables<'a>(&self, tables: impl Iterator<Item = &'a TableRef>) {
         tables.for_each(|table| self.stats.forget(table));
-        if let Some(lake) = self.registration() {
+        if let Some(lake) = self.catalog() {
             lake.forget_heads();
         }
     }
@@ -196,13 +140,13 @@ impl Instance {
 
     /// The size of a table's current snapshot.
     pub fn table_stats(&self, request: &Stats) -> Result<TableStats, Failure> {
-        let registration = self.registration.as_ref().map_err(no_catalog)?;
+        let lake = self.require_catalog()?;
         let name = TableRef::new(&*request.namespace, &*request.table);
-        registration.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
-        let table = match (registration.embedded(), &request.metadata) {
+        lake.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
+        let table = match (lake.embedded(), &request.metadata) {
             (Some(catalog), Some(Source::File(location))) => self.metadata_file(catalog, location, &|| false)?,
-            (_, None) if !request.fresh && !registration.has_cached_head(&name) => {
-                return self.stats.get(registration, &name).map_err(|e| error::from_catalog(&e));
+            (_, None) if !request.fresh && !lake.has_cached_head(&name) => {
+                return self.stats.get(lake, &name).map_err(|e| error::from_catalog(&e));
             }
             (_, source) => {
                 self.stats.forget(&name);
@@ -222,7 +166,7 @@ impl Instance {
     }
 }
 
-fn no_catalog(error: &RegisterError) -> Failure {
+fn no_catalog(error: &OpenError) -> Failure {
     let hint = "Set coldfront.warehouse and coldfront.lakekeeper_endpoint.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::UNDEFINED_OBJECT, error.to_string()) }
 }
@@ -237,6 +181,30 @@ impl Drop for Instance {
 }
 
 impl SessionConnection {
+    /// Runs a DuckDB call, and records whether an error aborted DuckDB's transaction.
+    pub fn call<T>(
+        &mut self,
+        request: &Request,
+        call: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let interrupter = self.interrupter();
+        let outcome = request.call(interrupter, || call(self));
+        outcome.map_err(|error| {
+            self.probe();
+            // After a cancellation, report that instead of the error that it caused.
+            match request.is_cancelled() {
+                true => error::canceled(),
+                false => self.instance.explain(&error, request.began),
+            }
+        })
+    }
+
+    /// Checks whether an error aborted DuckDB's transaction. A test query is cheap and reliable: parser, binder and
+    /// catalog errors leave the transaction usable, and others do not.
+    pub fn probe(&mut self) {
+        self.failed |= self.execute("SELECT 1").is_err();
+    }
+
     pub fn execute(&mut self, sql: &str) -> Result<u64, Error> {
         self.connection.execute(sql)
     }

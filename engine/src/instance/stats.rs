@@ -9,8 +9,8 @@ use coldfront_core::ident::TableRef;
 use coldfront_lake::LakeError;
 use serde_json::Value;
 
-use crate::gateway::Registration;
-use crate::gateway::client::{self, Snapshot, TableMetadata};
+use crate::catalog::LakeCatalog;
+use crate::catalog::client::{self, Snapshot, TableMetadata};
 
 /// How long an entry stays valid unless a commit through this engine invalidates it.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const ANCESTORS_MAX: usize = 100;
 pub struct StatsCache(Mutex<HashMap<(String, String), (Instant, TableStats)>>);
 
 impl StatsCache {
-    pub fn get(&self, registration: &Registration, table: &TableRef) -> Result<TableStats, LakeError> {
+    pub fn get(&self, lake: &LakeCatalog, table: &TableRef) -> Result<TableStats, LakeError> {
         let key = (table.namespace.clone(), table.name.clone());
         if let Some((read_at, stats)) = self.lock().get(&key)
             && read_at.elapsed() < MAX_AGE
@@ -30,8 +30,8 @@ impl StatsCache {
             return Ok(stats.clone());
         }
         let requested_at = Instant::now();
-        let metadata = client::load_table(registration, &[&table.namespace], &table.name)?;
-        registration.refuse_other(table, &metadata.table_uuid)?;
+        let metadata = client::load_table(lake, &[&table.namespace], &table.name)?;
+        lake.refuse_other(table, &metadata.table_uuid)?;
         let stats = of_table(&metadata);
         self.lock().insert(key, (requested_at, stats.clone()));
         Ok(stats)

@@ -7,9 +7,8 @@ use coldfront_core::commit::rules::Reader;
 use coldfront_core::frame::{Failure, Source};
 use coldfront_core::watermark::{DrainMark, EPOCH_PROPERTY, Probe, Progress, TableWatermark};
 
-use super::{metadata, view};
-use crate::instance::Instance;
-use crate::txn::IsCanceled;
+use crate::instance::{Instance, catalog_table, view};
+use crate::request::IsCanceled;
 
 pub fn progress(instance: &Instance, probe: &Probe, is_canceled: IsCanceled<'_>) -> Result<Progress, Failure> {
     let Probe { table, source, is_fresh, joint } = probe;
@@ -37,7 +36,7 @@ pub fn progress(instance: &Instance, probe: &Probe, is_canceled: IsCanceled<'_>)
     let properties = &found.outline.properties;
     let marks = properties.iter().filter(|(key, _)| key.starts_with(DrainMark::KEY_PREFIX));
     let requested = joint.and_then(|joint| {
-        metadata::ancestry(&found.outline).filter_map(|link| link.stamp).find(|(_, stamp)| stamp.joint == joint)
+        catalog_table::ancestry(&found.outline).filter_map(|link| link.stamp).find(|(_, stamp)| stamp.joint == joint)
     });
     Ok(Progress {
         head: watermark(properties, found.head.sequence),

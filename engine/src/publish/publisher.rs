@@ -9,18 +9,21 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
-use coldfront_lake::catalog::{Loaded, TableCommit};
+use coldfront_lake::catalog::TableCommit;
 use coldfront_lake::commit::{self, rebase};
+use coldfront_lake::metadata::Loaded;
 use iceberg::{TableRequirement, TableUpdate};
 use serde_json::json;
 
+use super::change::TableChange;
 use super::request::{Publication, Tags, end_reservation, remove_ref, require_tags, set_property};
-use super::{CatalogTable, refusal, without_history};
 use crate::cache::Key;
-use crate::error::{self, failure};
-use crate::gateway::client;
+use crate::catalog::client;
+use crate::error::{self, failure, refusal};
 use crate::instance::Instance;
-use crate::txn::{IsCanceled, TableChange};
+use crate::instance::catalog_table::{CatalogTable, without_history};
+use crate::request::IsCanceled;
+use crate::runtime;
 
 /// A COMMIT waits this long for the catalog before it leaves the publication to the background worker.
 const SEND_LIMIT: Duration = Duration::from_secs(20);
@@ -87,7 +90,7 @@ fn republish(
         }
         // A duplicated request conflicts with itself, so its files are garbage only if its tables are still due.
         if let Some((_, files)) = rejected.filter(|(sent, _)| *sent == due.len()) {
-            instance.runtime.block_on(coldfront_lake::io::discard(&*instance.stores, &files));
+            runtime::handle().block_on(coldfront_lake::io::discard(&*instance.stores, &files));
         }
         // Catalogs report a lost race in several ways, so an error is final only if no table has changed.
         if let Some((cause, before)) = failed.filter(|_| !due.is_empty())

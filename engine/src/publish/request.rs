@@ -12,8 +12,9 @@ use iceberg::{TableRequirement, TableUpdate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{malformed, without_history};
-use crate::txn::TableChange;
+use super::change::TableChange;
+use crate::error::malformed;
+use crate::instance::catalog_table::without_history;
 
 /// A change that has passed its check.
 #[derive(Clone)]

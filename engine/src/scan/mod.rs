@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use coldfront_core::frame::Failure;
 use coldfront_core::lake_names::{self, NO_SNAPSHOT, TableUse};
 use coldfront_core::sqlstate;
-use coldfront_lake::commit::NewFile;
+use coldfront_lake::metadata::NewFile;
 use iceberg::spec::TableMetadata;
 use roaring::RoaringTreemap;
 use tokio::sync::OnceCell;

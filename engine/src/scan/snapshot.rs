@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use coldfront_lake::commit::NewFile;
 use coldfront_lake::io::ObjectIo;
 use coldfront_lake::manifest::{self, ManifestContent};
+use coldfront_lake::metadata::NewFile;
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{

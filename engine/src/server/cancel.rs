@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::request::Request;
 use super::session::Session;
 use super::worker;
 use crate::error::failure;
+use crate::request::Request;
 use coldfront_core::sqlstate;
 
 /// How often an interrupt is repeated.

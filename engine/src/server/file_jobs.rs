@@ -11,11 +11,10 @@ use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
 use tempfile::NamedTempFile;
 
-use super::input::Input;
-use super::request::Request;
 use crate::error::{self, failure};
 use crate::files::store::{File, FileStore};
-use crate::txn::IsCanceled;
+use crate::input::Input;
+use crate::request::{IsCanceled, Request};
 
 const CANCEL_POLL: Duration = Duration::from_millis(10);
 /// A thread produces at most this many items ahead of their consumer.

@@ -8,8 +8,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::frame::{Frame, Kind};
 
-use super::request::Request;
 use super::session::Session;
+use crate::request::Request;
 
 /// A received frame and its request state.
 pub struct Job {

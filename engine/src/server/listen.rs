@@ -12,9 +12,9 @@ use coldfront_telemetry::http::Health;
 use metrics::gauge;
 use serde::Serialize;
 
+use super::engine::Engine;
 use super::session::Session;
 use super::{peer, reader, worker};
-use crate::engine::Engine;
 use crate::metrics as names;
 
 /// How long sessions may take to clean up when the engine stops.

@@ -4,16 +4,15 @@
 //! HTTP.
 
 mod cancel;
+pub mod engine;
 mod file_jobs;
 mod handlers;
 mod inbox;
-mod input;
 pub mod listen;
 mod peer;
-mod raw;
+pub mod pool;
 mod reader;
 mod reads;
-mod request;
 mod restore;
 mod row_ids;
 mod scopes;
@@ -25,8 +24,3 @@ mod streams;
 mod vectors;
 mod worker;
 mod writes;
-
-pub use input::Input;
-pub use request::Request;
-pub use session::SessionInputs;
-pub use shared_streams::SharedStreams;

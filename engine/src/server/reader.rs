@@ -7,11 +7,11 @@ use std::sync::Arc;
 use coldfront_core::frame::{self, Frame, Kind};
 
 use super::inbox::Job;
-use super::input::Input;
-use super::request::Request;
 use super::session::Session;
 use super::{cancel, peer};
 use crate::error;
+use crate::input::Input;
+use crate::request::Request;
 
 /// Bytes of an input frame's number.
 const INPUT_NUMBER_BYTES: usize = 8;

@@ -8,12 +8,12 @@ use coldfront_core::lake_names::TableUse;
 use coldfront_lake::deletes::positions::Positions;
 use iceberg::spec::TableMetadata;
 
-use super::request::Request;
 use super::row_ids;
 use super::scopes::Transaction;
-use super::session::SessionInputs;
 use crate::duckdb::ResultStream;
 use crate::error;
+use crate::input::SessionInputs;
+use crate::request::Request;
 use crate::scan::{self, Probe, Scan, WholeFiles};
 use crate::storage::Counters;
 
@@ -41,8 +41,8 @@ impl Transaction {
                 scan.whole_files = Some(files.clone());
                 Ok(scan)
             })?;
-            self.call(request, |connection| connection.execute(&count.sql))?;
-            return Ok((self.call(request, |connection| connection.stream(&files.query()))?, None));
+            self.connection.call(request, |connection| connection.execute(&count.sql))?;
+            return Ok((self.connection.call(request, |connection| connection.stream(&files.query()))?, None));
         }
         self.read_clusters(request, inputs, sql, delivery, None)
     }
@@ -62,7 +62,7 @@ impl Transaction {
             scan.ignores_delete_files = delivery == Delivery::WithDeleted;
             Ok(scan)
         })?;
-        let rows = self.call(request, |connection| match delivery {
+        let rows = self.connection.call(request, |connection| match delivery {
             Delivery::Ahead => connection.stream_ahead(&query.sql),
             _ => connection.stream_query(&query.sql),
         })?;
@@ -99,7 +99,7 @@ impl Transaction {
             return Ok(false);
         }
         let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
-        let has_row = self.call(request, |_| rows.next_chunk())?.is_some();
+        let has_row = self.connection.call(request, |_| rows.next_chunk())?.is_some();
         if !has_row {
             objects.cache.add_parsed(key, EmptyResult, 0);
         }

@@ -7,17 +7,18 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::Restore;
 use coldfront_core::{quote, sqlstate};
-use coldfront_lake::commit::{Change, NewFile, restore};
-use coldfront_lake::deletes::positions::referenced_data_file;
+use coldfront_lake::commit::{Change, restore};
 use coldfront_lake::history;
+use coldfront_lake::manifest::referenced_data_file;
+use coldfront_lake::metadata::NewFile;
 use iceberg::TableUpdate;
 use iceberg::spec::{DataContentType, DataFile, SnapshotRef};
 use serde_json::{Value, json};
 
-use super::request::Request;
 use super::scopes::Transaction;
-use super::session::SessionInputs;
 use crate::error::failure;
+use crate::input::SessionInputs;
+use crate::request::Request;
 
 impl Transaction {
     pub fn restore(
@@ -89,6 +90,6 @@ impl Transaction {
         let columns: Vec<String> = fields.iter().map(|field| field.name.clone()).collect();
         let writer = self.lake.writer(table, metadata, &columns, None)?;
         let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
-        writer.write_all(|| self.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())
+        writer.write_all(|| self.connection.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())
     }
 }

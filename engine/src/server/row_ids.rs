@@ -7,8 +7,8 @@ use coldfront_core::frame::Failure;
 use coldfront_lake::deletes::positions::Positions;
 use roaring::{RoaringBitmap, RoaringTreemap};
 
-use super::session::SessionInputs;
 use crate::error;
+use crate::input::SessionInputs;
 
 /// Adds the rows that the first two columns of a complete input identify.
 pub fn add_input(rows: &mut Positions, inputs: &SessionInputs, number: u64) -> Result<(), Failure> {

@@ -8,13 +8,14 @@ use coldfront_core::commit::Plan;
 use coldfront_core::frame::{Failure, Scope};
 use coldfront_core::sqlstate;
 
-use super::raw::RawState;
-use super::request::Request;
-use super::session::SessionInputs;
+use super::pool::Opened;
 use super::staged_input::StagedInput;
 use crate::duckdb::{Error, Interrupter};
-use crate::error::{self, failure};
-use crate::instance::{Instance, SessionConnection};
+use crate::error::failure;
+use crate::input::SessionInputs;
+use crate::instance::SessionConnection;
+use crate::raw::{RawState, RawTransaction};
+use crate::request::Request;
 use crate::txn::{LakeTransaction, Prepared};
 
 /// A lake transaction, and the DuckDB connection that computes for it.
@@ -24,8 +25,6 @@ pub struct Transaction {
     pub connection: SessionConnection,
     /// The stream that occupies the connection.
     pub live: Option<u32>,
-    /// Whether a statement aborted DuckDB's transaction, after which it accepts only ROLLBACK.
-    pub failed: bool,
     pub raw: RawState,
     /// The writers must stop before the lake transaction removes their files, so they are declared first.
     pub staged: HashMap<u64, StagedInput>,
@@ -35,28 +34,9 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Runs a DuckDB call, and records whether an error aborted DuckDB's transaction.
-    pub fn call<T>(
-        &mut self,
-        request: &Request,
-        call: impl FnOnce(&mut SessionConnection) -> Result<T, Error>,
-    ) -> Result<T, Failure> {
-        let interrupter = self.connection.interrupter();
-        let outcome = request.call(interrupter, || call(&mut self.connection));
-        outcome.map_err(|error| {
-            self.probe();
-            // After a cancellation, report that instead of the error that it caused.
-            match request.is_cancelled() {
-                true => error::canceled(),
-                false => self.connection.instance.explain(&error, request.began),
-            }
-        })
-    }
-
-    /// Checks whether an error aborted DuckDB's transaction. A test query is cheap and reliable: parser, binder and
-    /// catalog errors leave the transaction usable, and others do not.
-    pub fn probe(&mut self) {
-        self.failed |= self.connection.execute("SELECT 1").is_err();
+    pub fn raw(&mut self) -> RawTransaction<'_> {
+        let Self { connection, lake, raw, writes, .. } = self;
+        RawTransaction { connection, lake, raw, write_number: writes.len() }
     }
 
     pub fn interrupter(&self) -> Interrupter {
@@ -69,7 +49,7 @@ impl Transaction {
         let outcome = run(self);
         match outcome {
             Ok(_) => self.writes.push(savepoint),
-            Err(_) => self.failed |= self.lake.roll_back_to(savepoint).is_err(),
+            Err(_) => self.connection.failed |= self.lake.roll_back_to(savepoint).is_err(),
         }
         outcome
     }
@@ -77,9 +57,9 @@ impl Transaction {
     /// Undoes all write requests but the first `kept`, and the staging of inputs from `first_input` on.
     pub fn undo(&mut self, kept: usize, first_input: u64) {
         self.staged.retain(|input, _| *input < first_input);
-        self.undo_own_tables(kept);
+        self.raw().undo_own_tables(kept);
         if let Some(savepoint) = self.writes.get(kept) {
-            self.failed |= self.lake.roll_back_to(*savepoint).is_err();
+            self.connection.failed |= self.lake.roll_back_to(*savepoint).is_err();
         }
         self.writes.truncate(kept);
         self.lake.remove_garbage(&self.staged.keys().copied().collect::<Vec<_>>());
@@ -101,17 +81,17 @@ impl Scopes {
     pub fn get(
         &mut self,
         scope: Scope,
-        instance: &Arc<Instance>,
+        opened: &Opened,
         inputs: &Arc<SessionInputs>,
     ) -> Result<&mut Transaction, Failure> {
         if scope == Scope::Write && self.is_write_lost {
             return Err(aborted());
         }
         if !self.open.contains_key(&scope) {
-            let transaction = self.begin(instance, inputs).map_err(|e| instance.explain(&e, Instant::now()))?;
+            let transaction = self.begin(opened, inputs).map_err(|e| opened.instance.explain(&e, Instant::now()))?;
             self.open.insert(scope, transaction);
         }
-        self.existing(scope).filter(|transaction| !transaction.failed).ok_or_else(aborted)
+        self.existing(scope).filter(|transaction| !transaction.connection.failed).ok_or_else(aborted)
     }
 
     /// Returns the transaction of `scope` if there is one.
@@ -119,15 +99,14 @@ impl Scopes {
         self.open.get_mut(&scope)
     }
 
-    fn begin(&mut self, instance: &Arc<Instance>, inputs: &Arc<SessionInputs>) -> Result<Transaction, Error> {
-        let connection = self.spare.take().map_or_else(|| instance.connect(inputs), Ok)?;
+    fn begin(&mut self, opened: &Opened, inputs: &Arc<SessionInputs>) -> Result<Transaction, Error> {
+        let connection = self.spare.take().map_or_else(|| opened.instance.connect(inputs), Ok)?;
         Ok(Transaction {
             connection,
             live: None,
-            failed: false,
-            raw: RawState::default(),
+            raw: RawState::new(opened.raw.clone()),
             staged: HashMap::new(),
-            lake: LakeTransaction::new(instance.clone()),
+            lake: LakeTransaction::new(opened.instance.clone()),
             writes: Vec::new(),
         })
     }
@@ -137,14 +116,14 @@ impl Scopes {
         let (write, is_lost) = (self.open.remove(&Scope::Write), self.is_write_lost);
         self.roll_back();
         let Some(mut transaction) = write else { return if is_lost { Err(aborted()) } else { Ok(None) } };
-        if transaction.failed {
+        if transaction.connection.failed {
             return Err(aborted());
         }
         transaction.staged.clear();
         if transaction.connection.transaction_status().is_open {
-            transaction.call(request, |connection| connection.execute("COMMIT"))?;
+            transaction.connection.call(request, |connection| connection.execute("COMMIT"))?;
         }
-        transaction.detach();
+        transaction.raw().detach();
         self.keep(transaction.connection);
         transaction.lake.commit(plan)
     }
@@ -152,8 +131,8 @@ impl Scopes {
     /// Rolls back one transaction, whose streams must be closed.
     pub fn release(&mut self, scope: Scope) {
         let Some(mut transaction) = self.open.remove(&scope) else { return };
-        if transaction.roll_back_connection() && !transaction.raw.has_committed_temporary {
-            transaction.detach();
+        if transaction.raw().roll_back_connection() && !transaction.raw.has_committed_temporary {
+            transaction.raw().detach();
             self.keep(transaction.connection);
         }
     }
@@ -171,7 +150,7 @@ impl Scopes {
     /// Keeps an idle connection for reuse.
     fn keep(&mut self, connection: SessionConnection) {
         if !connection.instance.is_broken() {
-            self.spare.get_or_insert(connection);
+            self.spare.get_or_insert(connection).failed = false;
         }
     }
 }

@@ -1,20 +1,19 @@
 //! The state of one client connection: its socket, requests, inputs and threads.
 
-use std::collections::HashMap;
 use std::io::{self, Read};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use coldfront_core::frame::{self, Failure, Hello, Kind};
 use coldfront_core::redact;
 
+use super::engine::Engine;
 use super::inbox::Inbox;
-use super::input::{Input, Reader};
-use super::request::{Request, Requests};
-use crate::engine::Engine;
+use crate::input::SessionInputs;
+use crate::request::{Request, Requests};
 
 /// How long a client may take to read the final response after a protocol violation.
 const HANG_UP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -168,65 +167,5 @@ impl Drop for WorkerCount {
     fn drop(&mut self) {
         *self.0.workers.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
         self.0.worker_ended.notify_all();
-    }
-}
-
-/// The inputs of one session by number.
-#[derive(Default)]
-pub struct SessionInputs(Mutex<HashMap<u64, Arc<Input>>>);
-
-impl SessionInputs {
-    /// Starts reading an input that the client has ended. Waiting for more rows here would block the session.
-    pub fn complete(&self, number: u64) -> Result<Reader, Failure> {
-        let input = self.get(number).filter(|input| !input.is_arriving());
-        Ok(input.ok_or_else(|| crate::error::protocol(format!("input {number} is not complete")))?.reader()?)
-    }
-
-    pub fn get(&self, number: u64) -> Option<Arc<Input>> {
-        self.map().get(&number).cloned()
-    }
-
-    /// Returns the input with this number, creating it if necessary.
-    pub fn get_or_add(&self, number: u64, make: impl FnOnce() -> Arc<Input>) -> Arc<Input> {
-        self.map().entry(number).or_insert_with(make).clone()
-    }
-
-    /// Drops an input. An incomplete one stays in the failed state, so that its remaining frames are recognised and
-    /// discarded.
-    pub fn remove(&self, number: u64) {
-        let mut map = self.map();
-        if map.get(&number).is_some_and(|input| input.discard()) {
-            map.remove(&number);
-        }
-    }
-
-    /// Drops all inputs, as [`Self::remove`] does.
-    pub fn clear(&self) {
-        self.clear_from(0);
-    }
-
-    /// Drops the inputs numbered `first` or higher, as [`Self::remove`] does.
-    pub fn clear_from(&self, first: u64) {
-        self.map().retain(|number, input| *number < first || !input.discard());
-    }
-
-    /// Removes a discarded input after its last frame. An input that merely failed stays, so that the statement that
-    /// reads it can report the error.
-    pub fn forget_discarded(&self, number: u64) {
-        let mut map = self.map();
-        if map.get(&number).is_some_and(|input| input.is_discarded()) {
-            map.remove(&number);
-        }
-    }
-
-    /// Fails every input that is not complete.
-    pub fn abort_all(&self, text: &str) {
-        for input in self.map().values() {
-            input.abort(text);
-        }
-    }
-
-    fn map(&self) -> MutexGuard<'_, HashMap<u64, Arc<Input>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -33,7 +33,7 @@ impl SharedStreams {
 
     /// Passes a guest's `FetchShared` to the session that has the stream.
     pub fn forward(&self, guest: &Arc<Session>, frame: Frame) {
-        let request = guest.requests.add(super::Request::new(frame.seq));
+        let request = guest.requests.add(crate::request::Request::new(frame.seq));
         match frame.json().ok().and_then(|fetch: SharedFetch| self.lock().get(&fetch.key)?.upgrade()) {
             Some(owner) => owner.inbox.push(Job { request: Some(request), frame, guest: Some(guest.clone()) }),
             None => guest.fail(&request, &closed()),

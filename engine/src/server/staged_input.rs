@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
-use coldfront_lake::commit::NewFile;
+use coldfront_lake::metadata::NewFile;
 use iceberg::spec::TableMetadata;
 
-use super::input::Input;
-use super::request::Request;
 use crate::error::{self, failure};
+use crate::input::Input;
+use crate::request::Request;
 use crate::txn::DataWriter;
 
 const CANCEL_POLL: Duration = Duration::from_millis(10);

@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 
-use coldfront_core::frame::Scope;
+use coldfront_core::frame::{End, Scope};
 
-use super::request::Request;
 use super::scopes::Scopes;
 use super::stream::{Stream, StreamError};
+use crate::request::Request;
 use crate::spill::Spill;
-use coldfront_core::frame::End;
 use std::sync::Arc;
 
 /// Streams by number.
@@ -93,7 +92,7 @@ impl Streams {
             Ok(())
         });
         if stream.failed() {
-            transaction.probe();
+            transaction.connection.probe();
         }
     }
 
@@ -139,7 +138,7 @@ fn vacate(scopes: &mut Scopes, scope: Scope, number: u32, failed: bool) {
             transaction.live = None;
         }
         if failed {
-            transaction.probe();
+            transaction.connection.probe();
         }
     }
 }

@@ -7,13 +7,13 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::vector::{self, Search, Training};
 use coldfront_core::{quote, sqlstate};
-use coldfront_lake::commit::writable;
+use coldfront_lake::metadata::writable;
 use coldfront_lake::vectors::{self, Centroids, Index, Sample};
 
-use super::request::Request;
 use super::scopes::Transaction;
-use super::session::SessionInputs;
 use crate::error::{self, failure};
+use crate::input::SessionInputs;
+use crate::request::Request;
 use crate::scan::{Probe, read_centroids};
 use crate::txn::RowChange;
 
@@ -46,7 +46,7 @@ impl Transaction {
         let mut sample = Sample::new(training.sample as usize, memory_bytes);
         let sql = format!("SELECT {} FROM {table}", quote::ident(&column.name));
         let (mut rows, _) = self.read(request, inputs, &sql, Delivery::Streamed)?;
-        while let Some(batch) = self.call(request, |_| rows.next_chunk())? {
+        while let Some(batch) = self.connection.call(request, |_| rows.next_chunk())? {
             let list = batch.column(0).as_list_opt().ok_or_else(|| error::protocol("vectors are not lists"))?;
             sample.add(list).map_err(|cause| refused(&cause))?;
         }
@@ -90,7 +90,7 @@ impl Transaction {
             let probe = Probe::new(&index, &ranking, count);
             let probed = Some((&search.table, &probe));
             let (mut rows, _) = self.read_clusters(request, inputs, &search.enough, Delivery::Streamed, probed)?;
-            if self.call(request, |_| rows.next_chunk())?.is_some() {
+            if self.connection.call(request, |_| rows.next_chunk())?.is_some() {
                 return Ok(Some(probe));
             }
             count *= 2;

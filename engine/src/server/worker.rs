@@ -11,14 +11,13 @@ use metrics::{counter, histogram};
 use super::file_jobs::FileJob;
 use super::handlers;
 use super::inbox::{Job, Next};
-use super::request::Request;
+use super::pool::Opened;
 use super::scopes::Scopes;
 use super::session::Session;
 use super::streams::Streams;
-use crate::error;
-use crate::instance::Instance;
-use crate::metrics as names;
+use crate::request::Request;
 use crate::txn::Prepared;
+use crate::{error, metrics as names};
 
 /// The state of a worker thread.
 pub struct Worker {
@@ -26,7 +25,7 @@ pub struct Worker {
     pub scopes: Scopes,
     pub streams: Streams,
     pub file_jobs: HashMap<u64, FileJob>,
-    pub instance: Option<Arc<Instance>>,
+    pub opened: Option<Opened>,
     /// The metadata locations of the tables, for the next request.
     pub places: Vec<MetadataLocation>,
     /// For each table, the sequence number that the session's last read saw.
@@ -50,7 +49,7 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         scopes,
         streams: Streams::default(),
         file_jobs: HashMap::new(),
-        instance: None,
+        opened: None,
         places: Vec::new(),
         served: HashMap::new(),
         tracked: HashMap::new(),

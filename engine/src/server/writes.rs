@@ -6,17 +6,17 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::{Action, RowIds, Rows, Write, Written};
 use coldfront_core::{quote, sqlstate};
-use coldfront_lake::commit::NewFile;
 use coldfront_lake::deletes::positions::Positions;
+use coldfront_lake::metadata::NewFile;
 use coldfront_lake::vectors::cluster_column;
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
 
-use super::request::Request;
 use super::row_ids;
 use super::scopes::Transaction;
 use super::session::Session;
 use crate::error::{self, failure};
+use crate::request::Request;
 use crate::txn::{self, RowChange};
 
 /// The request that is being executed.
@@ -47,7 +47,7 @@ impl Transaction {
                 }
                 Action::Delete(RowIds::Query(sql)) => {
                     let (mut rows, _) = self.read(request, &session.inputs, sql, Delivery::Streamed)?;
-                    while let Some(batch) = self.call(request, |_| rows.next_chunk())? {
+                    while let Some(batch) = self.connection.call(request, |_| rows.next_chunk())? {
                         row_ids::add_batch(&mut change.deleted, &batch)?;
                     }
                 }
@@ -63,7 +63,7 @@ impl Transaction {
                     updates.push(TableUpdate::SetProperties { updates: properties.clone() })
                 }
                 Action::AddNested { name, r#type } => {
-                    updates.extend(txn::add_nested(table, &context.metadata, name, r#type)?)
+                    updates.extend(crate::publish::change::add_nested(table, &context.metadata, name, r#type)?)
                 }
                 Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &context.metadata, terms)?),
                 Action::SortBy(keys) => updates.extend(txn::sort_by(table, &context.metadata, keys)?),
@@ -75,7 +75,7 @@ impl Transaction {
         let inserted = change.added.iter().map(|new| new.file.record_count()).sum();
         let deleted = match context.metadata.format_version() {
             _ if !write.actions.iter().any(Action::changes_rows) => 0,
-            FormatVersion::V3 => self.change_with_duckdb(&context, &write.actions, &change.added)?,
+            FormatVersion::V3 => self.raw().change_format_3(request, table, &write.actions, &change.added)?,
             _ => self.lake.change_rows(table, change, &is_canceled)?,
         };
         if !updates.is_empty() {
@@ -126,7 +126,7 @@ impl Transaction {
         }
         let columns: Vec<String> = unchanged.iter().map(|name| format!("t.{}", quote::ident(name))).collect();
         // As an enum, a file name takes a few bytes for each row of the hash table.
-        let files = literals(old.keys().map(String::as_str));
+        let files = quote::literals(old.keys().map(String::as_str));
         let sql = format!(
             "SELECT s.* EXCLUDE (f, n), {} FROM {table} AS t JOIN coldfront_input({}) AS s (f, n) \
              ON TRY_CAST(t.filename AS ENUM ({files})) = CAST(s.f AS ENUM ({files})) AND t.file_row_number = s.n \
@@ -136,45 +136,7 @@ impl Transaction {
         );
         writer.columns.extend(unchanged);
         let (mut joined, _) = self.read(request, &session.inputs, &sql, Delivery::Streamed)?;
-        writer.write_all(|| self.call(request, |_| joined.next_chunk()), &|| request.is_cancelled())
-    }
-
-    /// Changes a table of format version 3 with raw SQL, because only DuckDB writes row lineage and deletion vectors.
-    /// Returns the number of deleted rows.
-    fn change_with_duckdb(
-        &mut self,
-        context: &Context<'_>,
-        actions: &[Action],
-        added: &[NewFile],
-    ) -> Result<u64, Failure> {
-        let Context { request, table, .. } = *context;
-        let mut deleted = 0;
-        for action in actions {
-            let source = match action {
-                Action::Update(Rows { input, .. }) | Action::Delete(RowIds::Input(input)) => {
-                    format!("coldfront_input({input})")
-                }
-                Action::Delete(RowIds::Query(sql)) => format!("({sql})"),
-                Action::Truncate => {
-                    self.raw_execute(request, &format!("DELETE FROM {table}"))?;
-                    continue;
-                }
-                _ => continue,
-            };
-            let condition = "t.filename = s.f AND t.file_row_number = s.n";
-            deleted += self.raw_execute(
-                request,
-                &format!("DELETE FROM {table} AS t USING {source} AS s (f, n) WHERE {condition}"),
-            )?;
-        }
-        if !added.is_empty() {
-            let files = literals(added.iter().map(|new| new.file.file_path()));
-            self.raw_execute(
-                request,
-                &format!("INSERT INTO {table} FROM read_parquet([{files}], hive_partitioning = false)"),
-            )?;
-        }
-        Ok(deleted)
+        writer.write_all(|| self.connection.call(request, |_| joined.next_chunk()), &|| request.is_cancelled())
     }
 }
 
@@ -187,8 +149,4 @@ pub fn needs_connection(write: &Write, metadata: &TableMetadata) -> bool {
                 Action::Restore(_) | Action::TrainVectors(_) | Action::Update(_) | Action::Delete(RowIds::Query(_))
             )
         })
-}
-
-fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
-    texts.map(quote::literal).collect::<Vec<_>>().join(", ")
 }

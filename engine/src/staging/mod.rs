@@ -5,14 +5,11 @@
 //! doubt are left to the compactor's orphan task.
 
 mod io;
-mod journal;
-mod raw;
 mod recovery;
 mod remove;
 mod transaction;
 mod verdict;
 
-pub use journal::JournalDir;
-pub use raw::RawWrites;
+pub use io::upload;
 pub use recovery::recover;
 pub use transaction::Staging;

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use coldfront_lake::rest::SEND_LIMIT;
 
-use super::journal::{self, Entries};
 use super::remove::remove_staged;
 use super::verdict::{self, Verdict};
 use crate::instance::Instance;
+use crate::journal::{self, Entries};
 
 /// How long the removal of one transaction's objects may take.
 const REMOVE_LIMIT: Duration = Duration::from_secs(120);
@@ -35,8 +35,8 @@ fn settle(instance: &Instance, path: &Path, entries: &Entries) -> bool {
             // Only PostgreSQL knows the outcome.
             return true;
         }
-        let Some(registration) = instance.registration() else { return false };
-        match verdict::ask(registration, entries) {
+        let Some(lake) = instance.catalog() else { return false };
+        match verdict::ask(lake, entries) {
             Verdict::Committed => {
                 tracing::info!(path = %path.display(), "an interrupted commit had been applied; keeping its objects");
                 return true;

@@ -8,9 +8,10 @@ use coldfront_lake::catalog::TableId;
 use coldfront_lake::store::{self, ErrorKind};
 use metrics::counter;
 
-use super::journal::{Entries, is_below};
 use crate::instance::Instance;
+use crate::journal::{Entries, is_below};
 use crate::metrics as names;
+use crate::runtime;
 
 /// The reason why staged objects could not be removed.
 #[derive(Debug, thiserror::Error)]
@@ -30,10 +31,10 @@ pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) ->
         return Ok(());
     }
     let remove = async {
-        if let (Some(Storage::Vended { .. }), Some(registration)) = (&instance.lake.storage, instance.registration()) {
+        if let (Some(Storage::Vended { .. }), Some(lake)) = (&instance.lake.storage, instance.catalog()) {
             // After a restart, the stores have no credentials until the tables are loaded.
             for table in &entries.tables {
-                match registration.catalog().load_response(&TableId::new(&table.namespace, &table.name)).await {
+                match lake.catalog().load_response(&TableId::new(&table.namespace, &table.name)).await {
                     Ok(_) | Err(LakeError::NotFound { .. }) => {}
                     Err(error) => return Err(error),
                 }
@@ -45,7 +46,7 @@ pub fn remove_staged(instance: &Instance, entries: &Entries, limit: Duration) ->
         instance.stores.remove_all(&objects).await?;
         instance.stores.abort_uploads(&opened).await
     };
-    let removed = instance.runtime.block_on(async { tokio::time::timeout(limit, remove).await });
+    let removed = runtime::handle().block_on(async { tokio::time::timeout(limit, remove).await });
     removed.map_err(|_| RemoveError::Time { count: objects.len() })??;
     counter!(names::STAGED_REMOVED_TOTAL).increment(objects.len() as u64);
     Ok(())

@@ -13,10 +13,10 @@ use futures::TryStreamExt;
 use iceberg::spec::TableMetadata;
 
 use super::io::{self, StagedIo};
-use super::journal::{Base, Entries, Journal, Line};
 use super::recovery::RETRY;
 use super::remove::remove_staged;
 use crate::instance::Instance;
+use crate::journal::{Base, Entries, Journal, Line};
 
 /// How long the removal of files may delay a rollback.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ const HELD_BYTES_MAX: usize = 16 << 20;
 const CONCURRENT_UPLOADS: usize = 16;
 
 pub struct Staging {
-    pub(super) instance: Arc<Instance>,
+    pub instance: Arc<Instance>,
     journal: Journal,
     /// Whether raw SQL has changed rows. Its output does not fill the cache, and neither do the manifests for it.
     pub has_raw_rows: AtomicBool,
@@ -116,7 +116,7 @@ impl Staging {
 
     /// Journals a file that is about to be written.
     pub(super) fn begin_file(&self, url: &str, input: Option<u64>) -> Result<()> {
-        let catalog = self.instance.registration().and_then(|lake| lake.embedded());
+        let catalog = self.instance.catalog().and_then(|lake| lake.embedded());
         if catalog.is_some_and(|catalog| !catalog.files.contains(url)) {
             return Err(LakeError::Outside { url: url.to_owned(), warehouse: self.instance.lake.warehouse.clone() });
         }

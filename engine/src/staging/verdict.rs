@@ -7,9 +7,9 @@
 use coldfront_lake::LakeError;
 use std::collections::BTreeSet;
 
-use super::journal::{Base, Entries, is_below};
-use crate::gateway::Registration;
-use crate::gateway::client::{self, TableMetadata};
+use crate::catalog::LakeCatalog;
+use crate::catalog::client::{self, TableMetadata};
+use crate::journal::{Base, Entries, is_below};
 
 /// The outcome of a commit according to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Verdict {
 }
 
 /// Checks all tables of a transaction.
-pub fn ask(registration: &Registration, entries: &Entries) -> Verdict {
+pub fn ask(lake: &LakeCatalog, entries: &Entries) -> Verdict {
     let has_part = |base: &&Base| {
         entries.objects.iter().any(|object| object.contains("/snap-") && is_below(object, &base.location))
     };
@@ -31,7 +31,7 @@ pub fn ask(registration: &Registration, entries: &Entries) -> Verdict {
     if tables.is_empty() {
         tables = entries.tables.iter().collect();
     }
-    let look = |base: &Base| match client::load_table_since(registration, &base.namespace, &base.name, base.snapshot) {
+    let look = |base: &Base| match client::load_table_since(lake, &base.namespace, &base.name, base.snapshot) {
         Ok(metadata) => trace(base, &entries.objects, &metadata),
         Err(error @ LakeError::NotFound { .. }) => Verdict::Untraceable(error.to_string()),
         Err(error) => Verdict::Unreachable(error.to_string()),
@@ -77,7 +77,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::gateway::client::Snapshot;
+    use crate::catalog::client::Snapshot;
 
     fn table(current: Option<i64>, snapshots: &[(i64, Option<i64>)]) -> TableMetadata {
         TableMetadata {

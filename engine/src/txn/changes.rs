@@ -9,8 +9,8 @@ use iceberg::TableUpdate;
 use iceberg::spec::TableMetadata;
 use serde_json::Value;
 
-use super::table::{self, TableChange};
-use crate::gateway::lease::{CatalogChange, Effect, View};
+use crate::catalog::change::{CatalogChange, Effect, View};
+use crate::publish::change::{self, TableChange};
 
 pub enum Change {
     /// `updates` are those that make a REST catalog create a table with this metadata.
@@ -141,7 +141,7 @@ impl ChangeList {
         self.tables.clear();
         std::mem::take(&mut self.changes).into_iter().take(length).for_each(|change| self.push(change, None));
         for (name, change) in self.tables.iter_mut().filter_map(|(name, change)| Some((name, change.as_mut()?))) {
-            change.current = table::apply(name, &change.base, change.updates.clone())?.0;
+            change.current = change::apply(name, &change.base, change.updates.clone())?.0;
         }
         Ok(())
     }

@@ -10,11 +10,11 @@ use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableCommit};
 use serde_json::json;
 
-use super::table::TableChange;
 use super::{Change, LakeTransaction, embedded, id};
+use crate::catalog::change::Effect;
+use crate::catalog::client;
 use crate::error::{self, failure};
-use crate::gateway::client;
-use crate::gateway::lease::Effect;
+use crate::publish::change::TableChange;
 use crate::publish::{self, Publication};
 
 /// A commit that PostgreSQL has yet to record. If it never reports the outcome, the files that it may need are kept.
@@ -52,7 +52,7 @@ impl LakeTransaction {
     /// Uploads the remaining files and checks that the transaction can commit.
     pub fn commit(mut self, plan: Plan) -> Result<Option<Prepared>, Failure> {
         let instance = self.instance.clone();
-        let Some(lake) = instance.registration().filter(|_| !self.changes.all().is_empty()) else { return Ok(None) };
+        let Some(lake) = instance.catalog().filter(|_| !self.changes.all().is_empty()) else { return Ok(None) };
         let tables = self.changes.changed_tables();
         let needed: HashSet<&str> = tables.iter().flat_map(|(_, change)| &change.files).map(String::as_str).collect();
         self.staging.retain(|url, _| needed.contains(url));
@@ -161,8 +161,8 @@ impl RestCommit {
             takes_over,
         };
         let next = rules::check(&pointer, &head, plan, &summary, coldfront_lake::commit::random_id() as u64);
-        let next = next.map_err(|refusal| publish::refusal(table, refusal))?;
-        validity.map_err(|_| publish::refusal(table, rules::Refusal::Moved))?;
+        let next = next.map_err(|refusal| error::refusal(table, refusal))?;
+        validity.map_err(|_| error::refusal(table, rules::Refusal::Moved))?;
         Ok(Publication { table: table.clone(), change, pointer: planned.map(|_| next), reservation })
     }
 

@@ -8,10 +8,10 @@ use coldfront_core::frame::{Failure, Moved, Source};
 use coldfront_lake::embedded::Error;
 use iceberg::spec::TableMetadata;
 
-use super::raw::parse;
 use super::{Change, LakeTransaction};
+use crate::catalog::embedded::Catalog;
 use crate::error;
-use crate::gateway::embedded::Catalog;
+use crate::publish::change::parse;
 
 /// A commit whose outcome PostgreSQL has yet to report. If it never does, all files are kept.
 pub struct Prepared {

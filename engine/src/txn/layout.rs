@@ -7,8 +7,8 @@ use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Transform};
 use serde_json::{Value, json};
 
-use super::table::invalid;
 use crate::error::failure;
+use crate::publish::change::invalid;
 
 type Updates = Result<Vec<TableUpdate>, Failure>;
 

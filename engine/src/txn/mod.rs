@@ -8,10 +8,9 @@ mod changes;
 mod commit;
 mod embedded;
 mod layout;
-mod raw;
 mod restore;
 mod rows;
-mod table;
+mod tables;
 mod vectors;
 
 use std::collections::{HashMap, HashSet};
@@ -25,19 +24,19 @@ use iceberg::spec::TableMetadata;
 
 use crate::error;
 use crate::instance::Instance;
+use crate::instance::view::require_current;
+use crate::publish::change;
+use crate::request::IsCanceled;
+use crate::runtime;
 use crate::staging::Staging;
 use changes::{Change, ChangeList};
 pub use commit::Prepared;
 pub use layout::{partition_by, sort_by};
 pub use rows::{DataWriter, RowChange};
-pub use table::{TableChange, add_nested};
-
-/// Tells whether the client has canceled the running request.
-pub type IsCanceled<'a> = &'a dyn Fn() -> bool;
 
 /// Dropping a transaction rolls it back.
 pub struct LakeTransaction {
-    instance: Arc<Instance>,
+    pub instance: Arc<Instance>,
     /// The state of each table, as the client last reported it.
     locations: HashMap<TableRef, Source>,
     changes: ChangeList,
@@ -84,7 +83,7 @@ impl LakeTransaction {
         match self.changes.change_of(table) {
             Some(change) if later > 0 => {
                 let earlier = &change.updates[..change.updates.len().saturating_sub(later)];
-                Ok(Some(table::apply(table, &change.base, earlier.to_vec())?.0))
+                Ok(Some(change::apply(table, &change.base, earlier.to_vec())?.0))
             }
             _ => self.changes.state(table).map(|state| state.ok_or_else(|| error::no_table(table))).transpose(),
         }
@@ -109,8 +108,8 @@ impl LakeTransaction {
     /// Changes a table's schema, partitioning, sort order or properties.
     pub fn update(&mut self, table: &TableRef, updates: Vec<TableUpdate>) -> Result<(), Failure> {
         let metadata = self.changes.state(table).flatten().ok_or_else(|| error::no_table(table))?;
-        crate::publish::require_current(table, &metadata)?;
-        let (current, updates) = table::apply(table, &metadata, updates)?;
+        require_current(table, &metadata)?;
+        let (current, updates) = change::apply(table, &metadata, updates)?;
         self.changes.push(Change::Update { table: table.clone(), updates, files: Vec::new() }, Some(current));
         Ok(())
     }
@@ -139,10 +138,10 @@ impl LakeTransaction {
     }
 
     fn abandon_creation(&self, table: &TableRef, location: &str) {
-        let Some(lake) = self.instance.registration() else { return };
+        let Some(lake) = self.instance.catalog() else { return };
         match lake.embedded() {
             Some(catalog) => catalog.files.remove_empty_table(location),
-            None => lake.block_on(lake.catalog().abandon_creation(&id(table))),
+            None => runtime::handle().block_on(lake.catalog().abandon_creation(&id(table))),
         }
     }
 }

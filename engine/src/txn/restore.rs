@@ -8,7 +8,8 @@ use coldfront_lake::commit::{self, restore};
 use coldfront_lake::read::Reader;
 use iceberg::spec::Snapshot;
 
-use super::{IsCanceled, LakeTransaction};
+use super::LakeTransaction;
+use crate::request::IsCanceled;
 
 impl LakeTransaction {
     /// Returns the change that gives a table exactly the files of `target`, with their data sequence numbers. The

@@ -7,16 +7,19 @@ use arrow_array::RecordBatch;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
-use coldfront_lake::catalog::Loaded;
-use coldfront_lake::commit::{self, NewFile, writable};
+use coldfront_lake::commit;
 use coldfront_lake::deletes::positions::Positions;
+use coldfront_lake::metadata::{Loaded, NewFile, writable};
 use coldfront_lake::read::Reader;
 use coldfront_lake::write::{self, DeletedRows, Options, TableWriter};
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, Snapshot, TableMetadata};
 
-use super::{Change, IsCanceled, LakeTransaction, id, table};
+use super::{Change, LakeTransaction, id};
 use crate::error::{self, failure};
+use crate::instance::view::require_current;
+use crate::publish::change;
+use crate::request::IsCanceled;
 use crate::scan::Scan;
 use crate::storage::Objects;
 
@@ -104,12 +107,12 @@ impl LakeTransaction {
     }
 
     /// Fails if the table's format cannot be written, or if the database and the catalog have diverged.
-    pub(super) fn require_writable(&self, table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
+    pub fn require_writable(&self, table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
         // DuckDB builds the snapshots of format version 3.
         if metadata.format_version() != FormatVersion::V3 {
             writable::check(&id(table).to_string(), metadata).map_err(|error| self.instance.objects.failure(&error))?;
         }
-        crate::publish::require_current(table, metadata)
+        require_current(table, metadata)
     }
 
     /// Adds a snapshot, unless nothing changes. Returns how many of the rows to delete existed.
@@ -167,14 +170,14 @@ impl LakeTransaction {
         self.add_snapshot(table, &head.metadata, snapshot, files)
     }
 
-    pub(super) fn add_snapshot(
+    pub fn add_snapshot(
         &mut self,
         table: &TableRef,
         metadata: &TableMetadata,
         snapshot: Snapshot,
         files: Vec<String>,
     ) -> Result<(), Failure> {
-        let (current, updates) = table::advance(table, metadata, snapshot)?;
+        let (current, updates) = change::advance(table, metadata, snapshot)?;
         self.changes.push(Change::Update { table: table.clone(), updates, files }, Some(current));
         Ok(())
     }

@@ -7,8 +7,9 @@ use coldfront_lake::vectors::{self, Centroids, Index};
 use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, Schema, TableMetadataBuilder};
 
-use super::table::{self, invalid};
-use super::{Change, IsCanceled, LakeTransaction};
+use super::{Change, LakeTransaction};
+use crate::publish::change::{self, invalid};
+use crate::request::IsCanceled;
 
 impl LakeTransaction {
     /// Begins a new generation of a column's index. Existing rows count as unassigned until they are written again.
@@ -24,7 +25,7 @@ impl LakeTransaction {
             Some(existing) => (existing.id, Vec::new()),
             None => {
                 let name = format!("{CLUSTER_PREFIX}{}", vector.name);
-                (metadata.last_column_id() + 1, table::add_nested(table, &metadata, &name, &"int".into())?)
+                (metadata.last_column_id() + 1, change::add_nested(table, &metadata, &name, &"int".into())?)
             }
         };
         let index = Index::next(&metadata, vector.id, cluster_field);
@@ -32,7 +33,7 @@ impl LakeTransaction {
         let io = self.staging.io(table, &metadata, None);
         self.instance.objects.wait(is_canceled, index.write(&io, &metadata, centroids))?;
         updates.push(TableUpdate::SetProperties { updates: index.properties() });
-        let (current, updates) = table::apply(table, &metadata, updates)?;
+        let (current, updates) = change::apply(table, &metadata, updates)?;
         self.changes.push(Change::Update { table: table.clone(), updates, files: vec![index.url] }, Some(current));
         Ok(())
     }

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::frame::{CatalogAuth, TableIdentity};
 use coldfront_core::ident::TableRef;
-use coldfront_engine::gateway::Gateway;
-use coldfront_engine::gateway::problem::ProblemKind;
+use coldfront_engine::catalog::LakeCatalog;
+use coldfront_engine::catalog::problem::ProblemKind;
+use coldfront_engine::raw::gateway::Gateway;
 
 use crate::support::http::Client;
 use crate::support::scripted::{Reply, Scripted};
@@ -16,10 +17,12 @@ const TABLE: &str = "/v1/namespaces/n/tables/t";
 fn another_table_of_the_name_is_refused() {
     let catalog = Scripted::start(|_, _| Reply::Json(200, r#"{"metadata":{"table-uuid":"u","location":"l"}}"#));
     // A state that is kept says nothing of which table is there now.
-    let gateway = Gateway::start_with(Duration::from_secs(600)).unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let gateway = Gateway::start().unwrap();
+    let lake = gateway
+        .register(LakeCatalog::open(&catalog.lake(CatalogAuth::None), Duration::from_secs(600)).unwrap())
+        .unwrap();
     let load = |uuid: Option<&str>| {
-        lake.bind(vec![TableIdentity { table: TableRef::new("n", "t"), uuid: uuid.map(str::to_owned) }]);
+        lake.entry.lake.bind(vec![TableIdentity { table: TableRef::new("n", "t"), uuid: uuid.map(str::to_owned) }]);
         Client::of(&lake).get(TABLE)
     };
     assert_eq!([load(None).status(), load(Some("u")).status()], [200, 200]);
@@ -31,7 +34,7 @@ fn another_table_of_the_name_is_refused() {
         catalog.address
     );
     assert_eq!((refusal.status(), refusal.error()), (502, expected));
-    assert_eq!(lake.problem_since(began).unwrap().kind, ProblemKind::OtherTable);
+    assert_eq!(lake.entry.lake.problem_since(began).unwrap().kind, ProblemKind::OtherTable);
     assert_eq!(catalog.requests().len(), 2, "it is asked anew, since somebody may have made the table anew");
     assert_eq!(load(Some("u")).status(), 200);
 }

@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use coldfront_core::frame::CatalogAuth;
-use coldfront_engine::gateway::Gateway;
+use coldfront_engine::raw::gateway::Gateway;
+use coldfront_engine::runtime;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableCommit, TableId};
 use serde_json::json;
 
+use crate::support::http::register;
 use crate::support::scripted::{Reply, Scripted, answer};
 
 const BEFORE: &str =
@@ -66,9 +68,9 @@ fn sent(catalog: &Scripted) -> usize {
 /// Returns the outcome of a commit and the number of times it was sent.
 fn commit(changes: &[TableCommit], responses: &[fn() -> Reply], tables: &[&'static str]) -> (&'static str, usize) {
     let (catalog, announced) = (catalog(responses, tables), AtomicUsize::new(0));
-    let lake = Gateway::start().unwrap().register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&Gateway::start().unwrap(), &catalog.lake(CatalogAuth::None));
     let on_send = || assert_eq!(announced.fetch_add(1, SeqCst), sent(&catalog));
-    let outcome = match lake.block_on(lake.catalog().commit(changes, &on_send)) {
+    let outcome = match runtime::handle().block_on(lake.entry.lake.catalog().commit(changes, &on_send)) {
         Ok(()) => "committed",
         Err(LakeError::Conflict { .. }) => "conflict",
         Err(LakeError::InDoubt { .. }) => "in doubt",
@@ -139,9 +141,9 @@ fn all_tables_of_a_commit_are_read_back() {
 #[test]
 fn no_commit_fails_because_the_catalog_closes_each_connection() {
     let catalog = catalog(&[|| Reply::LastWords(answer(200, ""))], &[BEFORE]);
-    let lake = Gateway::start().unwrap().register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&Gateway::start().unwrap(), &catalog.lake(CatalogAuth::None));
     for _ in 0..20 {
-        lake.block_on(lake.catalog().commit(&[append("t")], &|| ())).unwrap();
+        runtime::handle().block_on(lake.entry.lake.catalog().commit(&[append("t")], &|| ())).unwrap();
     }
     assert_eq!(sent(&catalog), 20);
 }

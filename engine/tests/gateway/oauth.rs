@@ -5,11 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coldfront_core::frame::CatalogAuth;
-use coldfront_engine::gateway::problem::ProblemKind;
-use coldfront_engine::gateway::{Gateway, client};
+use coldfront_engine::catalog::client;
+use coldfront_engine::catalog::problem::ProblemKind;
+use coldfront_engine::raw::gateway::Gateway;
 use coldfront_lake::LakeError;
 
-use crate::support::http::Client;
+use crate::support::http::{Client, register};
 use crate::support::scripted::{Reply, Scripted};
 
 const SECRET: &str = "s3cr3t&/+";
@@ -47,7 +48,7 @@ fn token_requests(catalog: &Scripted) -> usize {
 fn one_token_serves_many_requests() {
     let catalog = catalog(3600, |_| true);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(None)));
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| assert_eq!(Client::of(&lake).get("/v1/namespaces").status(), 200));
@@ -67,7 +68,7 @@ fn a_token_is_renewed_before_it_expires() {
     let catalog = catalog(2, |_| true);
     let gateway = Gateway::start().unwrap();
     let token_url = format!("http://{}/v1/oauth/tokens", catalog.address);
-    let lake = gateway.register(&catalog.lake(client_credentials(Some(&token_url)))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(Some(&token_url))));
     let client = Client::of(&lake);
     client.get("/v1/namespaces");
     client.get("/v1/namespaces");
@@ -81,7 +82,7 @@ fn a_token_is_renewed_before_it_expires() {
 fn a_refused_token_is_renewed_once_and_the_request_repeated() {
     let catalog = catalog(3600, |number| number == 2);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(None)));
     let commit = "/v1/p/transactions/commit";
     crate::support::http::post(&lake, commit, r#"{"table-changes":[]}"#).unwrap();
     let (token, send) = ("POST /v1/oauth/tokens".to_owned(), format!("POST {commit}"));
@@ -93,15 +94,15 @@ fn a_refused_token_is_renewed_once_and_the_request_repeated() {
 fn credentials_that_stay_refused_are_an_error_that_says_so() {
     let catalog = catalog(3600, |_| false);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(None)));
     let before = Instant::now();
     let answer = Client::of(&lake).get("/v1/namespaces");
     let expected = format!("the Iceberg catalog at {} rejected the credentials: expired", catalog.address);
     assert_eq!((answer.status(), answer.error()), (401, expected.clone()));
     assert_eq!(catalog.lines().len(), 4, "{:?}", catalog.lines());
-    let problem = lake.problem_since(before).unwrap();
+    let problem = lake.entry.lake.problem_since(before).unwrap();
     assert_eq!((problem.kind, problem.message), (ProblemKind::Unauthorized, expected));
-    assert_eq!(lake.problem_since(Instant::now()), None);
+    assert_eq!(lake.entry.lake.problem_since(Instant::now()), None);
 }
 
 #[test]
@@ -110,14 +111,14 @@ fn wrong_client_credentials_are_named_and_not_shown() {
         Reply::Text(400, format!(r#"{{"error":"invalid_client","error_description":"no client {SECRET}"}}"#))
     });
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(client_credentials(None))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(None)));
     let answer = Client::of(&lake).get("/v1/config");
     let expected = format!(
         "the Iceberg catalog at {} rejected the credentials: invalid_client - no client ********",
         catalog.address
     );
     assert_eq!((answer.status(), answer.error()), (401, expected.clone()));
-    let error = client::check_warehouse(&lake).unwrap_err();
+    let error = client::check_warehouse(&lake.entry.lake).unwrap_err();
     assert!(matches!(error, LakeError::Unauthorized { .. }), "{error:?}");
     assert_eq!(error.message(), expected);
 }
@@ -127,7 +128,7 @@ fn a_token_endpoint_that_is_down_fails_all_who_wait_at_once() {
     let catalog = Scripted::start(|_, _| Reply::Json(200, "{}"));
     let gateway = Gateway::start().unwrap();
     // Port 1 is reserved and nothing listens there.
-    let lake = gateway.register(&catalog.lake(client_credentials(Some("http://127.0.0.1:1/t")))).unwrap();
+    let lake = register(&gateway, &catalog.lake(client_credentials(Some("http://127.0.0.1:1/t"))));
     let before = Instant::now();
     thread::scope(|scope| {
         for _ in 0..6 {

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coldfront_core::frame::CatalogAuth;
-use coldfront_engine::gateway::{Gateway, client};
+use coldfront_engine::catalog::client;
+use coldfront_engine::raw::gateway::Gateway;
 
-use crate::support::http::{Client, Message, commit};
+use crate::support::http::{Client, Message, commit, drop_table, register};
 use crate::support::scripted::{Reply, Scripted};
 
 const TABLE: &str = "/v1/namespaces/n/tables/t";
@@ -32,20 +33,20 @@ fn catalog(before: Reply, lag: usize) -> Scripted {
 fn a_table_is_asked_for_again_until_it_shows_the_last_commit() {
     let catalog = catalog(Reply::Json(200, BEFORE), 4);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     assert!(Client::of(&lake).get(TABLE).text().contains(r#""current-snapshot-id":5"#), "nothing is known yet");
     commit(&lake, APPEND).unwrap();
     assert!(Client::of(&lake).get(TABLE).text().contains(r#""current-snapshot-id":77"#));
-    assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
+    assert_eq!(client::load_table(&lake.entry.lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
 }
 
 #[test]
 fn the_engine_itself_waits_for_the_last_commit_too() {
     let catalog = catalog(Reply::Json(200, BEFORE), 3);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     commit(&lake, APPEND).unwrap();
-    assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
+    assert_eq!(client::load_table(&lake.entry.lake, &["n"], "t").unwrap().current_snapshot_id, Some(77));
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn a_table_that_was_just_created_is_waited_for() {
         r#"{"requirements":[{"type":"assert-create"}],"updates":[{"action":"assign-uuid","uuid":"u"}]}"#;
     let catalog = catalog(Reply::Json(404, r#"{"error":{"message":"gone","type":"X","code":404}}"#), 3);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     commit(&lake, CREATE).unwrap();
     assert_eq!(Client::of(&lake).get(TABLE).status(), 200);
 }
@@ -63,8 +64,12 @@ fn a_table_that_was_just_created_is_waited_for() {
 fn a_dropped_table_is_not_waited_for() {
     let catalog = catalog(Reply::Json(200, BEFORE), usize::MAX);
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     commit(&lake, APPEND).unwrap();
-    client::drop_table(&lake, &["n"], "t", false).unwrap();
-    assert_eq!(client::load_table(&lake, &["n"], "t").unwrap().current_snapshot_id, Some(5), "another of that name");
+    drop_table(&lake, false).unwrap();
+    assert_eq!(
+        client::load_table(&lake.entry.lake, &["n"], "t").unwrap().current_snapshot_id,
+        Some(5),
+        "another of that name"
+    );
 }

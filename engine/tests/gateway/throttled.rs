@@ -1,9 +1,9 @@
 //! Tests retries against a catalog that throttles requests.
 
 use coldfront_core::frame::CatalogAuth;
-use coldfront_engine::gateway::Gateway;
+use coldfront_engine::raw::gateway::Gateway;
 
-use crate::support::http::{Client, post};
+use crate::support::http::{Client, post, register};
 use crate::support::scripted::{Reply, Scripted};
 
 const COMMIT: &str = "/v1/transactions/commit";
@@ -18,7 +18,7 @@ fn a_throttled_request_is_sent_again_whatever_it_is() {
         _ => Reply::Json(429, LATER),
     });
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     assert_eq!(Client::of(&lake).get("/v1/namespaces").status(), 200);
     post(&lake, COMMIT, CHANGE).unwrap();
     assert_eq!(catalog.requests().len(), 6);
@@ -36,7 +36,7 @@ fn the_catalog_says_when_to_come_back() {
         _ => wait(3600),
     });
     let gateway = Gateway::start().unwrap();
-    let lake = gateway.register(&catalog.lake(CatalogAuth::None)).unwrap();
+    let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     let began = std::time::Instant::now();
     assert_eq!(Client::of(&lake).get("/v1/namespaces").status(), 200);
     assert!(began.elapsed().as_secs() >= 1, "it was asked too early");

@@ -3,7 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use coldfront_engine::gateway::Registration;
+use coldfront_core::frame::Lake;
+use coldfront_engine::catalog::LakeCatalog;
+use coldfront_engine::raw::gateway::{Gateway, Registration};
+use coldfront_engine::runtime;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{TableCommit, TableId};
 
@@ -81,6 +84,10 @@ pub fn read_chunk(from: &mut impl BufRead) -> Option<Option<Vec<u8>>> {
     Some((size > 0).then_some(chunk))
 }
 
+pub fn register(gateway: &Gateway, lake: &Lake) -> Registration {
+    gateway.register(LakeCatalog::open(lake, std::time::Duration::ZERO).unwrap()).unwrap()
+}
+
 /// An Iceberg client of one registration, one connection per request.
 pub struct Client {
     address: SocketAddr,
@@ -91,7 +98,7 @@ pub struct Client {
 impl Client {
     pub fn of(registration: &Registration) -> Self {
         let address = registration.endpoint["http://".len()..].split('/').next().unwrap();
-        let (id, token) = (registration.id.clone(), registration.token.clone());
+        let (id, token) = (registration.entry.id.clone(), registration.entry.token.clone());
         Self { address: address.parse().unwrap(), id, token }
     }
 
@@ -137,11 +144,20 @@ pub fn commit(lake: &Registration, change: &str) -> Result<(), LakeError> {
     let list = |key: &str| change[key].as_array().cloned().unwrap_or_default();
     let commit =
         TableCommit { table: TableId::new("n", "t"), requirements: list("requirements"), updates: list("updates") };
-    lake.block_on(lake.catalog().commit(&[commit], &|| ()))
+    runtime::handle().block_on(lake.entry.lake.catalog().commit(&[commit], &|| ()))
 }
 
 /// Sends one POST request with the engine's own client.
 pub fn post(lake: &Registration, path: &str, body: &str) -> Result<(), LakeError> {
-    let call = lake.catalog().client().call(axum::http::Method::POST, path.into(), body.to_owned().into(), "a test");
-    lake.block_on(call).map(drop)
+    let call = lake.entry.lake.catalog().client().call(
+        axum::http::Method::POST,
+        path.into(),
+        body.to_owned().into(),
+        "a test",
+    );
+    runtime::handle().block_on(call).map(drop)
+}
+
+pub fn drop_table(lake: &Registration, purge: bool) -> Result<(), LakeError> {
+    runtime::handle().block_on(lake.entry.lake.catalog().drop_table(&TableId::new("n", "t"), purge))
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use futures::TryStreamExt;
 use iceberg::spec::{ManifestEntry, ManifestFile, Snapshot, TableMetadata};
 
-use super::NewFile;
 use crate::error::Result;
+use crate::metadata::NewFile;
 use crate::read::Reader;
 
 /// What a snapshot changes, compared to one of its ancestors.

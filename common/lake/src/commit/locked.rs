@@ -3,9 +3,10 @@
 
 use std::future::Future;
 
-use crate::LakeError;
-use crate::catalog::{Catalog, Loaded, TableId};
+use crate::catalog::{Catalog, TableId};
 use crate::commit::Prepared;
+use crate::error::LakeError;
+use crate::metadata::Loaded;
 use crate::read::Reader;
 
 /// The number of conflicts after which a task gives up.

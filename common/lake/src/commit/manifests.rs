@@ -3,9 +3,9 @@
 
 use iceberg::spec::{DataContentType, ManifestContentType, ManifestEntry, ManifestFile, ManifestStatus, TableMetadata};
 
-use super::NewFile;
 use crate::error::{LakeError, Result};
 use crate::manifest::{Layout, ManifestContent};
+use crate::metadata::NewFile;
 use crate::order::OrderKey;
 use crate::partition_schema::schema_of;
 

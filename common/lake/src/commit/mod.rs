@@ -7,29 +7,21 @@ mod merge;
 pub mod rebase;
 pub mod restore;
 mod snapshot;
-pub mod summary;
-pub mod writable;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use iceberg::spec::{DataFile, MAIN_BRANCH, ManifestContentType, Operation, TableMetadata, TableMetadataBuilder};
+use iceberg::spec::{MAIN_BRANCH, ManifestContentType, Operation, TableMetadata, TableMetadataBuilder};
 use iceberg::{TableRequirement, TableUpdate};
 pub use manifests::manifest_target_bytes;
 pub use snapshot::build;
 
-use crate::catalog::{Catalog, Loaded, TableCommit, TableId};
-use crate::commit::summary::Totals;
+use crate::catalog::{Catalog, TableCommit, TableId};
 use crate::error::{InIceberg, LakeError, Result};
 use crate::io;
+use crate::metadata::summary::Totals;
+use crate::metadata::{Loaded, NewFile};
 use crate::read::{ManifestContent, Reader};
-
-/// A file to add, with the ID of its partition spec.
-#[derive(Debug, Clone)]
-pub struct NewFile {
-    pub file: DataFile,
-    pub spec_id: i32,
-}
 
 /// A change to the files of a table.
 #[derive(Debug, Clone, Default)]
@@ -141,10 +133,6 @@ pub fn expire(head: &Loaded, snapshots: &[i64], refs: &[String]) -> Prepared {
         TableRequirement::RefSnapshotIdMatch { r#ref: name.clone(), snapshot_id: Some(reference.snapshot_id) }
     }));
     Prepared { snapshot_id: metadata.current_snapshot_id().unwrap_or(-1), requirements, updates, written: Vec::new() }
-}
-
-pub fn now_ms() -> i64 {
-    chrono::Utc::now().timestamp_millis()
 }
 
 /// Returns a random number that is not negative.

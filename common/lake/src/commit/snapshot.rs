@@ -12,14 +12,15 @@ use iceberg::{TableRequirement, TableUpdate};
 use uuid::Uuid;
 
 use super::manifests::NewManifests;
-use super::summary::{self, Totals};
-use super::{Change, Prepared, now_ms, writable};
-use crate::catalog::{Loaded, TableId};
-use crate::deletes::positions::referenced_data_file;
+use super::{Change, Prepared};
+use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
+use crate::io;
+use crate::manifest::{self, referenced_data_file};
+use crate::metadata::summary::{self, Totals};
+use crate::metadata::{Loaded, now_ms, writable};
 use crate::read::Reader;
 use crate::store::object_url;
-use crate::{io, manifest};
 
 const CONCURRENT_UPLOADS: usize = 16;
 

@@ -9,7 +9,7 @@ use arrow_array::{Array, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{DataType, Field, Schema};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{DataContentType, DataFile, DataFileFormat, PrimitiveLiteral};
+use iceberg::spec::{DataFile, DataFileFormat};
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::{ArrowWriter, PARQUET_FIELD_ID_META_KEY, ProjectionMask};
@@ -30,21 +30,6 @@ const VECTOR_MAGIC: &[u8] = &[0xD1, 0xD3, 0x39, 0x64];
 
 /// Deleted row positions, by the path of their data file.
 pub type Positions = HashMap<String, RoaringTreemap>;
-
-/// Returns the only data file that a position delete file refers to, if its manifest entry shows that. A writer that
-/// truncates both bounds of the path in the same way causes a prefix to be returned, which names no file of the table.
-pub fn referenced_data_file(file: &DataFile) -> Option<String> {
-    if file.content_type() != DataContentType::PositionDeletes {
-        return None;
-    }
-    file.referenced_data_file().or_else(|| {
-        let (lower, upper) = (file.lower_bounds().get(&DELETE_FILE_PATH)?, file.upper_bounds().get(&DELETE_FILE_PATH)?);
-        match lower.literal() {
-            PrimitiveLiteral::String(path) if lower == upper => Some(path.clone()),
-            _ => None,
-        }
-    })
-}
 
 /// Reads a position delete file or a deletion vector, and verifies its checksums.
 pub async fn read(reader: &Reader, file: &DataFile) -> Result<Positions> {

@@ -8,8 +8,8 @@ use crate::store::Stores;
 use futures::future::BoxFuture;
 use iceberg::{TableRequirement, TableUpdate};
 
-use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
+use crate::rest::TableId;
 
 /// The current metadata location of each table, as stored in PostgreSQL.
 pub trait Pointers: Send + Sync {

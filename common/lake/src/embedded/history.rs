@@ -7,11 +7,10 @@ use iceberg::spec::{MAIN_BRANCH, TableMetadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::catalog::Refs;
-use crate::commit::now_ms;
 use crate::embedded::contents::{damaged, unless_lost};
 use crate::embedded::{Error, Files, Result};
 use crate::history::{self, FILE_PROPERTY, History, Trim};
+use crate::metadata::{Refs, now_ms};
 
 impl Files {
     /// Writes a durable history file if one is due, and returns the updates to append to a commit on `base`.

@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use crate::embedded::layout::METADATA_PATH;
 use crate::embedded::{Error, Files, Result};
-use crate::{LakeError, history, manifest};
+use crate::error::LakeError;
+use crate::{history, manifest};
 
 /// A metadata file that has been written but not yet committed.
 pub struct Next {

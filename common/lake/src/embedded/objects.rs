@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use crate::LakeError;
 use crate::embedded::files::outside;
 use crate::embedded::{Error, Result};
+use crate::error::LakeError;
 use crate::store::{ErrorKind, Stores, classify, reason};
 
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl Objects {
         if self.contains(location) { Ok(location) } else { Err(outside(location, &self.stores.lake.warehouse)) }
     }
 
-    fn wait<T>(&self, work: impl Future<Output = crate::Result<T>>) -> Result<T> {
+    fn wait<T>(&self, work: impl Future<Output = crate::error::Result<T>>) -> Result<T> {
         self.runtime.block_on(work).map_err(|error| {
             let LakeError::Store { action, what, error } = error else { return Error::Refused(error.to_string()) };
             let (store, reason) = (self.stores.describe(&what), reason(&error));

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::file::{self, Entry, HistoryFile, last_replaced_ms};
 use super::{FILE_PROPERTY, expired_ms, is_managed, newest_file};
-use crate::commit::writable;
+use crate::metadata::writable;
 
 /// A table gets its first history file at this many snapshots. Until then other engines see all of them.
 pub const SNAPSHOTS_BEFORE_FIRST_TRIM: usize = 128;

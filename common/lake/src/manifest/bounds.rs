@@ -1,7 +1,9 @@
 //! Converts the lower and upper bounds of columns. A bound may be widened or omitted, but never narrowed.
 //! Spec, "Binary single-value serialization".
 
-use iceberg::spec::{Datum, PrimitiveLiteral, PrimitiveType};
+use iceberg::spec::{DataContentType, DataFile, Datum, PrimitiveLiteral, PrimitiveType};
+
+use super::field::DELETE_FILE_PATH;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
@@ -68,6 +70,21 @@ pub fn encode(value: &PrimitiveLiteral) -> Option<Vec<u8>> {
             value.to_be_bytes()[(sign_bits as usize - 1) / 8..].into()
         }
         PrimitiveLiteral::AboveMax | PrimitiveLiteral::BelowMin => return None,
+    })
+}
+
+/// Returns the only data file that a position delete file refers to, if its manifest entry shows that. A writer that
+/// truncates both bounds of the path in the same way causes a prefix to be returned, which names no file of the table.
+pub fn referenced_data_file(file: &DataFile) -> Option<String> {
+    if file.content_type() != DataContentType::PositionDeletes {
+        return None;
+    }
+    file.referenced_data_file().or_else(|| {
+        let (lower, upper) = (file.lower_bounds().get(&DELETE_FILE_PATH)?, file.upper_bounds().get(&DELETE_FILE_PATH)?);
+        match lower.literal() {
+            PrimitiveLiteral::String(path) if lower == upper => Some(path.clone()),
+            _ => None,
+        }
     })
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod field;
 mod repair;
 mod schema;
 
+pub use bounds::referenced_data_file;
 pub use decode::{ManifestContent, decode, decode_list};
 pub use encode::{Layout, encode, encode_list};
 pub use repair::needs_repair;

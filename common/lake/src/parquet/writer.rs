@@ -10,7 +10,7 @@ use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_schema::SchemaRef;
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{SortField, TableMetadata};
 use parquet::arrow::ArrowSchemaConverter;
 use parquet::arrow::arrow_writer::ArrowRowGroupWriterFactory;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
@@ -28,7 +28,6 @@ use super::row_group::RowGroup;
 use super::{adapt, bloom, dictionary, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
-use crate::vectors;
 
 /// An encoded row group ends when it reaches either limit.
 pub const ROW_GROUP_ROWS: usize = 245_760;
@@ -131,8 +130,13 @@ impl Format {
                 .flatten()
                 .filter_map(|name| metadata.current_schema().field_id_by_name(name))
                 .collect(),
-            cluster_field: vectors::order(metadata).map(|order| order.source_id),
+            cluster_field: None,
         }
+    }
+
+    /// Ends row groups with the clusters of a vector index, whose sort key this is.
+    pub fn clustered_by(self, key: Option<SortField>) -> Self {
+        Self { cluster_field: key.map(|key| key.source_id), ..self }
     }
 
     /// Turns off the dictionaries that these rows, with which the file begins, would overflow.

@@ -9,9 +9,9 @@ use http::header::AUTHORIZATION;
 use object_store::client::HttpRequest;
 use reqwest::Url;
 
-use super::error::ConfigError;
 use super::oauth::{OAuth, TokenError, bearer};
 use super::options::Options;
+use crate::error::rest::ConfigError;
 use crate::net::Http;
 use crate::net::credential::{Credential, NoCredential, Source};
 use crate::net::identity::Identity;

@@ -18,15 +18,15 @@ use super::acknowledged::{Acknowledged, CatchingUp, TableVersion};
 use super::auth::{Authenticator, parse_url};
 use super::config::{self, Config};
 use super::delegation::StagedRequests;
-use super::error::{ConfigError, SendError, message};
 use super::lifecycle::EarlyTables;
 use super::oauth::TokenError;
 use super::options::Options;
-use super::percent;
 use super::retry::Backoff;
 use super::transport::{self, Request, Response, TransportError};
+use crate::error::rest::{ConfigError, SendError, message};
 use crate::error::{LakeError, Result};
 use crate::net::{self, Profile};
+use crate::percent;
 use crate::store::Stores;
 use crate::store::vended::Vendor;
 

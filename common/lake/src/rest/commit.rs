@@ -11,9 +11,9 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::error::SendError;
 use super::table_commit::Evidence;
 use super::{Client, Request, TableCommit, metric};
+use crate::error::rest::SendError;
 use crate::error::{LakeError, Result};
 use crate::net::Profile;
 

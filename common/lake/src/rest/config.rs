@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::Deserialize;
 
-use crate::rest::percent;
+use crate::percent;
 
 /// The endpoint that commits several tables at once.
 const COMMIT_TOGETHER: &str = "POST /v1/{prefix}/transactions/commit";

@@ -9,8 +9,9 @@ use coldfront_core::frame::Storage;
 use http::{HeaderValue, Method};
 use serde_json::Value;
 
-use super::{Client, Request, percent};
-use crate::LakeError;
+use super::{Client, Request};
+use crate::error::LakeError;
+use crate::percent;
 use crate::store::vended::Vendor;
 
 const STAGED_MAX: usize = 256;

@@ -11,8 +11,9 @@ use futures::TryStreamExt;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Client, Request, TableCommit, TableId, percent};
+use super::{Client, Request, TableCommit, TableId};
 use crate::error::{LakeError, Result};
+use crate::percent;
 use crate::store::object_url;
 
 /// A part of a table's definition that one update adds and another one makes current.

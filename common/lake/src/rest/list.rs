@@ -2,8 +2,9 @@
 
 use serde::Deserialize;
 
-use super::{Client, TableId, percent};
+use super::{Client, TableId};
 use crate::error::{LakeError, Result};
+use crate::percent;
 
 /// A page of namespaces or of tables.
 #[derive(Default, Deserialize)]

@@ -4,7 +4,7 @@ use coldfront_core::frame::Lake;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::Url;
 
-use super::error::ConfigError;
+use crate::error::rest::ConfigError;
 
 pub struct Options {
     /// Headers to add to every request.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use coldfront_core::redact;
 use serde::Deserialize;
 
-use crate::rest::error::message;
-use crate::rest::percent;
+use crate::error::rest::message;
+use crate::percent;
 
 /// The lifetime in seconds that is assumed if the response states none.
 const DEFAULT_LIFE_S: u64 = 3600;

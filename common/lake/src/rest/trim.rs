@@ -8,10 +8,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Client, TableCommit, TableId};
-use crate::catalog::Refs;
-use crate::commit::now_ms;
 use crate::error::{LakeError, Result};
 use crate::history::{self, SNAPSHOTS_BEFORE_FIRST_TRIM, SNAPSHOTS_PER_TRIM, Trim};
+use crate::metadata::{Refs, now_ms};
 
 /// The sequence number at which each table was last considered, since doing so costs a request.
 #[derive(Default)]

@@ -23,8 +23,8 @@ use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::endpoint::{Endpoint, Protocol};
-use super::error::{ErrorKind, classify_response, from_response, generic, summarize};
 use super::object_url::EMPTY_SEGMENT_ENCODED;
+use crate::error::store::{ErrorKind, classify_response, from_response, generic, summarize};
 use crate::net::Profile;
 use crate::net::credential::{Credential, NoCredential};
 

@@ -7,13 +7,12 @@
 mod bucket;
 mod client;
 mod endpoint;
-mod error;
 pub mod object_url;
 mod remove;
 mod uploads;
 pub(crate) mod vended;
 
+pub use crate::error::store::{ErrorKind, StoreError, classify, reason};
 pub use client::Stores;
-pub use error::{ErrorKind, StoreError, classify, reason};
 pub use object_url::ObjectUrl;
 pub use remove::Removed;

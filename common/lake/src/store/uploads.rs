@@ -11,10 +11,10 @@ use serde::Deserialize;
 use super::bucket::Bucket;
 use super::client::failed;
 use super::endpoint::Protocol;
-use super::error::{generic, response};
 use super::{ErrorKind, ObjectUrl, Stores, classify};
 use crate::error::Result;
-use crate::rest::percent::encode;
+use crate::error::store::{generic, response};
+use crate::percent::encode;
 
 /// The pauses before uploads are listed again: a part that is still in transit can revive an aborted upload.
 const PAUSES_MS: [u64; 5] = [100, 200, 400, 800, 1600];

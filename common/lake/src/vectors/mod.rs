@@ -54,7 +54,7 @@ impl Index {
     /// Describes the next generation, whose centroids are yet to be written. Returns `None` if the IDs are used up.
     pub fn next(metadata: &TableMetadata, vector_field: i32, cluster_field: i32) -> Option<Self> {
         let generation = last_generation(metadata, vector_field).map_or(1, |(last, _)| last + 1);
-        let url = crate::commit::writable::new_file_url(metadata, "-centroids");
+        let url = crate::metadata::writable::new_file_url(metadata, "-centroids");
         is_generation(generation).then_some(Self { vector_field, cluster_field, generation, url })
     }
 
@@ -104,7 +104,7 @@ pub fn cluster_column<'a>(metadata: &'a TableMetadata, vector: &NestedFieldRef) 
 /// Returns the sort key that the first index imposes on data files.
 pub fn order(metadata: &TableMetadata) -> Option<SortField> {
     let first = Index::all(metadata).next()?;
-    Some(SortField { null_order: NullOrder::Last, ..crate::write::ascending(first.cluster_field) })
+    Some(SortField { null_order: NullOrder::Last, ..crate::order::ascending(first.cluster_field) })
 }
 
 /// Returns the URLs of all files of centroids.

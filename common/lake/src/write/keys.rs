@@ -134,15 +134,6 @@ fn sort_order(metadata: &TableMetadata) -> &[SortField] {
     if fields.iter().all(is_known) { fields } else { &[] }
 }
 
-pub fn ascending(source_id: i32) -> SortField {
-    SortField {
-        source_id,
-        transform: Transform::Identity,
-        direction: SortDirection::Ascending,
-        null_order: NullOrder::First,
-    }
-}
-
 /// Sorted rows, with the encoded keys of the first and the last.
 #[derive(Default)]
 pub struct Run {

@@ -15,15 +15,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use iceberg::spec::{DataContentType, FormatVersion, TableMetadata};
-pub use keys::{Run, ascending, sort, table_order};
+pub use keys::{Run, sort, table_order};
 use parquet::file::metadata::ParquetMetaDataReader;
 use roaring::RoaringTreemap;
 pub use table::{Options, TableWriter};
 
-use crate::commit::{NewFile, writable};
 use crate::deletes::positions;
 use crate::error::{InParquet, LakeError, Result};
 use crate::io::{self, ObjectIo};
+use crate::metadata::{NewFile, writable};
 use crate::parquet::data_file;
 pub use crate::parquet::data_file::Partition;
 use crate::parquet::source::Source;

@@ -18,12 +18,13 @@ use super::clusters::ClusterSorter;
 use super::keys::{self, Partitioner};
 use super::spill::Spill;
 use super::{CONCURRENT_UPLOADS, Partition};
-use crate::commit::{NewFile, writable};
 use crate::error::{InArrow, LakeError, Result};
 use crate::io::ObjectIo;
-use crate::order::OrderKey;
+use crate::metadata::{NewFile, writable};
+use crate::order::{OrderKey, ascending};
 use crate::parquet::writer::{self, FileWriter, Format, ROW_GROUP_BYTES, ROW_GROUP_ROWS};
 use crate::parquet::{adapt, data_file};
+use crate::vectors;
 
 const FILE_SIZE_PROPERTY: &str = "write.target-file-size-bytes";
 const DEFAULT_FILE_BYTES: u64 = 256 * 1024 * 1024;
@@ -115,9 +116,10 @@ impl TableWriter {
         let sorts_files = !order.is_empty();
         let sort_order_id =
             metadata.default_sort_order_id().try_into().ok().filter(|_| sorts_files && clusters.is_none());
-        order.extend(options.cluster_by.map(keys::ascending).filter(|_| !sorts_files));
+        order.extend(options.cluster_by.map(ascending).filter(|_| !sorts_files));
         Ok(Self {
-            format: Format::new(&metadata, adapt::arrow_schema(metadata.current_schema())?, codec, options.archival),
+            format: Format::new(&metadata, adapt::arrow_schema(metadata.current_schema())?, codec, options.archival)
+                .clustered_by(vectors::order(&metadata)),
             partitioner: Partitioner::new(metadata.default_partition_spec(), metadata.current_schema())?,
             io,
             metadata,

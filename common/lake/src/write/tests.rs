@@ -15,9 +15,10 @@ use iceberg::spec::{Literal, Manifest, Operation};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::catalog::{Loaded, TableId};
+use crate::catalog::TableId;
 use crate::commit::{self, Change};
 use crate::io::Upload;
+use crate::metadata::Loaded;
 use crate::read::Reader;
 use crate::view::Viewer;
 
@@ -137,7 +138,7 @@ impl Table {
             );
         }
         let summary = self.head.metadata.current_snapshot().unwrap().summary();
-        assert_eq!(commit::summary::Totals::from_summary(summary), Some(view.totals));
+        assert_eq!(crate::metadata::summary::Totals::from_summary(summary), Some(view.totals));
         Ok((summary.operation.clone(), view.data.len(), view.deletes.len()))
     }
 }

@@ -6,10 +6,10 @@ use iceberg::spec::{DataContentType, DataFileBuilder, DataFileFormat, TableMetad
 use serde_json::json;
 
 use super::DeletedRows;
-use crate::commit::{NewFile, writable};
 use crate::deletes::positions;
 use crate::error::Result;
 use crate::io::ObjectIo;
+use crate::metadata::{NewFile, writable};
 use crate::parquet::data_file;
 use crate::store::object_url;
 

@@ -5,8 +5,9 @@ use coldfront_core::commit::{Plan, Protocol};
 use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 
 use super::{instance, json, parse};
+use crate::instance::view;
 use crate::publish;
-use crate::server::request::Request;
+use crate::request::Request;
 use crate::server::worker::{Response, Worker};
 use crate::txn::Prepared;
 
@@ -37,9 +38,7 @@ pub fn protocol(worker: &mut Worker, request: &Request, frame: &Frame) -> Result
         Protocol::Recover { table, state, server, removes_tag } => {
             json(Kind::Done, &publish::recover(&instance, &table, &state, &server, removes_tag, &is_canceled)?)
         }
-        Protocol::Inspect { table, view } => {
-            json(Kind::Done, &publish::inspect(&instance, &table, &view, &is_canceled)?)
-        }
+        Protocol::Inspect { table, view } => json(Kind::Done, &view::inspect(&instance, &table, &view, &is_canceled)?),
         Protocol::Progress(probe) => json(Kind::Done, &publish::progress(&instance, &probe, &is_canceled)?),
         Protocol::DropAbandoned { table, server } => {
             json(Kind::Done, &publish::drop_abandoned(&instance, &table, &server, &is_canceled)?)

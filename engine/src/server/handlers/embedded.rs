@@ -12,7 +12,7 @@ pub fn table_context(worker: &mut Worker, frame: &Frame) {
             worker.places = places;
             // If no instance can be opened, the next request reports the error.
             if let Ok(instance) = instance(worker)
-                && let Some(lake) = instance.registration()
+                && let Some(lake) = instance.catalog()
             {
                 lake.bind(bound);
                 if refresh_heads {

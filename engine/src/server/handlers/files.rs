@@ -13,9 +13,9 @@ use super::{instance, json, parse, transaction};
 use crate::error::{self, failure};
 use crate::files::store::{File, FileStore};
 use crate::files::{convert, describe, exact, export};
+use crate::input::Input;
+use crate::request::Request;
 use crate::server::file_jobs::{FileJob, Producer};
-use crate::server::input::Input;
-use crate::server::request::Request;
 use crate::server::staged_input::StagedInput;
 use crate::server::worker::{Response, Worker};
 

@@ -7,8 +7,8 @@ use coldfront_lake::history::complete;
 
 use super::{instance, json, parse};
 use crate::error::failure;
+use crate::request::Request;
 use crate::scan::timeline;
-use crate::server::request::Request;
 use crate::server::worker::{Response, Worker};
 
 /// The table property with the sequence number from which snapshots have the current labels of their enums.

@@ -13,11 +13,12 @@ use futures::TryStreamExt;
 use iceberg::spec::{NullOrder, SortDirection, TableMetadata, Transform};
 use serde_json::{Value, json};
 
+use crate::catalog::LakeCatalog;
 use crate::error;
-use crate::gateway::Registration;
+use crate::runtime;
 
 /// Loads a table from the given metadata file of the embedded lake, or else from the REST catalog.
-pub fn load(lake: &Registration, table: &str, location: Option<&str>) -> Result<Arc<TableMetadata>, Failure> {
+pub fn load(lake: &LakeCatalog, table: &str, location: Option<&str>) -> Result<Arc<TableMetadata>, Failure> {
     let name = TableRef::parse(table).map_err(|error| error::protocol(error.to_string()))?;
     let metadata = match (lake.embedded(), location) {
         (Some(catalog), Some(location)) => {
@@ -25,9 +26,9 @@ pub fn load(lake: &Registration, table: &str, location: Option<&str>) -> Result<
             lake.catalog().client().parse::<TableMetadata>(table, &content).map(Arc::new)
         }
         (Some(_), None) => return Err(error::no_table(&name)),
-        (None, _) => {
-            lake.block_on(lake.catalog().load(&TableId::new(&name.namespace, &name.name))).map(|head| head.metadata)
-        }
+        (None, _) => runtime::handle()
+            .block_on(lake.catalog().load(&TableId::new(&name.namespace, &name.name)))
+            .map(|head| head.metadata),
     };
     metadata.map_err(|error| error::from_catalog(&error))
 }
@@ -53,7 +54,7 @@ pub fn layout(metadata: &TableMetadata) -> Value {
     json!({"partition_by": partition_by.collect::<Vec<_>>(), "sort_by": sort_by.collect::<Vec<_>>()})
 }
 
-pub fn faults(lake: &Registration, metadata: &Arc<TableMetadata>, limit_ms: Option<u64>) -> Result<Value, Failure> {
+pub fn faults(lake: &LakeCatalog, metadata: &Arc<TableMetadata>, limit_ms: Option<u64>) -> Result<Value, Failure> {
     let (stores, mut faults) = (lake.catalog().stores(), Vec::new());
     let search = async {
         let inventory = Inventory::read(stores, metadata, limit_ms.is_none()).await?;
@@ -67,7 +68,7 @@ pub fn faults(lake: &Registration, metadata: &Arc<TableMetadata>, limit_ms: Opti
         Ok::<_, LakeError>(())
     };
     let limit = limit_ms.map_or(Duration::MAX, Duration::from_millis);
-    if let Ok(Err(cause)) = lake.block_on(async { tokio::time::timeout(limit, search).await }) {
+    if let Ok(Err(cause)) = runtime::handle().block_on(async { tokio::time::timeout(limit, search).await }) {
         return Err(error::from_lake(&cause, &stores.lake, stores));
     }
     Ok(faults

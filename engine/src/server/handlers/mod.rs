@@ -42,11 +42,12 @@ use std::sync::Arc;
 use coldfront_core::frame::{Done, Failure, Frame, Kind, Scope};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::request::Request;
+use super::pool::Opened;
 use super::scopes::Transaction;
 use super::worker::{Response, Worker};
 use crate::error;
 use crate::instance::Instance;
+use crate::request::Request;
 
 fn parse<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
     frame.json().map_err(|error| error::protocol(format!("{:?}: {error}", frame.kind)))
@@ -63,27 +64,31 @@ fn done(rows: u64) -> Result<Response, Failure> {
 
 /// Returns the session's instance, opening it if necessary.
 fn instance(worker: &mut Worker) -> Result<Arc<Instance>, Failure> {
-    if let Some(instance) = worker.instance.as_ref().filter(|instance| !instance.is_broken()) {
-        return Ok(instance.clone());
+    Ok(open(worker)?.instance)
+}
+
+fn open(worker: &mut Worker) -> Result<Opened, Failure> {
+    if let Some(opened) = worker.opened.as_ref().filter(|opened| !opened.instance.is_broken()) {
+        return Ok(opened.clone());
     }
     let Some(hello) = worker.session.hello() else { return Err(error::protocol("no hello message was received")) };
-    let instance = worker.session.engine.instances.acquire(&hello.database, &hello.lake)?;
-    worker.session.add_secrets(instance.registration().map(|registration| registration.token.clone()));
+    let opened = worker.session.engine.instances.acquire(&hello.database, &hello.lake)?;
+    worker.session.add_secrets(opened.raw.token());
     // Any spare connection belongs to the previous instance.
     worker.scopes.drop_spare();
-    worker.instance = Some(instance.clone());
-    Ok(instance)
+    worker.opened = Some(opened.clone());
+    Ok(opened)
 }
 
 /// Returns the transaction of `scope`, starting it if necessary, and passes it the table context of the request.
 fn transaction(worker: &mut Worker, scope: Scope) -> Result<&mut Transaction, Failure> {
-    let instance = instance(worker)?;
+    let opened = open(worker)?;
     if scope == Scope::Write
-        && let Some(lake) = instance.registration()
+        && let Some(lake) = opened.instance.catalog()
     {
         lake.forget_heads();
     }
-    let transaction = worker.scopes.get(scope, &instance, &worker.session.inputs)?;
+    let transaction = worker.scopes.get(scope, &opened, &worker.session.inputs)?;
     transaction.lake.set_locations(std::mem::take(&mut worker.places));
     Ok(transaction)
 }

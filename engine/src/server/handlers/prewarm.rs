@@ -4,8 +4,8 @@ use coldfront_core::frame::{Failure, Frame, Kind};
 use coldfront_core::ident::TableRef;
 
 use super::{instance, json, parse};
+use crate::request::Request;
 use crate::scan::Scan;
-use crate::server::request::Request;
 use crate::server::worker::{Response, Worker};
 
 pub fn prewarm(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {

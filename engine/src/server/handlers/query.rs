@@ -3,14 +3,14 @@
 use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, SharedFetch, Shortcut, StreamId};
 use coldfront_core::{lake_names, sqlstate, write};
 
-use super::{idle_transaction, instance, json, parse, transaction};
+use super::{idle_transaction, json, open, parse, transaction};
 use crate::error;
-use crate::instance::Instance;
-use crate::server::request::Request;
-use crate::server::scopes::{Transaction, aborted};
-use crate::server::shared_streams;
+use crate::instance::SessionConnection;
+use crate::request::Request;
+use crate::server::scopes::aborted;
 use crate::server::stream::{Stream, StreamError};
 use crate::server::worker::{Response, Worker};
+use crate::server::{pool, shared_streams};
 
 pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let query: Query = parse(frame)?;
@@ -41,7 +41,8 @@ type Opened = (Stream, Vec<u8>);
 fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<Opened, Failure> {
     let inputs = worker.session.inputs.clone();
     for (table, writes) in &query.uncommitted {
-        let writer = worker.scopes.existing(Scope::Write).filter(|writer| !writer.failed).ok_or_else(aborted)?;
+        let writer =
+            worker.scopes.existing(Scope::Write).filter(|writer| !writer.connection.failed).ok_or_else(aborted)?;
         let savepoint = writer.writes.get(*writes as usize).copied().unwrap_or(writer.lake.savepoint());
         if let Some(metadata) = writer.lake.table_at(table, savepoint)? {
             transaction(worker, query.scope)?.lake.pin(table, metadata);
@@ -66,32 +67,32 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
         None => transaction.read(request, &inputs, sql, query.delivery)?,
     };
     let (mut stream, schema) =
-        Stream::new(query.scope, live).map_err(|e| stream_failure(worker.instance.as_deref(), request, &e))?;
+        Stream::new(query.scope, live).map_err(|e| stream_failure(worker.opened.as_ref(), request, &e))?;
     (stream.end.shortcut, stream.counters) = (shortcut.is_some(), counters);
     stream.end.clusters = probe.map(|probe| probe.clusters() as u32);
     Ok((stream, schema))
 }
 
 fn open_raw(worker: &mut Worker, request: &Request, query: &Query) -> Result<Opened, Failure> {
-    let (instance, spill) = (instance(worker)?, worker.session.engine.spill.clone());
-    let explain = |error| stream_failure(Some(&instance), request, &error);
+    let (opened, spill) = (open(worker)?, worker.session.engine.spill.clone());
+    let explain = |error| stream_failure(Some(&opened), request, &error);
     let transaction = idle_transaction(worker, request, query.scope)?;
     if query.scope != Scope::Write || write::is_query(&query.sql) {
-        let sql = transaction.attach(request, &query.sql)?;
-        let live = transaction.call(request, |connection| match query.scope {
+        let sql = transaction.raw().attach(request, &query.sql)?;
+        let live = transaction.connection.call(request, |connection| match query.scope {
             Scope::Read(_) => connection.begin_read_only().and_then(|()| connection.stream_query(&sql)),
             Scope::Write => connection.stream(&sql),
         })?;
         return Stream::new(query.scope, live).map_err(explain);
     }
-    let run = |transaction: &mut Transaction, sql: &str| {
-        let live = transaction.call(request, |connection| connection.stream(sql))?;
+    let run = |connection: &mut SessionConnection, sql: &str| {
+        let live = connection.call(request, |connection| connection.stream(sql))?;
         let (mut stream, schema) = Stream::new(query.scope, live).map_err(explain)?;
-        let completed = request.call(transaction.interrupter(), || stream.complete(&spill));
-        completed.inspect_err(|_| transaction.probe()).map_err(explain)?;
+        let completed = request.call(connection.interrupter(), || stream.complete(&spill));
+        completed.inspect_err(|_| connection.probe()).map_err(explain)?;
         Ok((stream, schema))
     };
-    transaction.statement(|transaction| transaction.raw_write(request, &query.sql, run))
+    transaction.statement(|transaction| transaction.raw().write(request, &query.sql, run))
 }
 
 pub fn progress(worker: &Worker, frame: &Frame) -> Result<Response, Failure> {
@@ -129,15 +130,15 @@ fn next_batch(worker: &mut Worker, request: &Request, stream: u32) -> Result<Res
         None => Err(error::protocol(format!("stream {stream} is not open"))),
         Some(Ok(Ok(batch))) => Ok(Response(Kind::Batch, batch)),
         Some(Ok(Err(end))) => json(Kind::End, &end),
-        Some(Err(error)) => Err(stream_failure(worker.instance.as_deref(), request, &error)),
+        Some(Err(error)) => Err(stream_failure(worker.opened.as_ref(), request, &error)),
     }
 }
 
-fn stream_failure(instance: Option<&Instance>, request: &Request, error: &StreamError) -> Failure {
+fn stream_failure(opened: Option<&pool::Opened>, request: &Request, error: &StreamError) -> Failure {
     match error {
         _ if request.is_cancelled() => error::failure(sqlstate::QUERY_CANCELED, "the statement was cancelled"),
-        StreamError::DuckDb(error) => match instance {
-            Some(instance) => instance.explain(error, request.began),
+        StreamError::DuckDb(error) => match opened {
+            Some(opened) => opened.instance.explain(error, request.began),
             None => error::failure(sqlstate::INTERNAL, &error.message),
         },
         StreamError::Spill(error) => error::from_spill(error),

@@ -3,7 +3,7 @@
 use coldfront_core::frame::{Failure, Frame, Scope, Undo};
 
 use super::{done, parse};
-use crate::server::request::Request;
+use crate::request::Request;
 use crate::server::worker::{Response, Worker};
 
 pub fn undo(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {

@@ -11,9 +11,8 @@ use coldfront_lake::catalog::TableId;
 use serde_json::{Value, json};
 
 use super::{inspect, instance, parse};
+use crate::catalog::{LakeCatalog, client};
 use crate::error;
-use crate::gateway::Registration;
-use crate::gateway::client;
 use crate::server::worker::{Response, Worker};
 
 /// The number of drops that are remembered. Repeating a forgotten drop costs one request to the catalog.
@@ -22,7 +21,7 @@ const DROPS_MAX: usize = 10_000;
 pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let request: Upkeep = parse(frame)?;
     let instance = instance(worker)?;
-    let lake = instance.registration().ok_or_else(|| error::protocol("no catalog is configured"))?;
+    let lake = instance.catalog().ok_or_else(|| error::protocol("no catalog is configured"))?;
     let files =
         || lake.embedded().map(|catalog| &catalog.files).ok_or_else(|| error::protocol("the lake is not embedded"));
     let response = match request {
@@ -103,7 +102,7 @@ fn table_id(name: &str) -> Result<(TableRef, TableId), Failure> {
 }
 
 /// Returns the UUID and the owner token of a table, or `None` if the catalog has no table of that name.
-fn identify(lake: &Registration, table: &TableId) -> Result<Option<(String, Option<String>)>, LakeError> {
+fn identify(lake: &LakeCatalog, table: &TableId) -> Result<Option<(String, Option<String>)>, LakeError> {
     match client::load_table(lake, &[&table.namespace.join(".")], &table.name) {
         Ok(mut found) => {
             Ok(Some((found.table_uuid, found.properties.remove("coldfront.owner").filter(|token| !token.is_empty()))))
@@ -115,7 +114,7 @@ fn identify(lake: &Registration, table: &TableId) -> Result<Option<(String, Opti
 
 /// Runs `operation` unless the table is gone or has a new owner, in which case nothing is left to do.
 fn if_owned(
-    lake: &Registration,
+    lake: &LakeCatalog,
     table: &TableId,
     uuid: &str,
     token: Option<String>,

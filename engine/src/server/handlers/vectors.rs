@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::{idle_transaction, parse};
 use crate::error;
+use crate::input::SessionInputs;
+use crate::request::Request;
 use crate::scan::{Probe, Scan};
-use crate::server::request::Request;
 use crate::server::scopes::Transaction;
-use crate::server::session::SessionInputs;
 use crate::server::worker::{Response, Worker};
 
 /// The number of centroids that serve as queries to estimate what a search reads.
@@ -60,8 +60,10 @@ fn describe(
                 "SELECT count(*), count({vector}) - count(CASE WHEN {vector} IS NOT NULL THEN {cluster} END), count(DISTINCT {cluster}) FROM {table}"
             );
             let (mut rows, _) = transaction.read(request, inputs, &sql, Delivery::Streamed)?;
-            let counts =
-                transaction.call(request, |_| rows.next_chunk())?.ok_or_else(|| error::protocol("no counts"))?;
+            let counts = transaction
+                .connection
+                .call(request, |_| rows.next_chunk())?
+                .ok_or_else(|| error::protocol("no counts"))?;
             for (name, count) in ["rows_total", "rows_unassigned", "clusters_occupied"].iter().zip(counts.columns()) {
                 out[name] = count.as_primitive::<Int64Type>().value(0).into();
             }

@@ -5,8 +5,8 @@ use coldfront_core::write::{Action, RowIds, Rows, Stage, Write, Written};
 use iceberg::spec::FormatVersion;
 
 use super::{idle_transaction, json, parse, transaction};
-use crate::server::input::Input;
-use crate::server::request::Request;
+use crate::input::Input;
+use crate::request::Request;
 use crate::server::staged_input::StagedInput;
 use crate::server::worker::{Response, Worker};
 use crate::server::writes::needs_connection;

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::state::Rows;
 use super::{Sides, values};
-use crate::commit::writable;
 use crate::deletes::positions;
 use crate::error::Result;
+use crate::metadata::writable;
 
 /// The name of a report's table property is this prefix and the ID of the rebased snapshot.
 pub const PROPERTY_PREFIX: &str = "coldfront.conflict.";

@@ -9,9 +9,10 @@ use roaring::RoaringTreemap;
 
 use super::state::{Rows, State, all_positions};
 use super::{Sides, conflict, matching, values};
-use crate::commit::{Change, NewFile};
+use crate::commit::Change;
 use crate::deletes::positions::Positions;
 use crate::error::Result;
+use crate::metadata::NewFile;
 use crate::order::OrderKey;
 use crate::view::{File, Partition};
 use crate::write::{self, DeletedRows, Options, TableWriter};

@@ -15,10 +15,11 @@ use iceberg::spec::{DataContentType, Operation, PartitionSpecRef, Snapshot, Tabl
 use self::merge::Merge;
 use super::difference::{Difference, additions, difference};
 use super::snapshot::build_unchecked;
-use super::{Change, NewFile, Prepared};
-use crate::catalog::{Loaded, TableId};
+use super::{Change, Prepared};
+use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 use crate::io;
+use crate::metadata::{Loaded, NewFile};
 use crate::read::Reader;
 
 /// Summary fields with this prefix describe the transaction, and are copied to the new snapshot.

@@ -1,0 +1,188 @@
+//! What a transaction does to the metadata of one table, and the commit that publishes it.
+
+use std::sync::Arc;
+
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
+use coldfront_lake::metadata::now_ms;
+use iceberg::spec::{MAIN_BRANCH, NestedField, Snapshot, TableMetadata, TableMetadataBuilder};
+use iceberg::{TableRequirement, TableUpdate};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::error::failure;
+
+/// The net change to one table.
+#[derive(Clone)]
+pub struct TableChange {
+    pub base: Arc<TableMetadata>,
+    /// The base with the updates applied.
+    pub current: Arc<TableMetadata>,
+    /// For a new table, the updates that create `base`.
+    pub creation: Option<Vec<Value>>,
+    pub updates: Vec<TableUpdate>,
+    /// The new files to which the updates refer.
+    pub files: Vec<String>,
+}
+
+impl TableChange {
+    pub fn new(base: Arc<TableMetadata>) -> Self {
+        Self { current: base.clone(), base, creation: None, updates: Vec::new(), files: Vec::new() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.creation.is_none() && self.updates.is_empty()
+    }
+
+    pub fn changes_rows(&self) -> bool {
+        self.current.current_snapshot_id() != self.base.current_snapshot_id()
+    }
+
+    /// Whether the change does more than append rows and set properties.
+    pub fn is_exclusive(&self) -> bool {
+        self.updates.iter().any(|update| match update {
+            TableUpdate::AddSnapshot { snapshot } => snapshot.summary().operation != iceberg::spec::Operation::Append,
+            TableUpdate::SetSnapshotRef { .. }
+            | TableUpdate::SetProperties { .. }
+            | TableUpdate::RemoveProperties { .. } => false,
+            _ => true,
+        })
+    }
+
+    /// Moves a change that adds no snapshot to a later state of the table.
+    pub fn reapplied_to(self, table: &TableRef, base: &Arc<TableMetadata>) -> Result<Self, Failure> {
+        Ok(Self { current: apply(table, base, self.updates.clone())?.0, base: base.clone(), ..self })
+    }
+
+    /// Returns the assertions that the parts of the base on which the updates depend are unchanged.
+    pub fn requirements(&self) -> Vec<TableRequirement> {
+        use TableRequirement::*;
+        if self.creation.is_some() {
+            return vec![NotExist];
+        }
+        let base = &self.base;
+        let schema = || CurrentSchemaIdMatch { current_schema_id: base.current_schema_id() };
+        let needed = self.updates.iter().flat_map(|update| match update {
+            TableUpdate::AddSnapshot { .. } => {
+                vec![
+                    RefSnapshotIdMatch { r#ref: MAIN_BRANCH.to_owned(), snapshot_id: base.current_snapshot_id() },
+                    schema(),
+                ]
+            }
+            TableUpdate::AddSchema { .. } => {
+                vec![LastAssignedFieldIdMatch { last_assigned_field_id: base.last_column_id() }]
+            }
+            TableUpdate::SetCurrentSchema { .. } => vec![schema()],
+            TableUpdate::AddSpec { .. } => {
+                vec![LastAssignedPartitionIdMatch { last_assigned_partition_id: base.last_partition_id() }]
+            }
+            TableUpdate::SetDefaultSpec { .. } => {
+                vec![DefaultSpecIdMatch { default_spec_id: base.default_partition_spec_id() }, schema()]
+            }
+            TableUpdate::SetDefaultSortOrder { .. } => {
+                vec![DefaultSortOrderIdMatch { default_sort_order_id: base.default_sort_order_id() }, schema()]
+            }
+            _ => Vec::new(),
+        });
+        let mut requirements = vec![UuidMatch { uuid: base.uuid() }];
+        for requirement in needed {
+            if !requirements.contains(&requirement) {
+                requirements.push(requirement);
+            }
+        }
+        requirements
+    }
+
+    /// Returns the updates for a commit that is sent now.
+    ///
+    /// Only the last snapshot ever becomes current, so time travel by timestamp never shows a part of the transaction.
+    /// Snapshots get the time of the commit, since catalogs reject old ones. The last is strictly the newest, because
+    /// DuckDB finds a table's head by that time.
+    pub fn dated_updates(&self) -> Vec<Value> {
+        let head = self.current.current_snapshot_id();
+        let time = now_ms().max(self.base.current_snapshot().map_or(0, |parent| parent.timestamp_ms() + 1));
+        let time = time.max(self.base.last_updated_ms());
+        let dated = self.updates.iter().filter_map(|update| {
+            let mut value = json!(update);
+            match update {
+                TableUpdate::AddSnapshot { snapshot } => {
+                    value["snapshot"]["timestamp-ms"] = (time - i64::from(Some(snapshot.snapshot_id()) != head)).into();
+                }
+                TableUpdate::SetSnapshotRef { ref_name, reference }
+                    if ref_name == MAIN_BRANCH && Some(reference.snapshot_id) != head =>
+                {
+                    return None;
+                }
+                // The field is deprecated, but older catalogs require it.
+                TableUpdate::AddSchema { .. } => value["last-column-id"] = self.current.last_column_id().into(),
+                _ => {}
+            }
+            Some(value)
+        });
+        dated.collect()
+    }
+}
+
+/// A table's new state, and the updates that lead to it in normalised form.
+type Applied = (Arc<TableMetadata>, Vec<TableUpdate>);
+
+/// Applies updates in memory.
+pub fn apply(table: &TableRef, metadata: &TableMetadata, updates: Vec<TableUpdate>) -> Result<Applied, Failure> {
+    build(table, metadata, |builder| updates.into_iter().try_fold(builder, |builder, update| update.apply(builder)))
+}
+
+/// Makes a new snapshot the head of the main branch, which keeps its retention policy.
+pub fn advance(table: &TableRef, metadata: &TableMetadata, snapshot: Snapshot) -> Result<Applied, Failure> {
+    build(table, metadata, |builder| builder.set_branch_snapshot(snapshot, MAIN_BRANCH))
+}
+
+fn build(
+    table: &TableRef,
+    metadata: &TableMetadata,
+    change: impl FnOnce(TableMetadataBuilder) -> iceberg::Result<TableMetadataBuilder>,
+) -> Result<Applied, Failure> {
+    let builder = change(TableMetadataBuilder::new_from_metadata(metadata.clone(), None));
+    let built = builder.and_then(TableMetadataBuilder::build).map_err(|error| invalid(table, error.message()))?;
+    Ok((Arc::new(built.metadata), built.changes))
+}
+
+/// Returns the updates that add an optional list or struct column.
+pub fn add_nested(
+    table: &TableRef,
+    metadata: &TableMetadata,
+    name: &str,
+    ty: &Value,
+) -> Result<Vec<TableUpdate>, Failure> {
+    let (mut column, mut last_id) =
+        (json!({"id": 0, "name": name, "required": false, "type": ty}), metadata.last_column_id());
+    assign_ids(&mut column, &mut last_id);
+    let column: NestedField = serde_json::from_value(column).map_err(|error| invalid(table, error))?;
+    let schema = metadata.current_schema().as_ref().clone().into_builder().with_fields([column.into()]).build();
+    Ok(vec![
+        TableUpdate::AddSchema { schema: schema.map_err(|error| invalid(table, error.message()))? },
+        TableUpdate::SetCurrentSchema { schema_id: TableMetadataBuilder::LAST_ADDED },
+    ])
+}
+
+fn assign_ids(value: &mut Value, last_id: &mut i32) {
+    for key in ["id", "element-id"] {
+        if let Some(id) = value.get_mut(key) {
+            *last_id += 1;
+            *id = (*last_id).into();
+        }
+    }
+    match value {
+        Value::Object(members) => members.values_mut().for_each(|member| assign_ids(member, last_id)),
+        Value::Array(items) => items.iter_mut().for_each(|item| assign_ids(item, last_id)),
+        _ => {}
+    }
+}
+
+pub fn invalid(table: &TableRef, cause: impl std::fmt::Display) -> Failure {
+    failure(sqlstate::INVALID_PARAMETER, format!("could not change Iceberg table {table}: {cause}"))
+}
+
+pub fn parse<T: DeserializeOwned>(table: &TableRef, value: Value) -> Result<T, Failure> {
+    serde_json::from_value(value).map_err(|cause| invalid(table, cause))
+}

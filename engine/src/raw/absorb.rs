@@ -1,0 +1,153 @@
+//! Turns the catalog requests of a raw SQL statement into changes of the transaction.
+//!
+//! Only DuckDB's data files are kept. Its manifests can have invalid statistics, and its delete files assume that all
+//! data files have the current partition spec, so both are read and then written again. Format version 3 is the
+//! exception, because only DuckDB can write it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
+use coldfront_lake::commit::difference::{Difference, difference};
+use coldfront_lake::deletes::positions;
+use coldfront_lake::io::ObjectIo;
+use coldfront_lake::metadata::NewFile;
+use coldfront_lake::read::Reader;
+use coldfront_lake::{LakeError, write};
+use futures::{StreamExt, TryStreamExt};
+use iceberg::spec::{DataContentType, FormatVersion, PrimitiveType, Snapshot, TableMetadata, Transform};
+use iceberg::{TableRequirement, TableUpdate};
+
+use super::gateway::lease::Captured;
+use crate::error::{self, failure};
+use crate::publish::change::parse;
+use crate::request::IsCanceled;
+use crate::txn::{LakeTransaction, RowChange};
+
+const CONCURRENT_READS: usize = 16;
+
+/// Records the tables that a statement has staged, so that they are cleaned up even if it has failed.
+pub fn note_staged_tables(lake: &mut LakeTransaction, requests: &[Captured]) {
+    for request in requests {
+        if let Captured::Staged { table, metadata } = request {
+            lake.note_staged_table(table, metadata);
+        }
+    }
+}
+
+/// Adds the requests of a successful statement. Dropping one of the `purged` tables also removes its files.
+pub fn requests(
+    lake: &mut LakeTransaction,
+    requests: Vec<Captured>,
+    purged: &[TableRef],
+    is_canceled: IsCanceled<'_>,
+) -> Result<(), Failure> {
+    let mut staged = std::collections::HashMap::new();
+    for request in requests {
+        match request {
+            Captured::Staged { table, metadata } => drop(staged.insert(table, metadata)),
+            Captured::Commit { table, requirements, mut updates } => {
+                updates.retain(|update| update["action"] != "set-snapshot-ref");
+                let (snapshots, updates): (Vec<_>, Vec<_>) =
+                    updates.into_iter().partition(|update| update["action"] == "add-snapshot");
+                match staged.remove(&table) {
+                    Some(metadata) => lake.add_staged_table(&table, parse(&table, metadata)?, updates)?,
+                    None => {
+                        // DuckDB loads a table from the catalog if the statement does not name it in full.
+                        let current = lake.table(&table, is_canceled)?;
+                        for requirement in parse::<Vec<TableRequirement>>(&table, requirements.into())? {
+                            requirement.check(Some(&current)).map_err(|cause| error::conflict(cause.message()))?;
+                        }
+                        lake.update(&table, parse(&table, updates.into())?)?;
+                    }
+                }
+                absorb_snapshots(lake, &table, parse(&table, snapshots.into())?, is_canceled)?;
+            }
+            Captured::Drop(table) => lake.drop_table(&table, purged.contains(&table)),
+            Captured::Catalog(change) => lake.change_catalog(change, is_canceled)?,
+        }
+    }
+    Ok(())
+}
+
+fn absorb_snapshots(
+    lake: &mut LakeTransaction,
+    table: &TableRef,
+    updates: Vec<TableUpdate>,
+    is_canceled: IsCanceled<'_>,
+) -> Result<(), Failure> {
+    let objects = lake.instance.objects.clone();
+    let mut parent = lake.table(table, is_canceled)?.current_snapshot().map(|parent| Snapshot::clone(parent));
+    for update in updates {
+        let TableUpdate::AddSnapshot { snapshot } = update else { continue };
+        let metadata = lake.table(table, is_canceled)?;
+        let reader = Reader::uncached(lake.staging.io(table, &metadata, None));
+        let found = objects.wait(is_canceled, difference(&reader, &metadata, parent.as_ref(), &snapshot))?;
+        lake.staging.has_raw_rows.store(true, Relaxed);
+        found.added.iter().for_each(|new| lake.staging.adopt(new.file.file_path()));
+        lake.require_writable(table, &metadata)?;
+        if found.added.iter().any(|new| new.file.content_type() == DataContentType::Data) {
+            require_valid_partitions(table, &metadata)?;
+        }
+        if metadata.format_version() == FormatVersion::V3 {
+            let mut files = found.manifests;
+            files.push(snapshot.manifest_list().to_owned());
+            objects.wait(is_canceled, lake.staging.store_held(&metadata, &files))?;
+            files.extend(found.added.iter().map(|new| new.file.file_path().to_owned()));
+            lake.add_snapshot(table, &metadata, snapshot.clone(), files)?;
+        } else {
+            let rows = objects.wait(is_canceled, row_change(lake, &metadata, found))?;
+            lake.change_rows(table, rows, is_canceled)?;
+        }
+        parent = Some(snapshot);
+    }
+    Ok(())
+}
+
+async fn row_change(
+    lake: &LakeTransaction,
+    metadata: &TableMetadata,
+    found: Difference,
+) -> Result<RowChange, LakeError> {
+    let io: Arc<dyn ObjectIo> = lake.instance.stores.clone();
+    let reader = Reader::uncached(io.clone());
+    let warehouse = lake.instance.catalog().and_then(|lake| lake.embedded());
+    let final_path = |path: &str| warehouse.and_then(|catalog| catalog.files.flat_path(metadata.location(), path));
+    let (data, deletes): (Vec<_>, Vec<_>) =
+        found.added.iter().partition(|new| new.file.content_type() == DataContentType::Data);
+    let describe = async |new: &NewFile| {
+        let (staged, moved) = (new.file.file_path(), final_path(new.file.file_path()));
+        if let Some(moved) = &moved {
+            lake.staging.rename(staged, moved)?;
+        }
+        write::describe_foreign(&io, metadata, moved.as_deref().unwrap_or(staged), new).await
+    };
+    let added = futures::stream::iter(data).map(|new| describe(new)).buffered(CONCURRENT_READS).try_collect().await?;
+    let mut rows = RowChange { added, removed: found.removed, ..RowChange::default() };
+    let mut reads =
+        futures::stream::iter(deletes).map(|new| positions::read(&reader, &new.file)).buffered(CONCURRENT_READS);
+    while let Some(named) = reads.try_next().await? {
+        for (path, positions) in named {
+            *rows.deleted.entry(final_path(&path).unwrap_or(path)).or_default() |= positions;
+        }
+    }
+    Ok(rows)
+}
+
+/// Fails if DuckDB computes partition values for this table that would hide rows from other readers.
+fn require_valid_partitions(table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
+    use PrimitiveType::{Binary, Decimal, Fixed, Uuid};
+    for field in metadata.default_partition_spec().fields() {
+        let Some(column) = metadata.current_schema().field_by_id(field.source_id) else { continue };
+        if let (Transform::Identity | Transform::Truncate(_), Some(Decimal { .. } | Uuid | Binary | Fixed(_)))
+        | (Transform::Bucket(_), Some(Uuid)) = (field.transform, column.field_type.as_primitive_type())
+        {
+            let (transform, name) = (field.transform, &column.name);
+            let message = format!("DuckDB cannot write {table}, which is partitioned by {transform} of \"{name}\"");
+            return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
+        }
+    }
+    Ok(())
+}
