@@ -1,4 +1,7 @@
-"""Runs the twin scripts on real tables in the embedded lake. `make twin` covers the other modes, on a REST catalog."""
+"""Runs the twin scripts on real tables in the embedded lake, without DuckDB's Iceberg extension.
+
+`make twin` covers the other modes, on a REST catalog.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import without_iceberg
 from bare import Bare
 from conftest import SCRATCH
 from stack import PG_HOME, REPO
@@ -22,7 +26,7 @@ PARTS = 6
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"twin-{os.getpid()}", fsync="off") as made:
+    with Bare(SCRATCH / f"twin-{os.getpid()}", fsync="off", **without_iceberg.settings()) as made:
         yield made
 
 

@@ -1,11 +1,11 @@
-"""The engine verifies the signatures of DuckDB's extensions once for each version of their files."""
+"""How the engine loads DuckDB's extensions: with verified signatures, and those for Iceberg only for raw SQL."""
 
 import os
 
 import pytest
 from bare import Bare
 from conftest import SCRATCH
-from probe import kill_engine
+from probe import fails, kill_engine
 
 pytestmark = pytest.mark.coldfront
 ALLOWS_UNSIGNED = "SELECT r ->> 'v' FROM coldfront.query($$SELECT current_setting('allow_unsigned_extensions') AS v$$) AS r"
@@ -15,5 +15,18 @@ def test_a_restart_does_not_admit_unsigned_extensions():
     with Bare(SCRATCH / f"signatures-{os.getpid()}") as server, server.connect() as db:
         for _ in range(2):
             assert db.execute(ALLOWS_UNSIGNED).fetchone() == ("false",)
-            assert "iceberg.duckdb_extension" in (server.pg.data / "coldfront/verified-extensions").read_text()
+            assert "httpfs.duckdb_extension" in (server.pg.data / "coldfront/verified-extensions").read_text()
             kill_engine(server)
+
+
+def test_the_first_raw_statement_loads_iceberg_and_duckdb_is_always_confined():
+    with Bare(SCRATCH / f"lazy-{os.getpid()}") as server, server.connect() as db:
+        outside = server.dir / "outside.txt"
+        outside.write_text("not in the warehouse")
+        db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
+        for is_loaded in (False, True):
+            fails(db, f"SELECT coldfront._scan_lake($$FROM read_text('{outside}')$$)", "42501")
+            loaded = "SELECT count(*) > 0 FROM coldfront._scan_lake($$FROM duckdb_functions() SELECT 1 AS n WHERE function_name = 'iceberg_scan'$$)"
+            assert db.execute(loaded).fetchone() == (is_loaded,)
+            fails(db, f"SELECT coldfront.query($$FROM read_text('{outside}')$$)", "42501")
+        assert ("ice",) in db.execute("SELECT r ->> 'database_name' FROM coldfront.query('SHOW DATABASES') AS r").fetchall()

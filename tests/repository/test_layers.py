@@ -18,6 +18,9 @@ def sources(crate: str) -> dict[str, str]:
     return {path.relative_to(source).as_posix(): path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
 
 
+CRATES = ["extension", "engine", "common/lake"]
+ARCHITECTURE = (ROOT / "docs/internals/architecture.md").read_text()
+LAYER = re.compile(r"^(?://! )?\| (`.*?) \|", re.MULTILINE)
 FILES = sources("extension")
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|/\*.*?\*/|\b[bc]?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 
@@ -64,7 +67,7 @@ def imports(name: str, text: str) -> set[str]:
 
 def violations(files: dict[str, str]) -> list[str]:
     """Every import must lead to a lower row of the table, which rules out cycles."""
-    rows = re.findall(r"^//! \| (`.*?) \|", files["lib.rs"], re.MULTILINE)
+    rows = LAYER.findall(files["lib.rs"])
     depth = {module: n for n, row in enumerate(rows) for module in re.findall(r"`(\w+)`", row)}
     modules = {module_of(name)[0] for name in files} - {"lib"}
     found = [f"{module} has no layer" for module in modules - set(depth)]
@@ -76,7 +79,7 @@ def violations(files: dict[str, str]) -> list[str]:
     return sorted(found)
 
 
-@pytest.mark.parametrize("crate", ["extension", "engine", "common/lake"])
+@pytest.mark.parametrize("crate", CRATES)
 def test_modules_import_only_from_lower_layers(crate):
     assert violations(sources(crate)) == []
 
@@ -97,6 +100,21 @@ def test_modules_import_only_from_lower_layers(crate):
 )
 def test_an_import_that_can_close_a_cycle_is_found(name, text, imported):
     assert violations(FILES | {name: text}) == [f"{name} imports {imported}"]
+
+
+@pytest.mark.parametrize("crate", CRATES)
+def test_the_manual_shows_the_same_layers(crate):
+    table = ARCHITECTURE.split(f"| Module in `{crate}/src/`")[1].split("\n\n")[0]
+    assert LAYER.findall(table) == LAYER.findall(sources(crate)["lib.rs"])
+
+
+def test_the_paths_through_the_code_name_files_that_exist():
+    section = ARCHITECTURE.split("## Three paths through the code")[1].split("\n## ")[0]
+    for line in section.splitlines():
+        if named := re.findall(r"`([\w/]+/)`", line):
+            directories = named
+        for file in re.findall(r"`([\w/]+\.\w+)`", line):
+            assert any((ROOT / directory / file).exists() for directory in directories), file
 
 
 def test_a_module_without_a_layer_is_found():

@@ -63,6 +63,12 @@ def test_few_sql_folders_write_system_catalogs():
     assert sql_folders_with(r"\b(UPDATE|INSERT INTO|DELETE FROM)\s+(pg_catalog\.)?pg_(?!temp)") == {"pg_catalog", "legacy"}
 
 
+def test_the_extension_sends_itself_no_raw_sql():
+    # A hint names a function with empty parentheses.
+    call = r"(?<!FUNCTION )\bcoldfront\.(query|raw_query|iceberg_scan|_exec_iceberg_with_claim)\((?!\))"
+    assert sql_folders_with(call) <= {"legacy"}
+
+
 def test_unsafe_code_stays_where_c_is_spoken():
     found = [name for name in tracked("*.rs") if not name.startswith(UNSAFE) and re.search(r"\bunsafe\s*(\{|fn|impl|extern)", code(name))]
     assert found == []

@@ -138,6 +138,10 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
                 db.execute("SELECT coldfront.take_over(%s, %s)", relation.split("."))
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
+        # That release marked the widened key, and then pushed down no predicate on it.
+        assert db.execute("SELECT count(*) FROM pg_attribute WHERE 'widened=true' = ANY (attfdwoptions)").fetchone() == (1,)
+        plan = "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, VERBOSE) SELECT v FROM kept.keyed WHERE id > 5000000000"))
+        assert "Engine Files: 1\n" in plan and "Engine Files Pruned: 0" not in plan, plan
         for relation in ("kept.by_rows", "kept.keyed"):
             fails(db, f"INSERT INTO {relation} (id) VALUES (100)", "23505")
         for relation in relations:

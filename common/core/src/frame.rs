@@ -88,6 +88,8 @@ pub enum Kind {
     History = 30,
     /// JSON [`crate::files::Request`], whose step determines the response.
     Files = 42,
+    /// JSON [`Describe`]. Response: `Done`, with JSON [`Description`].
+    Describe = 43,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -139,6 +141,7 @@ impl TryFrom<u8> for Kind {
             Protocol,
             History,
             Files,
+            Describe,
             Ready,
             Kind::Error,
             Schema,

@@ -1,5 +1,4 @@
-//! Parses and validates PARTITIONED BY terms. The engine accepts some invalid terms at CREATE and fails only at the
-//! first INSERT, so they are rejected here.
+//! Parses and validates the terms of a partition spec.
 //!
 //! A term is `column` or `transform(column)` or `transform(n, column)`; names may be quoted.
 
@@ -57,7 +56,7 @@ fn is_left_out(term: &Term, ty: ColumnType) -> bool {
     term.transform.as_deref() == Some("bucket") && ty == ColumnType::Uuid
 }
 
-/// Terms that the clause leaves out.
+/// Terms that [`checked`] leaves out.
 pub fn left_out<'a>(terms: &'a [String], columns: &[(String, ColumnType)]) -> Vec<&'a str> {
     let is_out = |text: &&str| {
         let Some(term) = parse(text) else { return false };
@@ -66,8 +65,8 @@ pub fn left_out<'a>(terms: &'a [String], columns: &[(String, ColumnType)]) -> Ve
     terms.iter().map(String::as_str).filter(is_out).collect()
 }
 
-/// Checks the terms against the columns and returns the clause, empty for no terms.
-pub fn clause(terms: &[String], columns: &[(String, ColumnType)]) -> Result<String> {
+/// Checks the terms against the columns and returns those that a new table gets, in their standard form.
+pub fn checked(terms: &[String], columns: &[(String, ColumnType)]) -> Result<Vec<String>> {
     let mut rendered = Vec::with_capacity(terms.len());
     for text in terms {
         let term = parse(text).ok_or_else(|| malformed(text))?;
@@ -83,7 +82,7 @@ pub fn clause(terms: &[String], columns: &[(String, ColumnType)]) -> Result<Stri
             rendered.push(term.sql());
         }
     }
-    Ok(if rendered.is_empty() { String::new() } else { format!(" PARTITIONED BY ({})", rendered.join(", ")) })
+    Ok(rendered)
 }
 
 fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
@@ -129,6 +128,10 @@ fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
     let needs_argument = matches!(transform, "bucket" | "truncate");
     if needs_argument != term.argument.is_some() || term.argument == Some(0) {
         return Err(malformed(text));
+    }
+    if term.argument > Some(i32::MAX as u32) {
+        let message = format!("the number in partition term \"{text}\" is out of range");
+        return Err(refused(sqlstate::NUMERIC_OUT_OF_RANGE, message, "Iceberg allows at most 2147483647."));
     }
     if !allowed {
         return Err(refused(
@@ -217,9 +220,9 @@ mod tests {
             (r#"truncate(3, "We,ird ""x")"#, r#"truncate(3, "We,ird ""x")"#),
             (" Year ( d ) ", r#"year("d")"#),
         ] {
-            assert_eq!(clause(&[term.to_owned()], &columns()).unwrap(), format!(" PARTITIONED BY ({sql})"));
+            assert_eq!(checked(&[term.to_owned()], &columns()).unwrap(), [sql]);
         }
-        assert_eq!(clause(&[], &columns()).unwrap(), "");
+        assert!(checked(&[], &columns()).unwrap().is_empty());
     }
 
     #[test]
@@ -236,6 +239,7 @@ mod tests {
             "month(id)",
             "bucket(id)",
             "bucket(0, id)",
+            "bucket(2147483648, id)",
             "bucket(4, f)",
             "void(ts)",
             "nosuch",
@@ -247,7 +251,7 @@ mod tests {
             "u",
             "truncate(2, n)",
         ] {
-            assert!(clause(&[term.to_owned()], &columns()).is_err(), "{term}");
+            assert!(checked(&[term.to_owned()], &columns()).is_err(), "{term}");
         }
     }
 }

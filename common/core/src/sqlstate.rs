@@ -61,3 +61,9 @@ pub const INVALID_PARAMETER: &str = "22023";
 pub const INTERNAL: &str = "XX000";
 /// `data_corrupted`
 pub const DATA_CORRUPTED: &str = "XX001";
+/// `syntax_error_or_access_rule_violation`
+pub const SYNTAX_OR_ACCESS: &str = "42000";
+/// `undefined_column`
+pub const UNDEFINED_COLUMN: &str = "42703";
+/// `duplicate_column`
+pub const DUPLICATE_COLUMN: &str = "42701";

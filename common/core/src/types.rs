@@ -152,7 +152,7 @@ impl ColumnType {
         }
     }
 
-    /// The type in an engine `CREATE TABLE`, which fixes the Iceberg type.
+    /// The engine's name for the type in which values are stored.
     pub fn storage_type(self) -> String {
         match self {
             Self::Bool => "BOOLEAN".into(),

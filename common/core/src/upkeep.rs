@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each request can be repeated safely. Those that name no table or namespace need the embedded lake.
+/// Each request can be repeated safely. Those that name no table, namespace or directory need the embedded lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "task", rename_all = "snake_case")]
 pub enum Upkeep {
+    /// Fails unless the object store lists a directory, which need not exist.
+    ProbeStore {
+        directory: String,
+    },
     /// Creates a namespace in a REST catalog unless it exists.
     CreateNamespace {
         name: String,

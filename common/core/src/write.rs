@@ -18,6 +18,10 @@ pub struct Write {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
+    /// Creates an empty table of format version 2. It must be the only action.
+    Create(Definition),
+    /// Removes the table from the catalog, and keeps its committed files. It must be the only action.
+    Drop,
     /// Adds rows. If a [`Stage`] request has read their input, the files that it wrote are added.
     Insert(Rows),
     /// Adds the files of a staged input. Unlike with `Insert`, they stay staged if the write is rolled back.
@@ -38,12 +42,8 @@ pub enum Action {
     /// Removes the vector index of the named column, and its cluster column, if they exist.
     DropVectorIndex(String),
     SetProperties(HashMap<String, String>),
-    /// Adds an optional list or struct column, for which DuckDB has no statement. The type is in the format of table
-    /// metadata, and its field IDs are ignored.
-    AddNested {
-        name: String,
-        r#type: serde_json::Value,
-    },
+    /// Applies these changes in order, and adds one schema for all of them. It must be the only action.
+    AlterSchema(Vec<ColumnChange>),
     /// Sets the partition spec of new files to these terms, such as `month(ts)`.
     PartitionBy(Vec<String>),
     /// Sets the sort order of new files to these keys, such as `id DESC NULLS LAST`.
@@ -67,6 +67,34 @@ impl Action {
                 | Self::TrainVectors(_)
         )
     }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Definition {
+    pub columns: Vec<Column>,
+    /// The terms of the partition spec, as in [`Action::PartitionBy`].
+    pub partition_by: Vec<String>,
+    pub properties: HashMap<String, String>,
+}
+
+/// An optional column. Its type is in the format of table metadata, but the engine assigns the field IDs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    pub r#type: serde_json::Value,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ColumnChange {
+    Add(Column),
+    Drop(String),
+    Rename {
+        from: String,
+        to: String,
+    },
+    /// Widens a column to a type in which its existing files can be read.
+    Promote(Column),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use coldfront_lake::catalog::TableId;
 use coldfront_lake::rest::acknowledged::TableVersion;
 use coldfront_lake::{LakeError, percent};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::LakeCatalog;
 use super::problem::ProblemKind;
@@ -38,7 +38,7 @@ pub fn load_table_since(
 ) -> Result<TableMetadata, LakeError> {
     let (table, client) = (TableId::new(namespace, table), lake.catalog().client());
     let response = run(lake, lake.catalog().load_response(&table))?;
-    let mut response: serde_json::Value = client.parse(&table.to_string(), &response)?;
+    let mut response: Value = client.parse(&table.to_string(), &response)?;
     if let Some(metadata) = response.get_mut("metadata") {
         run(lake, client.restore_snapshots(metadata, oldest))?;
     }
@@ -125,13 +125,19 @@ pub fn check_warehouse(lake: &LakeCatalog) -> Result<(), LakeError> {
     result.map(drop)
 }
 
+pub async fn load_namespace(lake: &LakeCatalog, name: &str) -> Result<Bytes, LakeError> {
+    let (client, levels) = (lake.client(), name.split('.').collect::<Vec<_>>());
+    let path = format!("{}/namespaces/{}", client.base_path().await?, percent::encode_namespace(&levels));
+    client.get(path, &format!("namespace \"{name}\"")).await
+}
+
 /// Creates a namespace unless it exists. It is looked up first, because the credentials may not allow creating one.
 pub fn create_namespace(lake: &LakeCatalog, name: &str) -> Result<(), LakeError> {
     let (client, levels) = (lake.catalog().client(), name.split('.').collect::<Vec<_>>());
     let (what, body) = (format!("namespace \"{name}\""), json!({"namespace": levels, "properties": {}}));
     run(lake, async {
         let path = format!("{}/namespaces", client.base_path().await?);
-        let outcome = match client.get(format!("{path}/{}", percent::encode_namespace(&levels)), &what).await {
+        let outcome = match load_namespace(lake, name).await {
             Err(LakeError::NotFound { .. } | LakeError::Status { .. }) => {
                 client.call(Method::POST, path, body.to_string().into(), &what).await
             }
@@ -141,6 +147,17 @@ pub fn create_namespace(lake: &LakeCatalog, name: &str) -> Result<(), LakeError>
             Ok(_) | Err(LakeError::Status { status: 409, .. }) => Ok(()),
             Err(error) => Err(error),
         }
+    })
+}
+
+/// Sends a request to create a table, and returns the table's metadata.
+pub fn stage_table(lake: &LakeCatalog, table: &TableId, request: &Value) -> Result<Value, LakeError> {
+    let (client, what) = (lake.client(), table.to_string());
+    run(lake, async {
+        let path =
+            format!("{}/namespaces/{}/tables", client.base_path().await?, percent::encode_namespace(&table.namespace));
+        let response = client.call(Method::POST, path, request.to_string().into(), &what).await?;
+        Ok(client.parse::<Value>(&what, &response)?["metadata"].clone())
     })
 }
 

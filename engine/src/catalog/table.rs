@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use coldfront_core::frame::Description;
 use coldfront_lake::rest::history::{self, Link};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -46,6 +47,17 @@ pub struct TableMetadata {
 }
 
 impl TableMetadata {
+    pub fn description(&self) -> Description {
+        let schemas: Vec<serde_json::Value> = serde_json::from_str(&self.schemas).unwrap_or_default();
+        let current = schemas.iter().find(|schema| schema["schema-id"] == self.current_schema_id);
+        Description {
+            uuid: Some(self.table_uuid.clone()).filter(|uuid| !uuid.is_empty()),
+            format_version: self.format_version,
+            columns: current.and_then(|schema| schema["fields"].as_array().cloned()).unwrap_or_default(),
+            properties: self.properties.clone(),
+        }
+    }
+
     pub fn snapshot(&self, id: i64) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| snapshot.id == id)
     }

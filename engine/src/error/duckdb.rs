@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 
 use super::failure;
 use super::rules::{self, STATEMENT};
-use crate::catalog::problem::{Problem, ProblemKind};
+use crate::catalog::problem::ProblemKind;
 use crate::catalog::{LakeCatalog, client};
 use crate::duckdb::settings::Limits;
 use crate::duckdb::{Error, Kind};
@@ -149,20 +149,20 @@ fn catalog_error(error: &Error, at: &ErrorContext<'_>) -> Option<Failure> {
     if error.kind == Kind::Catalog && is_missing(&error.message) {
         let _ = client::check_warehouse(lake);
         let problem = lake.problem_since(at.since).filter(|p| p.kind == ProblemKind::NoWarehouse);
-        return problem.map(|problem| from_problem(&problem, None));
+        return problem.map(|problem| from_problem(problem.kind, &problem.message, None));
     }
     if !is_catalog_error(error, endpoint) {
         return None;
     }
     let detail = at.plain(body(&error.message).0);
     match lake.problem_since(at.since) {
-        Some(problem) => Some(from_problem(&problem, Some(detail))),
+        Some(problem) => Some(from_problem(problem.kind, &problem.message, Some(detail))),
         None => Some(from_rejection(error, detail)),
     }
 }
 
-fn from_problem(problem: &Problem, detail: Option<String>) -> Failure {
-    let (state, hint) = match problem.kind {
+pub(super) fn from_problem(kind: ProblemKind, message: &str, detail: Option<String>) -> Failure {
+    let (state, hint) = match kind {
         ProblemKind::Unreachable => (sqlstate::UNABLE_TO_CONNECT, super::CATALOG_HINT),
         ProblemKind::Anonymous => (
             sqlstate::INVALID_AUTHORIZATION,
@@ -189,7 +189,7 @@ fn from_problem(problem: &Problem, detail: Option<String>) -> Failure {
             (sqlstate::IO_ERROR, "See the catalog's log for details. The statement may be retried.")
         }
     };
-    Failure { detail, hint: Some(hint.into()), ..failure(state, &problem.message) }
+    Failure { detail, hint: Some(hint.into()), ..failure(state, message) }
 }
 
 /// Translates a rejection by a catalog that is otherwise healthy.

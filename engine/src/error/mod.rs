@@ -8,15 +8,17 @@ mod rules;
 
 use coldfront_core::commit::Standing;
 use coldfront_core::commit::rules::Refusal;
-use coldfront_core::frame::Failure;
+use coldfront_core::frame::{Failure, Lake};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 
+use duckdb::from_problem;
 pub use duckdb::{ErrorContext, from_duckdb};
 pub use lake::{embed, extract, from_lake};
 
 use crate::catalog::embedded;
+use crate::catalog::problem::ProblemKind;
 use crate::spill::SpillError;
 
 /// A failure without detail and hint.
@@ -88,6 +90,21 @@ pub fn from_catalog(error: &LakeError) -> Failure {
         _ => None,
     };
     Failure { hint, ..failure(state, error.message()) }
+}
+
+/// Translates the failure to stage a new table.
+pub fn from_creation(error: &LakeError, lake: &Lake) -> Failure {
+    let refused = |state, said| failure(state, format!("the Iceberg catalog refused the request: {said}"));
+    match error {
+        LakeError::Status { status: 400, said, .. } => refused(sqlstate::INVALID_PARAMETER, said),
+        LakeError::Status { status: 409, said, .. } => refused(sqlstate::DUPLICATE_TABLE, said),
+        LakeError::NotFound { said, .. } => refused(sqlstate::UNDEFINED_SCHEMA, said),
+        LakeError::Status { said, .. } if lake.is_embedded() => from_problem(ProblemKind::StoreFailing, said, None),
+        LakeError::Forbidden { said, .. } if lake.is_embedded() => {
+            from_problem(ProblemKind::StoreForbidden, said, None)
+        }
+        _ => from_catalog(error),
+    }
 }
 
 /// Translates an error of the embedded catalog.

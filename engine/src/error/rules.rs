@@ -20,12 +20,9 @@ pub mod state {
     pub const NOT_NULL: &str = "23502";
     pub const CONSTRAINT: &str = "23000";
     pub const DUPLICATE_SCHEMA: &str = "42P06";
-    pub const DUPLICATE_COLUMN: &str = "42701";
-    pub const UNDEFINED_COLUMN: &str = "42703";
     pub const UNDEFINED_FUNCTION: &str = "42883";
     pub const AMBIGUOUS_COLUMN: &str = "42702";
     pub const DATATYPE_MISMATCH: &str = "42804";
-    pub const SYNTAX_OR_ACCESS: &str = "42000";
 }
 
 /// A message pattern and its SQLSTATE.
@@ -86,14 +83,14 @@ pub const STATEMENT: &[Rule] = &[
     rule(NAMES, &["Schema with name"], sqlstate::UNDEFINED_SCHEMA),
     rule(NAMES, &["Table with name", "does not exist"], sqlstate::UNDEFINED_TABLE),
     rule(NAMES, &["Table with name", "already exists"], sqlstate::DUPLICATE_TABLE),
-    rule(NAMES, &["Column with name", "already exists"], state::DUPLICATE_COLUMN),
-    rule(NAMES, &["does not have a column"], state::UNDEFINED_COLUMN),
-    rule(NAMES, &["Referenced column"], state::UNDEFINED_COLUMN),
+    rule(NAMES, &["Column with name", "already exists"], sqlstate::DUPLICATE_COLUMN),
+    rule(NAMES, &["does not have a column"], sqlstate::UNDEFINED_COLUMN),
+    rule(NAMES, &["Referenced column"], sqlstate::UNDEFINED_COLUMN),
     rule(NAMES, &["mbiguous"], state::AMBIGUOUS_COLUMN),
     rule(NAMES, &["does not exist"], sqlstate::UNDEFINED_OBJECT),
     rule(NAMES, &["already exists"], sqlstate::DUPLICATE_TABLE),
     rule(NAMES, &["Cannot compare values"], state::DATATYPE_MISMATCH),
-    rule(&[Kind::Binder, Kind::Catalog], &[], state::SYNTAX_OR_ACCESS),
+    rule(&[Kind::Binder, Kind::Catalog], &[], sqlstate::SYNTAX_OR_ACCESS),
     rule(&[Kind::NotImplemented, Kind::MissingExtension], &[], sqlstate::FEATURE_NOT_SUPPORTED),
     rule(&[Kind::Permission], &[], sqlstate::INSUFFICIENT_PRIVILEGE),
     rule(&[Kind::Io, Kind::Http, Kind::Connection], &[], sqlstate::IO_ERROR),

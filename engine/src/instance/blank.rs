@@ -1,4 +1,4 @@
-//! Initialises an instance before it is assigned to a lake. Loading extensions and settings takes most of a second.
+//! Initialises an instance before it is assigned to a lake.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use super::optimizers;
 use crate::duckdb::settings::{self, Limits};
 use crate::duckdb::{Database, Error};
 
-/// Extensions every instance loads, in an order that satisfies their dependencies.
-const EXTENSIONS: &[&str] = &["avro", "httpfs", "icu", "json", "iceberg"];
+/// The extensions that every instance loads. The first raw statement loads those for Iceberg.
+const EXTENSIONS: &[&str] = &["httpfs", "icu", "json"];
 /// The file in the state directory that describes the extensions whose signatures DuckDB has accepted.
 const VERIFIED_FILE: &str = "verified-extensions";
 
@@ -24,7 +24,7 @@ pub struct Blank {
 
 impl Blank {
     pub fn open(limits: &Limits, number: u64) -> Result<Self, Error> {
-        // Verifying the signatures takes half a second, so it is repeated only if the files have changed.
+        // Verifying the signatures is slow, so it is repeated only if the files have changed.
         let (record, files) = (limits.spill_dir.with_file_name(VERIFIED_FILE), describe_extensions(limits).ok());
         let is_verified = files.is_some() && fs::read_to_string(&record).ok() == files;
         let mut settings = limits.open_settings(number);

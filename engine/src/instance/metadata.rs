@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coldfront_core::frame::{Failure, Source};
+use coldfront_core::frame::{Description, Failure, Source};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
@@ -11,6 +11,7 @@ use coldfront_lake::catalog::TableId;
 use coldfront_lake::io::ObjectIo;
 use iceberg::spec::TableMetadata;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::catalog_table::CatalogTable;
 use super::{Instance, no_catalog, view};
@@ -43,6 +44,26 @@ impl Instance {
             self.refuse_other(table, &metadata.uuid().to_string())?;
         }
         Ok(metadata)
+    }
+
+    /// Describes a table in the state that the client sees, regardless of `coldfront.head_refresh_ms`.
+    pub fn describe(
+        &self,
+        table: &TableRef,
+        source: Option<&Source>,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Description, Failure> {
+        if self.lake.is_embedded() {
+            return Ok(description(&*self.table_metadata(table, source, is_canceled)?));
+        }
+        let found = self.rest_table(table, source, true, is_canceled)?;
+        let described = match found.loaded(self.require_catalog()?.catalog()) {
+            Ok(loaded) => description(&loaded.metadata),
+            // A table with a type that the engine does not know can still be released or dropped.
+            Err(_) => found.outline.description(),
+        };
+        described.uuid.iter().try_for_each(|uuid| self.refuse_other(table, uuid))?;
+        Ok(described)
     }
 
     /// Returns the lake's catalog, or an error if none is configured.
@@ -125,5 +146,14 @@ impl Instance {
         let bytes = (1 + 2 * PARSED_FACTOR) * head.response.len();
         cache.add_parsed(key, (head, metadata.clone()), bytes);
         Ok(metadata)
+    }
+}
+
+pub fn description(metadata: &TableMetadata) -> Description {
+    Description {
+        uuid: (!metadata.uuid().is_nil()).then(|| metadata.uuid().to_string()),
+        format_version: metadata.format_version() as u32,
+        columns: metadata.current_schema().as_struct().fields().iter().map(|field| json!(**field)).collect(),
+        properties: metadata.properties().clone(),
     }
 }

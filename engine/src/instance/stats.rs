@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use coldfront_core::frame::TableStats;
 use coldfront_core::ident::TableRef;
 use coldfront_lake::LakeError;
-use serde_json::Value;
 
 use crate::catalog::LakeCatalog;
 use crate::catalog::client::{self, Snapshot, TableMetadata};
@@ -49,13 +48,7 @@ impl StatsCache {
 /// The size of a table as of its current snapshot.
 pub fn of_table(metadata: &TableMetadata) -> TableStats {
     let size = metadata.current_snapshot().map_or_else(TableStats::default, of_snapshot);
-    TableStats {
-        format: metadata.format_version,
-        fixed_lengths: fixed_lengths(metadata),
-        restricts_members: restricts_members(metadata),
-        sequence: metadata.last_sequence_number,
-        ..size
-    }
+    TableStats { sequence: metadata.last_sequence_number, ..size }
 }
 
 /// Like [`of_table`], with what the metadata says about another snapshot.
@@ -63,36 +56,6 @@ pub fn with_snapshot(metadata: &TableMetadata, id: Option<i64>) -> TableStats {
     let stats = of_table(metadata);
     let Some(snapshot) = id.and_then(|id| metadata.snapshot(id)) else { return stats };
     TableStats { has: true, appended_to: appended_to(metadata, id), sequence: snapshot.sequence_number, ..stats }
-}
-
-fn restricts_members(metadata: &TableMetadata) -> bool {
-    fn restricts(ty: &Value) -> bool {
-        let mut fields = ty["fields"].as_array().into_iter().flatten();
-        let member = |ty: &Value| ty.as_str().map_or_else(|| restricts(ty), |name| name.starts_with("fixed["));
-        ty["element-required"] == true
-            || ty.get("element").is_some_and(member)
-            || fields.any(|field| field["required"] == true || member(&field["type"]))
-    }
-    // The planner asks for statistics often, and few tables restrict any value.
-    (metadata.schemas.contains("true") || metadata.schemas.contains("fixed["))
-        && current_fields(metadata).iter().any(|field| field["type"]["element"] != "float" && restricts(&field["type"]))
-}
-
-fn current_fields(metadata: &TableMetadata) -> Vec<Value> {
-    let schemas: Vec<Value> = serde_json::from_str(&metadata.schemas).unwrap_or_default();
-    let current = schemas.iter().find(|schema| schema["schema-id"] == metadata.current_schema_id);
-    current.and_then(|schema| schema["fields"].as_array()).cloned().unwrap_or_default()
-}
-
-fn fixed_lengths(metadata: &TableMetadata) -> Vec<(String, i64)> {
-    if !metadata.schemas.contains("fixed[") {
-        return Vec::new();
-    }
-    let column = |field: &Value| {
-        let length = field["type"].as_str()?.strip_prefix("fixed[")?.strip_suffix(']')?;
-        Some((field["name"].as_str()?.to_owned(), length.trim().parse().ok()?))
-    };
-    current_fields(metadata).iter().filter_map(column).collect()
 }
 
 /// The nearest ancestors of a snapshot from which only appends lead to it.

@@ -6,7 +6,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::metadata::now_ms;
-use iceberg::spec::{MAIN_BRANCH, NestedField, Snapshot, TableMetadata, TableMetadataBuilder};
+use iceberg::spec::{MAIN_BRANCH, Snapshot, TableMetadata, TableMetadataBuilder};
 use iceberg::{TableRequirement, TableUpdate};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -145,38 +145,6 @@ fn build(
     let builder = change(TableMetadataBuilder::new_from_metadata(metadata.clone(), None));
     let built = builder.and_then(TableMetadataBuilder::build).map_err(|error| invalid(table, error.message()))?;
     Ok((Arc::new(built.metadata), built.changes))
-}
-
-/// Returns the updates that add an optional list or struct column.
-pub fn add_nested(
-    table: &TableRef,
-    metadata: &TableMetadata,
-    name: &str,
-    ty: &Value,
-) -> Result<Vec<TableUpdate>, Failure> {
-    let (mut column, mut last_id) =
-        (json!({"id": 0, "name": name, "required": false, "type": ty}), metadata.last_column_id());
-    assign_ids(&mut column, &mut last_id);
-    let column: NestedField = serde_json::from_value(column).map_err(|error| invalid(table, error))?;
-    let schema = metadata.current_schema().as_ref().clone().into_builder().with_fields([column.into()]).build();
-    Ok(vec![
-        TableUpdate::AddSchema { schema: schema.map_err(|error| invalid(table, error.message()))? },
-        TableUpdate::SetCurrentSchema { schema_id: TableMetadataBuilder::LAST_ADDED },
-    ])
-}
-
-fn assign_ids(value: &mut Value, last_id: &mut i32) {
-    for key in ["id", "element-id"] {
-        if let Some(id) = value.get_mut(key) {
-            *last_id += 1;
-            *id = (*last_id).into();
-        }
-    }
-    match value {
-        Value::Object(members) => members.values_mut().for_each(|member| assign_ids(member, last_id)),
-        Value::Array(items) => items.iter_mut().for_each(|item| assign_ids(item, last_id)),
-        _ => {}
-    }
 }
 
 pub fn invalid(table: &TableRef, cause: impl std::fmt::Display) -> Failure {

@@ -4,6 +4,7 @@
 
 use coldfront_core::frame::Lake;
 use coldfront_core::ident::{CATALOG_ALIAS, PURGE_ALIAS};
+use coldfront_core::lake_names::has_keyword;
 use coldfront_core::quote::{ident, literal};
 
 use crate::duckdb::table_scan::SCAN_DIRECTORY;
@@ -44,6 +45,12 @@ pub fn attach(endpoint: &Endpoint<'_>) -> String {
 /// Returns true if `sql` may use the lake. False positives are possible.
 pub fn mentions_lake(sql: &str) -> bool {
     mentions(sql, CATALOG_ALIAS) || mentions(sql, PURGE_ALIAS)
+}
+
+/// Returns true if `sql` may list the objects of all catalogs without naming the lake.
+pub fn lists_catalogs(sql: &str) -> bool {
+    let functions = ["duckdb_databases", "duckdb_schemas", "duckdb_tables", "duckdb_columns", "database_list"];
+    has_keyword(sql, &["show", "information_schema"]) || has_keyword(sql, &functions)
 }
 
 /// True if `sql` seems to use `alias` as the first part of a name.

@@ -30,6 +30,8 @@ pub struct RawSql {
     instance: Arc<Instance>,
     registration: Option<Registration>,
     writes: Arc<RawWrites>,
+    files: Arc<LakeFileSystem>,
+    is_loaded: Mutex<bool>,
     attaching: Mutex<()>,
     /// Whether the catalog is attached as `ice`.
     is_attached: AtomicBool,
@@ -45,12 +47,11 @@ impl RawSql {
         }
         let writes = Arc::new(RawWrites::default());
         let (objects, spill_dir) = (instance.objects.clone(), instance.limits.spill_dir.clone());
-        instance.database.install(Arc::new(LakeFileSystem { objects, observer: writes.clone(), spill_dir }))?;
-        if instance.lake.is_embedded() {
-            instance.database.connect()?.execute(&attach::confine(&instance.lake))?;
-        }
-        let (attaching, is_attached) = Default::default();
-        Ok(Arc::new(Self { instance, registration, writes, attaching, is_attached }))
+        let (extension_dir, is_open) = (instance.limits.extension_dir.clone(), AtomicBool::default());
+        let files = Arc::new(LakeFileSystem { objects, observer: writes.clone(), spill_dir, extension_dir, is_open });
+        instance.database.install(files.clone())?;
+        let (is_loaded, attaching, is_attached) = Default::default();
+        Ok(Arc::new(Self { instance, registration, writes, files, is_loaded, attaching, is_attached }))
     }
 
     /// Returns the gateway's token, which no message may contain.
@@ -64,7 +65,29 @@ impl RawSql {
 
     /// Provides what `sql` needs.
     fn prepare_for(&self, sql: &str, request: &Request) -> Result<(), Failure> {
-        if attach::mentions_lake(sql) { self.attach_for(sql, request) } else { Ok(()) }
+        self.load_extensions().map_err(|error| self.instance.explain(&error, request.began))?;
+        if attach::mentions_lake(sql) {
+            self.attach_for(sql, request)?;
+        } else if attach::lists_catalogs(sql) {
+            // During an outage, the statement still lists DuckDB's own tables.
+            let _ = self.attach_for(sql, request);
+        }
+        Ok(())
+    }
+
+    /// DuckDB loads no extension once it is confined, so the file system keeps all files closed until then.
+    fn load_extensions(&self) -> Result<(), Error> {
+        let mut is_loaded = self.is_loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*is_loaded {
+            let mut connection = self.instance.database.connect()?;
+            connection.execute("LOAD avro; LOAD iceberg")?;
+            if self.instance.lake.is_embedded() {
+                connection.execute(&attach::confine(&self.instance.lake))?;
+            }
+            self.files.is_open.store(true, Ordering::Release);
+            *is_loaded = true;
+        }
+        Ok(())
     }
 
     /// Attaches the catalog, also if DuckDB may think that it lacks a namespace that `sql` names.

@@ -74,7 +74,7 @@ impl Instances {
         if let Some(opened) = self.newest().get(database).filter(is_usable) {
             return Ok(opened.clone());
         }
-        // Opening takes most of a second, so do it without the lock. If two sessions race, both use the winner's
+        // Opening is slow, so do it without the lock. If two sessions race, both use the winner's
         // instance.
         let opened = self.open(lake).map_err(|error| {
             let at = ErrorContext { gateway: None, limits: &self.limits, since: Instant::now() };

@@ -140,7 +140,8 @@ impl Worker {
             Kind::Rollback => handlers::rollback(self),
             Kind::Stats => handlers::stats(self, frame),
             Kind::Undo => handlers::undo(self, request, frame),
-            Kind::Upkeep => handlers::upkeep(self, frame),
+            Kind::Upkeep => handlers::upkeep(self, request, frame),
+            Kind::Describe => handlers::describe(self, request, frame),
             Kind::Deltas => handlers::deltas(self, frame),
             other => Err(error::protocol(format!("{other:?} is not a request"))),
         }
@@ -174,7 +175,7 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Commit => "commit",
         Kind::Protocol => "publish",
         Kind::Rollback => "rollback",
-        Kind::Stats => "stats",
+        Kind::Stats | Kind::Describe => "stats",
         Kind::Undo => "undo",
         Kind::Upkeep => "upkeep",
         Kind::Deltas => "deltas",

@@ -62,9 +62,9 @@ impl Transaction {
                 Action::SetProperties(properties) => {
                     updates.push(TableUpdate::SetProperties { updates: properties.clone() })
                 }
-                Action::AddNested { name, r#type } => {
-                    updates.extend(crate::publish::change::add_nested(table, &context.metadata, name, r#type)?)
-                }
+                Action::AlterSchema(changes) => updates.extend(txn::alter_schema(table, &context.metadata, changes)?),
+                Action::Create(_) => return Err(error::protocol("a table must be created by a request of its own")),
+                Action::Drop => self.lake.drop_table(table, false),
                 Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &context.metadata, terms)?),
                 Action::SortBy(keys) => updates.extend(txn::sort_by(table, &context.metadata, keys)?),
                 Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {

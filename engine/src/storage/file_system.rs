@@ -1,11 +1,13 @@
 //! The file system that DuckDB uses for raw SQL. Files of tables are cached and verified. Other objects may change, so they
 //! are always read from the store.
 
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use coldfront_core::files::{SCHEMES, WILDCARDS};
+use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 use coldfront_lake::io::{ObjectIo, Upload};
 use coldfront_lake::store::{self, ErrorKind};
@@ -15,6 +17,7 @@ use object_store::{GetOptions, ObjectMeta, ObjectStoreExt};
 
 use super::{Footer, Object, Objects, TableIo, local};
 use crate::duckdb::file_system::{Caller, FileReader, FileSystem, FileWriter, OpenOptions, Route};
+use crate::error;
 
 /// A read of an uncached object fetches at least this much, because some of DuckDB's readers take a few bytes at a time.
 const BUFFER_BYTES: u64 = 256 << 10;
@@ -31,10 +34,18 @@ pub struct LakeFileSystem {
     pub observer: Arc<dyn WriteObserver>,
     /// DuckDB manages its temporary files without this file system.
     pub spill_dir: PathBuf,
+    pub extension_dir: PathBuf,
+    /// Until this is set, DuckDB can reach only those two directories. Scans open their files themselves.
+    pub is_open: AtomicBool,
 }
 
 impl FileSystem for LakeFileSystem {
     fn route(&self, url: &str) -> Route {
+        if !self.is_open.load(Ordering::Acquire) {
+            let below = [&self.spill_dir, &self.extension_dir].map(|own| Path::new(url).strip_prefix(own));
+            let is_own = below.iter().flatten().any(|rest| rest.components().all(|part| part != Component::ParentDir));
+            return if is_own { Route::DuckDb } else { Route::Rust };
+        }
         match local::path(url) {
             Some(path) if path.starts_with(&self.spill_dir) => Route::DuckDb,
             Some(_) if is_manifest(url) && !url.contains(WILDCARDS) => Route::Rust,
@@ -47,7 +58,7 @@ impl FileSystem for LakeFileSystem {
     }
 
     fn open(&self, caller: Caller<'_>, url: &str, options: OpenOptions) -> Result<Option<Arc<dyn FileReader>>, String> {
-        self.objects.wait_for(caller, async {
+        self.wait_for(caller, async {
             let is_missing = |error: &LakeError| error.store_error().map(store::classify) == Some(ErrorKind::NotFound);
             match self.reader(url, &options).await {
                 Err(error) if options.is_optional && is_missing(&error) => Ok(None),
@@ -57,7 +68,7 @@ impl FileSystem for LakeFileSystem {
     }
 
     fn create(&self, caller: Caller<'_>, url: &str) -> Result<Box<dyn FileWriter>, String> {
-        let upload = self.objects.wait_for(caller, async {
+        let upload = self.wait_for(caller, async {
             match self.observer.creating(caller.connection, url)? {
                 Some(upload) => Ok(upload),
                 None => self.objects.stores.upload(url).await,
@@ -67,13 +78,13 @@ impl FileSystem for LakeFileSystem {
     }
 
     fn observe(&self, caller: Caller<'_>, url: &str) -> Result<(), String> {
-        self.objects.wait_for(caller, async { self.observer.creating(caller.connection, url).map(drop) })
+        self.wait_for(caller, async { self.observer.creating(caller.connection, url).map(drop) })
     }
 
     fn remove(&self, caller: Caller<'_>, url: &str) -> Result<(), String> {
         match self.objects.release(url) {
             Some(_) => Ok(()),
-            None => self.objects.wait_for(caller, self.objects.stores.delete(&[url.to_owned()])),
+            None => self.wait_for(caller, self.objects.stores.delete(&[url.to_owned()])),
         }
     }
 
@@ -82,7 +93,7 @@ impl FileSystem for LakeFileSystem {
         let directory = fixed.rsplit_once('/').map_or(fixed, |(directory, _)| directory);
         let pattern = Pattern::new(pattern).map_err(|cause| format!("invalid glob pattern \"{pattern}\": {cause}"))?;
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
-        self.objects.wait_for(caller, async {
+        self.wait_for(caller, async {
             let (mut objects, mut found) = (self.objects.stores.list(directory)?, Vec::new());
             while let Some((url, _)) = objects.try_next().await? {
                 found.extend(pattern.matches_with(&url, options).then_some(url));
@@ -98,6 +109,19 @@ fn is_manifest(url: &str) -> bool {
 }
 
 impl LakeFileSystem {
+    fn wait_for<T>(
+        &self,
+        caller: Caller<'_>,
+        work: impl Future<Output = coldfront_lake::Result<T>>,
+    ) -> Result<T, String> {
+        match self.is_open.load(Ordering::Acquire) {
+            true => self.objects.wait_for(caller, work),
+            false => {
+                Err(error::embed(&error::failure(sqlstate::INSUFFICIENT_PRIVILEGE, "only raw SQL can name files")))
+            }
+        }
+    }
+
     async fn reader(&self, url: &str, options: &OpenOptions) -> coldfront_lake::Result<Arc<dyn FileReader>> {
         if let Some(bytes) = self.objects.held(url) {
             return Ok(Arc::new(bytes));

@@ -4,11 +4,11 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
 use iceberg::TableUpdate;
-use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Transform};
+use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, Transform};
 use serde_json::{Value, json};
 
 use crate::error::failure;
-use crate::publish::change::invalid;
+use crate::publish::change::{invalid, parse};
 
 type Updates = Result<Vec<TableUpdate>, Failure>;
 
@@ -16,17 +16,7 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
     let earlier = || metadata.partition_specs_iter().flat_map(|spec| spec.fields());
     let (mut fields, mut last_id) = (Vec::new(), metadata.last_partition_id().max(999));
     for text in terms {
-        let term =
-            partition::parse(text).ok_or_else(|| invalid(table, format!("invalid partition term \"{text}\"")))?;
-        let source = column(table, metadata, &term.column)?;
-        let kind = term.transform.as_deref().unwrap_or("identity");
-        let transform = term.argument.map_or(kind.to_owned(), |argument| format!("{kind}[{argument}]"));
-        let transform = transform.parse::<Transform>().map_err(|cause| invalid(table, cause))?;
-        // DuckDB prunes uuid buckets incorrectly.
-        if let (Transform::Bucket(_), Some(PrimitiveType::Uuid)) = (transform, source.field_type.as_primitive_type()) {
-            let message = format!("cannot partition existing table {table} by {text} of type {}", source.field_type);
-            return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
-        }
+        let (source, kind, transform) = resolve(table, metadata.current_schema(), text)?;
         // Iceberg requires that a field of an earlier spec keep its ID.
         let (id, name) = match earlier().find(|field| field.source_id == source.id && field.transform == transform) {
             Some(field) => (field.field_id, field.name.clone()),
@@ -41,8 +31,37 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
     if let Some(spec) = metadata.partition_specs_iter().find(|spec| json!(spec.fields()) == json!(fields)) {
         return Ok(vec![TableUpdate::SetDefaultSpec { spec_id: spec.spec_id() }]);
     }
-    let add = update(table, json!({"action": "add-spec", "spec": {"fields": fields}}))?;
+    let add = parse(table, json!({"action": "add-spec", "spec": {"fields": fields}}))?;
     Ok(vec![add, TableUpdate::SetDefaultSpec { spec_id: -1 }])
+}
+
+/// Returns the partition fields of a new table. They are named as in tables that DuckDB creates.
+pub(super) fn first_spec(table: &TableRef, schema: &Schema, terms: &[String]) -> Result<Vec<Value>, Failure> {
+    let fields = terms.iter().zip(1000..).map(|(text, id)| {
+        let (source, _, transform) = resolve(table, schema, text)?;
+        let name = format!("{}_{}_{}", transform.to_string().replace(['[', ']'], "_"), source.name, source.id);
+        Ok(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}))
+    });
+    fields.collect()
+}
+
+/// Returns the column of a partition term, the name of its transform, and the transform.
+fn resolve<'a>(
+    table: &TableRef,
+    schema: &'a Schema,
+    text: &str,
+) -> Result<(&'a NestedFieldRef, String, Transform), Failure> {
+    let term = partition::parse(text).ok_or_else(|| invalid(table, format!("invalid partition term \"{text}\"")))?;
+    let source = column(table, schema, &term.column)?;
+    let kind = term.transform.as_deref().unwrap_or("identity");
+    let transform = term.argument.map_or(kind.to_owned(), |argument| format!("{kind}[{argument}]"));
+    let transform = transform.parse::<Transform>().map_err(|cause| invalid(table, cause))?;
+    // DuckDB prunes uuid buckets incorrectly.
+    if let (Transform::Bucket(_), Some(PrimitiveType::Uuid)) = (transform, source.field_type.as_primitive_type()) {
+        let message = format!("cannot partition existing table {table} by {text} of type {}", source.field_type);
+        return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
+    }
+    Ok((source, kind.to_owned(), transform))
 }
 
 pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {
@@ -59,7 +78,7 @@ pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> U
         })?;
         let nulls = nulls.unwrap_or(if direction == Some("desc") { "first" } else { "last" });
         fields.push(json!({
-            "source-id": column(table, metadata, &term.column)?.id, "transform": "identity",
+            "source-id": column(table, metadata.current_schema(), &term.column)?.id, "transform": "identity",
             "direction": direction.unwrap_or("asc"), "null-order": format!("nulls-{nulls}"),
         }));
     }
@@ -68,7 +87,7 @@ pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> U
     }
     // The ID 0 is reserved for the empty order. Any other is reassigned when the update is applied.
     let order = json!({"order-id": i32::from(!fields.is_empty()), "fields": fields});
-    let add = update(table, json!({"action": "add-sort-order", "sort-order": order}))?;
+    let add = parse(table, json!({"action": "add-sort-order", "sort-order": order}))?;
     Ok(vec![add, TableUpdate::SetDefaultSortOrder { sort_order_id: -1 }])
 }
 
@@ -81,17 +100,16 @@ fn strip_keyword<'a>(text: &'a str, keywords: &[&'static str]) -> (&'a str, Opti
         .map_or((text, None), |found| (rest, Some(*found)))
 }
 
-fn column<'a>(table: &TableRef, metadata: &'a TableMetadata, name: &str) -> Result<&'a NestedFieldRef, Failure> {
-    let field = metadata.current_schema().as_struct().field_by_name(name);
+fn column<'a>(table: &TableRef, schema: &'a Schema, name: &str) -> Result<&'a NestedFieldRef, Failure> {
+    let field = schema.as_struct().field_by_name(name);
     match field {
         Some(field) if field.field_type.is_primitive() => Ok(field),
         Some(_) => {
             Err(invalid(table, format!("column \"{name}\" is a list or a struct, which has no order in Iceberg")))
         }
-        None => Err(failure("42703", format!("column \"{name}\" of Iceberg table {table} does not exist"))),
+        None => Err(failure(
+            sqlstate::UNDEFINED_COLUMN,
+            format!("column \"{name}\" of Iceberg table {table} does not exist"),
+        )),
     }
-}
-
-fn update(table: &TableRef, value: Value) -> Result<TableUpdate, Failure> {
-    serde_json::from_value(value).map_err(|cause| invalid(table, cause))
 }

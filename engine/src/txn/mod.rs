@@ -10,6 +10,7 @@ mod embedded;
 mod layout;
 mod restore;
 mod rows;
+mod schema;
 mod tables;
 mod vectors;
 
@@ -33,6 +34,7 @@ use changes::{Change, ChangeList};
 pub use commit::Prepared;
 pub use layout::{partition_by, sort_by};
 pub use rows::{DataWriter, RowChange};
+pub use schema::alter_schema;
 
 /// Dropping a transaction rolls it back.
 pub struct LakeTransaction {

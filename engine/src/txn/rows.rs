@@ -24,7 +24,6 @@ use crate::scan::Scan;
 use crate::storage::Objects;
 
 const NOT_NULL_VIOLATION: &str = "23502";
-const UNDEFINED_COLUMN: &str = "42703";
 /// A writer queues rows in at most this fraction of the engine's memory limit.
 const MEMORY_FRACTION: usize = 8;
 
@@ -95,7 +94,10 @@ impl LakeTransaction {
             let names = || fields.iter().map(|field| &field.name);
             let found = names().find(|own| *own == name).or_else(|| names().find(|own| own.eq_ignore_ascii_case(name)));
             found.cloned().ok_or_else(|| {
-                failure(UNDEFINED_COLUMN, format!("column \"{name}\" of Iceberg table {table} does not exist"))
+                failure(
+                    sqlstate::UNDEFINED_COLUMN,
+                    format!("column \"{name}\" of Iceberg table {table} does not exist"),
+                )
             })
         };
         let columns = columns.iter().map(spelling).collect::<Result<_, _>>()?;

@@ -1,15 +1,19 @@
 //! Creates, drops and renames tables in a transaction.
 
+use std::collections::HashMap;
+
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
+use coldfront_core::write::Definition;
 use iceberg::TableUpdate;
-use iceberg::spec::{TableMetadata, TableProperties};
-use serde_json::Value;
+use iceberg::spec::{Schema, TableMetadata, TableProperties};
+use serde_json::{Value, json};
 
-use super::{Change, LakeTransaction};
+use super::{Change, LakeTransaction, id, layout, schema};
 use crate::catalog::change::{CatalogChange, Effect, View};
-use crate::error::failure;
+use crate::catalog::client;
+use crate::error::{self, failure};
 use crate::publish::change::{self, parse};
 use crate::request::IsCanceled;
 
@@ -17,6 +21,31 @@ impl LakeTransaction {
     /// Returns the catalog as raw SQL must see it.
     pub fn view(&self) -> View {
         self.changes.view()
+    }
+
+    /// Stages a new table in the catalog, which chooses its location and may assign other field IDs.
+    pub fn create_table(
+        &mut self,
+        table: &TableRef,
+        definition: &Definition,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<(), Failure> {
+        let exists = match self.changes.state(table) {
+            Some(state) => state.is_some(),
+            None => match self.instance.describe(table, self.locations.get(table), is_canceled) {
+                Err(missing) if missing.sqlstate == sqlstate::UNDEFINED_TABLE => false,
+                found => found.map(|_| true)?,
+            },
+        };
+        if exists {
+            return Err(failure(sqlstate::DUPLICATE_TABLE, format!("Iceberg table {table} already exists")));
+        }
+        let staged = client::stage_table(self.instance.require_catalog()?, &id(table), &request(table, definition)?);
+        let staged = staged.map_err(|cause| error::from_creation(&cause, &self.instance.lake))?;
+        self.note_staged_table(table, &staged);
+        let staged = parse(table, staged)?;
+        let updates = creating_updates(&staged, definition);
+        self.add_staged_table(table, staged, updates)
     }
 
     /// Records a table that the catalog has staged, so that it is cleaned up unless the transaction commits it.
@@ -63,4 +92,36 @@ impl LakeTransaction {
         self.changes.push(Change::Catalog(change), None);
         Ok(())
     }
+}
+
+/// Returns the `CreateTableRequest` of the REST protocol.
+fn request(table: &TableRef, definition: &Definition) -> Result<Value, Failure> {
+    let mut last_id = 0;
+    let fields = definition.columns.iter().map(|column| schema::new_field(table, column, &mut last_id));
+    let schema = Schema::builder().with_fields(fields.collect::<Result<Vec<_>, _>>()?).build();
+    let schema = schema.map_err(|error| change::invalid(table, error.message()))?;
+    let mut request = json!({
+        "name": table.name, "stage-create": true, "schema": schema, "properties": definition.properties,
+        "partition-spec": {"spec-id": 0, "fields": layout::first_spec(table, &schema, &definition.partition_by)?},
+        "write-order": {"order-id": 0, "fields": []},
+    });
+    request["properties"]["format-version"] = "2".into();
+    Ok(request)
+}
+
+/// A catalog need not remember a staged table, so the commit describes all of it.
+fn creating_updates(staged: &TableMetadata, definition: &Definition) -> Vec<Value> {
+    let properties: HashMap<_, _> = staged.properties().iter().chain(&definition.properties).collect();
+    vec![
+        json!({"action": "assign-uuid", "uuid": staged.uuid()}),
+        json!({"action": "upgrade-format-version", "format-version": staged.format_version()}),
+        json!({"action": "add-schema", "schema": **staged.current_schema(), "last-column-id": staged.last_column_id()}),
+        json!({"action": "set-current-schema", "schema-id": staged.current_schema_id()}),
+        json!({"action": "add-spec", "spec": **staged.default_partition_spec()}),
+        json!({"action": "set-default-spec", "spec-id": staged.default_partition_spec_id()}),
+        json!({"action": "add-sort-order", "sort-order": **staged.default_sort_order()}),
+        json!({"action": "set-default-sort-order", "sort-order-id": staged.default_sort_order_id()}),
+        json!({"action": "set-location", "location": staged.location()}),
+        json!({"action": "set-properties", "updates": properties}),
+    ]
 }

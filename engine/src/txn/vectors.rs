@@ -3,11 +3,12 @@
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::vector::CLUSTER_PREFIX;
+use coldfront_core::write::{Column, ColumnChange};
 use coldfront_lake::vectors::{self, Centroids, Index};
 use iceberg::TableUpdate;
-use iceberg::spec::{NestedFieldRef, Schema, TableMetadataBuilder};
+use iceberg::spec::NestedFieldRef;
 
-use super::{Change, LakeTransaction};
+use super::{Change, LakeTransaction, alter_schema};
 use crate::publish::change::{self, invalid};
 use crate::request::IsCanceled;
 
@@ -24,8 +25,8 @@ impl LakeTransaction {
         let (cluster_field, mut updates) = match vectors::cluster_column(&metadata, vector) {
             Some(existing) => (existing.id, Vec::new()),
             None => {
-                let name = format!("{CLUSTER_PREFIX}{}", vector.name);
-                (metadata.last_column_id() + 1, change::add_nested(table, &metadata, &name, &"int".into())?)
+                let column = Column { name: format!("{CLUSTER_PREFIX}{}", vector.name), r#type: "int".into() };
+                (metadata.last_column_id() + 1, alter_schema(table, &metadata, &[ColumnChange::Add(column)])?)
             }
         };
         let index = Index::next(&metadata, vector.id, cluster_field);
@@ -48,14 +49,8 @@ impl LakeTransaction {
         let schema = metadata.current_schema();
         let Some(vector) = schema.as_struct().field_by_name(column) else { return Ok(()) };
         let Some(cluster) = vectors::cluster_column(&metadata, vector) else { return Ok(()) };
-        let kept = schema.as_struct().fields().iter().filter(|field| field.id != cluster.id).cloned();
-        let schema =
-            Schema::builder().with_fields(kept).with_identifier_field_ids(schema.identifier_field_ids()).build();
-        let updates = vec![
-            TableUpdate::RemoveProperties { removals: vec![vectors::index_property(vector.id)] },
-            TableUpdate::AddSchema { schema: schema.map_err(|error| invalid(table, error.message()))? },
-            TableUpdate::SetCurrentSchema { schema_id: TableMetadataBuilder::LAST_ADDED },
-        ];
+        let mut updates = alter_schema(table, &metadata, &[ColumnChange::Drop(cluster.name.clone())])?;
+        updates.push(TableUpdate::RemoveProperties { removals: vec![vectors::index_property(vector.id)] });
         self.update(table, updates)
     }
 }

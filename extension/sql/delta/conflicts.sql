@@ -16,16 +16,12 @@ BEGIN
     FOR v_base IN SELECT DISTINCT snapshot_id FROM coldfront.delta_base
                    WHERE iceberg_table = p_ref AND snapshot_id IS NOT NULL LOOP
         CONTINUE WHEN NOT coldfront._lake_has_snapshot(p_ref, v_base);
-        BEGIN
-            RETURN QUERY SELECT (r ->> 'file_row_number')::bigint, r - 'file_row_number'
-                           FROM coldfront.query(format('SELECT *, file_row_number FROM %s AT (VERSION => %s) '
-                                                       'WHERE filename = decode(unhex(%L)) AND file_row_number IN (%s)',
-                                                       p_ref, v_base, encode(convert_to(p_file, 'UTF8'), 'hex'),
-                                                       array_to_string(p_positions, ', '))) AS r;
-        EXCEPTION WHEN SQLSTATE '72000' THEN
-            -- The engine reads only the newest 1000 snapshots.
-            CONTINUE;
-        END;
+        RETURN QUERY
+        SELECT (r ->> 'file_row_number')::bigint, r - 'file_row_number'
+          FROM coldfront._scan_lake(format('SELECT *, file_row_number FROM %s AT (VERSION => %s) '
+                                           'WHERE filename = decode(unhex(%L)) AND file_row_number IN (%s)',
+                                           p_ref, v_base, encode(convert_to(p_file, 'UTF8'), 'hex'),
+                                           array_to_string(p_positions, ', '))) AS r;
     END LOOP;
 END
 $$;
@@ -61,7 +57,7 @@ BEGIN
     -- Release 0.2.0 recorded some local files without the scheme that the manifest has.
     -- Those changes are valid once it is added.
     IF EXISTS (SELECT
-                 FROM coldfront.query(
+                 FROM coldfront._scan_lake(
                           format('SELECT 1 AS found FROM %s WHERE starts_with(filename, ''file://'') LIMIT 1',
                                  v_entry.iceberg_table))) THEN
         EXECUTE format($q$UPDATE %1$s AS d SET filename = 'file://' || d.filename

@@ -9,6 +9,11 @@ CREATE OR REPLACE FUNCTION coldfront.query(query text) RETURNS SETOF jsonb
 COMMENT ON FUNCTION coldfront.query IS
     'Returns the rows of an engine query as jsonb; use r[''col''] to access a column';
 
+CREATE OR REPLACE FUNCTION coldfront._exec_iceberg_with_claim(p_ref text, p_sql text) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exec_iceberg_with_claim_wrapper';
+COMMENT ON FUNCTION coldfront._exec_iceberg_with_claim IS
+    'Runs an engine statement under a table''s write lock and returns the number of rows changed';
+
 CREATE OR REPLACE FUNCTION coldfront.iceberg_scan(table_name text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
 COMMENT ON FUNCTION coldfront.iceberg_scan IS

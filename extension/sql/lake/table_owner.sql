@@ -18,9 +18,7 @@ $$;
 -- Returns the UUID of the table that the catalog has under this name. See coldfront.tiered_views.table_uuid.
 CREATE OR REPLACE FUNCTION coldfront._lake_uuid(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT r ->> 'value'
-      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.table-uuid''',
-                                  p_ref)) AS r;
+    SELECT coldfront._describe_lake_table(p_ref) ->> 'uuid';
 $$;
 
 -- Clears the table UUID recorded for a relation. Returns true if the catalog now has a different table of that name.
@@ -52,20 +50,13 @@ CREATE OR REPLACE FUNCTION coldfront._last_token(p_ref text) RETURNS text
     SELECT tokens[cardinality(tokens)] FROM coldfront.lake_token WHERE iceberg_table = p_ref;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._token_option(p_ref text) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('(''coldfront.owner'' = %L)', coldfront._last_token(p_ref));
-$$;
-
 -- Returns the token stored in the Iceberg table, or NULL if the table has none or does not exist.
 CREATE OR REPLACE FUNCTION coldfront._lake_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._await_relocation();
-    RETURN (SELECT nullif(r ->> 'value', '')
-              FROM coldfront.query(format(
-                       'SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.owner''', p_ref)) AS r);
-EXCEPTION WHEN undefined_table THEN
+    RETURN nullif(coldfront._lake_property(p_ref, 'coldfront.owner'), '');
+EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
     RETURN NULL;
 END
 $$;
@@ -151,8 +142,7 @@ CREATE OR REPLACE FUNCTION coldfront._give_token(p_ref text) RETURNS void
 BEGIN
     -- The latest token can change until the write lock is held.
     PERFORM coldfront._claim_iceberg_lock(p_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-                                               format('ALTER TABLE %s SET %s', p_ref, coldfront._token_option(p_ref)));
+    PERFORM coldfront._set_lake_property(p_ref, 'coldfront.owner', coldfront._last_token(p_ref));
     UPDATE coldfront.lake_token SET tokens = tokens[cardinality(tokens):] WHERE iceberg_table = p_ref;
 END
 $$;
@@ -166,8 +156,7 @@ DECLARE
 BEGIN
     IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token)
        AND coldfront._owns_files(p_ref) THEN
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-                                                   format('ALTER TABLE %s SET (''coldfront.owner'' = '''')', p_ref));
+        PERFORM coldfront._set_lake_property(p_ref, 'coldfront.owner', '');
     ELSIF NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);
     END IF;

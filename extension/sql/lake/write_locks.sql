@@ -107,39 +107,6 @@ $$;
 COMMENT ON FUNCTION coldfront._claim_iceberg_external IS
     'Holds a table''s write lock until the end of the transaction, for a program that commits directly to the catalog';
 
-CREATE OR REPLACE FUNCTION coldfront._exec_iceberg_with_claim(p_ref text, p_sql text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exec_iceberg_with_claim_wrapper';
-COMMENT ON FUNCTION coldfront._exec_iceberg_with_claim IS
-    'Runs an engine statement under a table''s write lock and returns the number of rows changed';
-
--- Takes the claim and applies an array of the actions in common/core/src/write.rs. Returns the number of deleted rows.
-CREATE OR REPLACE FUNCTION coldfront._write_lake_table(p_ref text, p_actions jsonb) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_write_lake_table_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._drop_lake_table(p_ref text, p_purge boolean) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drop_lake_table_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._create_namespace(p_namespace text) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_create_namespace_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._lake_head(p_ref text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_head_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._lake_obstacle(p_ref text) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_obstacle_wrapper';
-
--- Returns CHECK conditions that enforce the lengths of the columns of type fixed.
-CREATE OR REPLACE FUNCTION coldfront._lake_length_checks(p_ref text) RETURNS text[]
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_length_checks_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._lake_has_snapshot(p_ref text, p_snapshot bigint) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_has_snapshot_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront.ensure_attached() RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'ensure_attached_wrapper';
-COMMENT ON FUNCTION coldfront.ensure_attached IS
-    'Attaches the Iceberg catalog to the engine as "ice" if necessary, and checks that the catalog responds';
-
 -- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
 CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -38,13 +38,6 @@ CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiere
                         WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name) AND NOT enabled);
 $$;
 
--- Returns the properties of a new Iceberg table. Tables of earlier releases lack the second, and so keep their history.
-CREATE OR REPLACE FUNCTION coldfront._new_table_options(p_ref text) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('(%L = %L, %L = %L)', 'coldfront.owner', coldfront._last_token(p_ref),
-                  'coldfront.history.managed', 'true');
-$$;
-
 -- Any user can choose an application name, so only the sessions of privileged roles count.
 CREATE OR REPLACE FUNCTION coldfront._operator_runs_compactor() RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -179,8 +172,7 @@ BEGIN
             USING ERRCODE = '42809', HINT = 'Cold tables are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._require_file_owner(v_ref, coldfront._lake_token(v_ref));
-    PERFORM coldfront._write_lake_table(v_ref, jsonb_build_array(jsonb_build_object(
-        'set_properties', jsonb_build_object('coldfront.history.managed', p_enabled::text))));
+    PERFORM coldfront._set_lake_property(v_ref, 'coldfront.history.managed', p_enabled::text);
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_automatic_expiry IS
@@ -225,11 +217,7 @@ BEGIN
          WHERE (c.schema_name, c.table_name) = (p_entry.schema_name, p_entry.table_name)
            -- An age of zero is an unmistakable request to keep no history.
            AND c.snapshot_age > interval '0' AND c.snapshot_age < coldfront._recovery_window();
-    IF v_is_own
-       AND NOT EXISTS (SELECT
-                         FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) '
-                                                     'WHERE key = ''coldfront.history.managed''',
-                                                     p_entry.iceberg_table))) THEN
+    IF v_is_own AND coldfront._lake_property(p_entry.iceberg_table, 'coldfront.history.managed') IS NULL THEN
         RETURN QUERY SELECT 'warning',
                             format('snapshots of %s do not expire automatically because an earlier release created it, '
                                    'so its metadata keeps growing', v_name),

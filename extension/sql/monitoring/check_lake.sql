@@ -34,6 +34,13 @@ BEGIN
 END
 $$;
 
+-- Returns a statement that fails unless the object store allows listing below a location.
+CREATE OR REPLACE FUNCTION coldfront._store_probe(p_location text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('SELECT coldfront._upkeep(%L)',
+                  jsonb_build_object('task', 'probe_store', 'directory', rtrim(p_location, '/') || '/coldfront-check'));
+$$;
+
 -- If the endpoint is unknown, the remedy contains a placeholder for it.
 CREATE OR REPLACE FUNCTION coldfront._storage_secret_remedy(p_endpoint text, p_region text) RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
@@ -54,13 +61,9 @@ CREATE OR REPLACE FUNCTION coldfront._check_identity(p_cloud text, p_location te
                 WHEN e.state IN ('28000', '42501')
                     THEN 'Assign an identity to this machine, and grant it access to the warehouse.'
                 ELSE 'Check coldfront.warehouse and the arguments of coldfront.set_storage_secret_identity.' END
-      FROM coldfront._error_of(
-               format('SELECT coldfront.query(%L)',
-                      format('SELECT count(*) FROM glob(%L)',
-                             coalesce(rtrim(p_location, '/'),
-                                      CASE p_cloud WHEN 'aws' THEN 's3' WHEN 'gcp' THEN 'gs' ELSE 'az' END
-                                      || '://coldfront-check')
-                             || '/coldfront-check/*')), p_wait) AS e
+      FROM coldfront._error_of(coldfront._store_probe(coalesce(
+               p_location, CASE p_cloud WHEN 'aws' THEN 's3' WHEN 'gcp' THEN 'gs' ELSE 'az' END || '://coldfront-check'
+           )), p_wait) AS e
      WHERE e.state IN ('08001', '28000', '57014') OR (e.state IS NOT NULL AND p_location IS NOT NULL);
 $$;
 
@@ -75,10 +78,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait inter
                     THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''az://<container>/<path>'';',
                                 current_database())
                 ELSE 'SELECT coldfront.set_storage_secret_azure(''<connection string>'');' END
-      FROM coldfront._error_of(format('SELECT coldfront.query(%L)',
-                                      format('SELECT count(*) FROM glob(%L)',
-                                             coalesce(p_warehouse, 'az://coldfront-check') || '/coldfront-check/*')),
-                               p_wait) AS e
+      FROM coldfront._error_of(coldfront._store_probe(coalesce(p_warehouse, 'az://coldfront-check')), p_wait) AS e
      WHERE e.state IS NOT NULL AND concat(e.message, e.detail) !~ 'PathNotFound'
        AND (p_warehouse IS NOT NULL
             OR concat(e.message, e.detail)
@@ -177,14 +177,9 @@ BEGIN
         END IF;
         -- Only the catalog knows whether its warehouse name is also a bucket name. This tests only that the store
         -- responds and accepts the key.
-        v_error := coldfront._error_of(
-            format('SELECT coldfront.query(%L)',
-                   format('SELECT count(*) FROM glob(%L)',
-                          coalesce(rtrim(v_location, '/'),
-                                   's3://' || substring(
-                                       lower(current_setting('coldfront.warehouse')) FROM '^[a-z0-9.-]{3,63}$'),
-                                   's3://coldfront-check')
-                          || '/coldfront-check/*')), p_wait);
+        v_error := coldfront._error_of(coldfront._store_probe(coalesce(
+            v_location, 's3://' || substring(lower(current_setting('coldfront.warehouse')) FROM '^[a-z0-9.-]{3,63}$'),
+            's3://coldfront-check')), p_wait);
         IF v_error.detail ~ 'RequestTimeTooSkewed' THEN
             problem := 'the clock skew between this server and the object store exceeds the store''s limit';
             remedy := 'timedatectl set-ntp true';

@@ -155,12 +155,8 @@ BEGIN
        FROM pg_attribute, pg_options_to_table(attfdwoptions)
       WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced');
     PERFORM coldfront._note_token(v_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(
-        v_ref,
-        format('CREATE TABLE %s (%s) WITH %s', v_ref,
-               coldfront._lake_definition(v_names, v_types,
-                                          ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))),
-               coldfront._new_table_options(v_ref)));
+    PERFORM coldfront._create_lake_table(v_ref, coldfront._table_definition(
+        v_names, v_types, '{}', ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))));
     RETURN v_ref;
 END
 $$;

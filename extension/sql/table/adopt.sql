@@ -12,21 +12,12 @@ CREATE OR REPLACE FUNCTION coldfront._type_of_storage(p_storage text) RETURNS te
                           WHEN 'DATE' THEN 'date'
                           WHEN 'TIME' THEN 'time'
                           WHEN 'TIMESTAMP' THEN 'timestamp'
-                          WHEN 'TIMESTAMP WITH TIME ZONE' THEN 'timestamptz'
                           WHEN 'TIMESTAMPTZ' THEN 'timestamptz'
                           WHEN 'VARCHAR' THEN 'text'
                           WHEN 'UUID' THEN 'uuid'
                           WHEN 'BLOB' THEN 'bytea'
                           WHEN 'FLOAT[]' THEN 'vector'
                           ELSE 'numeric' || substring(p_storage FROM '^DECIMAL(\(\d+,\d+\))$') END;
-$$;
-
--- Whether a new column of a PostgreSQL type would have this engine type. The engine normalizes the spelling.
-CREATE OR REPLACE FUNCTION coldfront._is_stored_as(p_type text, p_storage text) RETURNS boolean
-    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT r ->> 'storage' = p_storage
-      FROM coldfront.query(format('SELECT typeof(CAST(NULL AS %s)) AS storage',
-                                  coldfront._iceberg_storage_type(p_type))) AS r;
 $$;
 
 -- Returns the columns of an Iceberg table in order, with their PostgreSQL types. Nested columns (lists, structs and
@@ -39,12 +30,12 @@ DECLARE
     v_wanted text;
     v_own    text;
 BEGIN
-    FOR v_column IN SELECT r ->> 'column_name' AS name, r ->> 'column_type' AS storage, r ->> 'null' = 'NO' AS required
-                      FROM coldfront.query(format('DESCRIBE %s', p_ref)) AS r LOOP
+    FOR v_column IN SELECT * FROM jsonb_to_recordset(coldfront._describe_lake_table(p_ref) -> 'columns')
+                                  AS (name text, storage text, required boolean) LOOP
         v_wanted := p_types ->> v_column.name;
         v_own := coldfront._type_of_storage(v_column.storage);
         is_nested := v_own IS NULL AND v_column.storage ~ '(^(STRUCT|MAP)\(|\]$)';
-        IF is_nested AND coldfront._is_stored_as(v_wanted, v_column.storage) THEN
+        IF is_nested AND coldfront._iceberg_storage_type(v_wanted) = v_column.storage THEN
             v_own := v_wanted;
             is_nested := false;
         ELSIF is_nested THEN
@@ -152,9 +143,7 @@ BEGIN
             USING ERRCODE = '42703';
     END IF;
     PERFORM coldfront._check_column_names(v_names);
-    SELECT upper(r ->> 'value') INTO v_format
-      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''write.format.default''',
-                                  v_ref)) AS r;
+    v_format := upper(coldfront._lake_property(v_ref, 'write.format.default'));
     IF v_format <> 'PARQUET' THEN
         RAISE EXCEPTION 'coldfront: cannot adopt % because its file format is %', v_ref, v_format
             USING ERRCODE = '0A000',

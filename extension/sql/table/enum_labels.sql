@@ -51,8 +51,7 @@ $$;
 -- the transaction has changed it.
 CREATE OR REPLACE FUNCTION coldfront._outdate_labels(p_table regclass, p_has_changed boolean) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._write_lake_table(iceberg_table, jsonb_build_array(jsonb_build_object('set_properties',
-               jsonb_build_object('coldfront.labels-since-sequence',
-                                  ((coldfront._lake_growth(iceberg_table))[3] + p_has_changed::integer)::text))))
+    SELECT coldfront._set_lake_property(iceberg_table, 'coldfront.labels-since-sequence',
+                                        ((coldfront._lake_growth(iceberg_table))[3] + p_has_changed::integer)::text)
       FROM coldfront._entry_of(p_table);
 $$;

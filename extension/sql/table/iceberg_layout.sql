@@ -10,7 +10,7 @@ BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF p_partition_by IS NOT NULL THEN
         -- This rejects the terms that CREATE TABLE rejects.
-        PERFORM coldfront._partition_clause(p_partition_by, array_agg(name::text), array_agg(type::text))
+        PERFORM coldfront._table_definition(array_agg(name::text), array_agg(type::text), p_partition_by, '{}')
            FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
         IF (SELECT coldfront._partition_checks(p_partition_by, array_agg(name::text), array_agg(type::text)) <> '{}'
               FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) THEN
@@ -79,21 +79,19 @@ DECLARE
     v_check   text;
 BEGIN
     -- A list or a struct has no order in Iceberg, so such a key is stored as text, as in CREATE TABLE.
-    FOR v_column IN SELECT name, declared, gen_random_uuid()::text AS aside FROM coldfront._stored_columns(p_table)
-                     WHERE name = ANY (p_retyped) AND coldfront._nested_type(declared) IS NOT NULL
+    FOR v_column IN SELECT name, declared FROM coldfront._stored_columns(p_table)
+                     WHERE name = ANY (p_retyped) AND jsonb_typeof(coldfront._iceberg_type(declared)) = 'object'
                        AND EXISTS (SELECT FROM jsonb_each(p_layout)
                                     WHERE coldfront._layout_terms(value, ARRAY[name::text], true) <> '{}') LOOP
-        PERFORM coldfront._rename_lake_column(v_ref, v_column.name, v_column.aside);
-        PERFORM coldfront._exec_iceberg_with_claim(v_ref, format('ALTER TABLE %s %s', v_ref, action))
-           FROM coldfront._lake_definition(ARRAY[v_column.name::text], ARRAY[v_column.declared],
-                                           ARRAY[coldfront._engine_ident(v_column.name)]) AS as_text,
-                unnest(ARRAY['ADD COLUMN ' || as_text, 'DROP COLUMN ' || coldfront._engine_ident(v_column.aside)])
-                    AS action;
+        PERFORM coldfront._lake_action(v_ref, 'alter_schema', jsonb_build_array(
+                    jsonb_build_object('drop', v_column.name), jsonb_build_object('add', as_key #> '{columns,0}')))
+           FROM coldfront._table_definition(ARRAY[v_column.name::text], ARRAY[v_column.declared], '{}',
+                                            ARRAY[coldfront._engine_ident(v_column.name)]) AS as_key;
     END LOOP;
     SELECT array_agg(name::text) AS names, array_agg(type) AS types INTO v_columns
       FROM coldfront._stored_columns(p_table);
     BEGIN
-        PERFORM coldfront._partition_clause(v_terms, v_columns.names, v_columns.types);
+        PERFORM coldfront._table_definition(v_columns.names, v_columns.types, v_terms, '{}');
         PERFORM coldfront._write_lake_table(v_ref, jsonb_agg(jsonb_build_object(key, value))) FROM jsonb_each(p_layout);
     EXCEPTION WHEN invalid_parameter_value OR feature_not_supported THEN
         RAISE EXCEPTION 'coldfront: cannot keep the layout of % with the new column types', p_table

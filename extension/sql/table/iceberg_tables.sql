@@ -13,18 +13,24 @@ CREATE OR REPLACE FUNCTION coldfront._declared_type(p_relation regclass, p_colum
      WHERE attrelid = p_relation AND attname = p_column;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._nested_type(p_type text) RETURNS jsonb
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_nested_type_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._iceberg_type(p_type text) RETURNS jsonb
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_iceberg_type_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._lake_definition(p_names text[], p_types text[], p_keys text[]) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_definition_wrapper';
+-- Checks the types and the partition terms of a new Iceberg table. p_keys are the terms that will be applied later.
+CREATE OR REPLACE FUNCTION coldfront._table_definition(p_names text[], p_types text[], p_partition_by text[],
+                                                       p_keys text[]) RETURNS jsonb
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_definition_wrapper';
+
+-- Tables of earlier releases lack the second property, and so keep their history.
+CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition jsonb) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._lake_action(p_ref, 'create', p_definition || jsonb_build_object('properties',
+        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true')));
+$$;
 
 CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[])
     RETURNS TABLE ("position" integer, declared text, storage text, dimensions integer)
     LANGUAGE c STRICT SET quote_all_identifiers = off AS 'MODULE_PATHNAME', '_column_types_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._partition_clause(p_terms text[], p_names text[], p_types text[]) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_partition_clause_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._partition_checks(p_terms text[], p_names text[], p_types text[]) RETURNS text[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_partition_checks_wrapper';
@@ -199,8 +205,7 @@ DECLARE
     v_names      text[];
     v_types      text[];
     v_bad        text;
-    v_partition  text;
-    v_storage    text;
+    v_storage    jsonb;
     v_definition text;
     v_check      text;
 BEGIN
@@ -242,15 +247,13 @@ BEGIN
       FROM coldfront._column_types(v_names, v_types) AS t
       JOIN jsonb_array_elements(p_columns) WITH ORDINALITY AS c ON c.ordinality = t."position";
 
-    v_partition := coldfront._partition_clause(coalesce(p_partition_cols, '{}'), v_names, v_types);
-    v_storage := coldfront._lake_definition(v_names, v_types, '{}' || p_partition_cols || p_sort_by);
+    v_storage := coldfront._table_definition(v_names, v_types, '{}' || p_partition_cols, '{}' || p_sort_by);
     PERFORM coldfront._claim_iceberg_lock(v_ref);
     PERFORM coldfront._free_lake_name(v_ref);
     PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
     PERFORM coldfront._drop_abandoned_table(v_ref);
     PERFORM coldfront._note_token(v_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(v_ref,
-        format('CREATE TABLE %s (%s)%s WITH %s', v_ref, v_storage, v_partition, coldfront._new_table_options(v_ref)));
+    PERFORM coldfront._create_lake_table(v_ref, v_storage);
 
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)
     VALUES (p_schema, p_table, v_ref, v_foreign, true);

@@ -21,43 +21,10 @@ BEGIN
 END
 $$;
 
--- Renames a column of an Iceberg table. The engine compares names case-insensitively, so a change of case takes two
--- steps. The intermediate name is random, because the engine assigns a wrong ID to a schema that follows one the table
--- had before.
 CREATE OR REPLACE FUNCTION coldfront._rename_lake_column(p_ref text, p_old text, p_new text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_name text;
-BEGIN
-    FOREACH v_name IN ARRAY CASE WHEN lower(p_old COLLATE "C") = lower(p_new COLLATE "C")
-                                 THEN ARRAY[gen_random_uuid()::text, p_new]
-                                 ELSE ARRAY[p_new] END LOOP
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-                                                   format('ALTER TABLE %s RENAME COLUMN %s TO %s',
-                                                          p_ref, coldfront._engine_ident(p_old),
-                                                          coldfront._engine_ident(v_name)));
-        p_old := v_name;
-    END LOOP;
-END
-$$;
-
--- Adds a column to an Iceberg table. DuckDB's ALTER TABLE cannot add a nested one.
-CREATE OR REPLACE FUNCTION coldfront._add_lake_column(p_ref text, p_name name, p_type text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_nested jsonb := coldfront._nested_type(p_type);
-BEGIN
-    IF v_nested IS NOT NULL THEN
-        PERFORM coldfront._write_lake_table(
-            p_ref,
-            jsonb_build_array(jsonb_build_object('add_nested', jsonb_build_object('name', p_name, 'type', v_nested))));
-    ELSE
-        PERFORM coldfront._exec_iceberg_with_claim(p_ref,
-                                                   format('ALTER TABLE %s ADD COLUMN %s %s',
-                                                          p_ref, coldfront._engine_ident(p_name),
-                                                          coldfront._iceberg_storage_type(p_type)));
-    END IF;
-END
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._lake_action(p_ref, 'alter_schema', jsonb_build_array(
+        jsonb_build_object('rename', jsonb_build_object('from', p_old, 'to', p_new))));
 $$;
 
 -- Renames a column everywhere behind its table: in the lake, the foreign table and the maintenance settings.
@@ -107,24 +74,12 @@ CREATE OR REPLACE FUNCTION coldfront._mirror_lake(p_ref text, p_name text, p_mod
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_column  record;
-    v_widened name[] := '{}';
-    v_changed boolean := false;
-    v_last    text;
+    v_changes jsonb := '[]';
 BEGIN
     FOR v_column IN SELECT c.name FROM coldfront._columns(p_cold) AS c
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_model) AS h WHERE h.name = c.name) LOOP
         PERFORM coldfront._follow_vector_column(p_ref, v_column.name, NULL);
-        IF v_last IS NULL
-           AND NOT EXISTS (SELECT FROM coldfront._columns(p_model)
-                             JOIN coldfront._columns(p_cold) AS c USING (name)) THEN
-            -- The engine does not drop the last column, so one stays until the new ones have been added.
-            v_last := gen_random_uuid();
-            PERFORM coldfront._rename_lake_column(p_ref, v_column.name, v_last);
-        ELSE
-            PERFORM coldfront._exec_iceberg_with_claim(
-                p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_column.name)));
-        END IF;
-        v_changed := true;
+        v_changes := v_changes || jsonb_build_object('drop', v_column.name);
     END LOOP;
     FOR v_column IN SELECT h.*
                       FROM coldfront._columns(p_model) AS h
@@ -137,13 +92,9 @@ BEGIN
                 USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
         END IF;
         PERFORM coldfront._refuse_reserved_column(v_column.name);
-        PERFORM coldfront._add_lake_column(p_ref, v_column.name, coldfront._declared_type(p_model, v_column.name));
-        v_changed := true;
+        v_changes := v_changes || jsonb_build_object('add', jsonb_build_object(
+            'name', v_column.name, 'type', coldfront._iceberg_type(coldfront._declared_type(p_model, v_column.name))));
     END LOOP;
-    IF v_last IS NOT NULL THEN
-        PERFORM coldfront._exec_iceberg_with_claim(
-            p_ref, format('ALTER TABLE %s DROP COLUMN %s', p_ref, coldfront._engine_ident(v_last)));
-    END IF;
     FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage,
                            h."collation" IS DISTINCT FROM c."collation" AS other_order
                       FROM coldfront._columns(p_model) AS h
@@ -165,15 +116,12 @@ BEGIN
                       HINT = 'Add a column of the new type, copy the values with UPDATE, and drop the old column.';
         END IF;
         IF v_column.storage <> v_column.old_storage THEN
-            PERFORM coldfront._exec_iceberg_with_claim(p_ref, format('ALTER TABLE %s ALTER COLUMN %s SET DATA TYPE %s',
-                p_ref, coldfront._engine_ident(v_column.name), v_column.storage));
-            v_widened := v_widened || v_column.name;
+            v_changes := v_changes || jsonb_build_object('promote', jsonb_build_object(
+                'name', v_column.name, 'type', coldfront._iceberg_type(v_column.type)));
         END IF;
-        v_changed := true;
     END LOOP;
-    IF v_changed THEN
-        PERFORM coldfront._alter_foreign_columns(p_model, p_cold, v_widened);
-    END IF;
+    PERFORM coldfront._lake_action(p_ref, 'alter_schema', v_changes) WHERE v_changes <> '[]';
+    PERFORM coldfront._alter_foreign_columns(p_model, p_cold);
 END
 $$;
 
@@ -196,10 +144,8 @@ CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETUR
       FROM t;
 $$;
 
--- Gives the foreign table the columns and types of p_model. The engine casts a filter on a widened column to each
--- file's narrower type, so such a column is marked to prevent pushdown of its filters.
-CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_model regclass, p_cold regclass, p_widened name[])
-    RETURNS void
+-- Gives the foreign table the columns and types of p_model.
+CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_model regclass, p_cold regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_column  record;
@@ -218,12 +164,9 @@ BEGIN
             CASE WHEN v_column.old_type IS NULL THEN 'ADD COLUMN %I %s%s' ELSE 'ALTER COLUMN %I TYPE %s%s' END,
             v_column.name, v_column.type, coalesce(' COLLATE ' || v_column."collation", ''));
     END LOOP;
-    FOR v_column IN SELECT a.attname FROM pg_attribute AS a
-                     WHERE a.attrelid = p_cold AND a.attname = ANY (p_widened)
-                       AND NOT coalesce('widened=true' = ANY (a.attfdwoptions), false) LOOP
-        v_actions := v_actions || format('ALTER COLUMN %I OPTIONS (ADD widened ''true'')', v_column.attname);
-    END LOOP;
-    EXECUTE format('ALTER FOREIGN TABLE %s %s', p_cold, array_to_string(v_actions, ', '));
+    IF v_actions <> '{}' THEN
+        EXECUTE format('ALTER FOREIGN TABLE %s %s', p_cold, array_to_string(v_actions, ', '));
+    END IF;
 END
 $$;
 

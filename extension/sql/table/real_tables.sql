@@ -192,8 +192,7 @@ BEGIN
         EXECUTE format('DROP TABLE %s', v_shape);
         -- The engine does not drop the last column, so the filler column must come first.
         PERFORM coldfront._follow_vector_column(v_ref, d::name, NULL),
-                coldfront._exec_iceberg_with_claim(
-                    v_ref, format('ALTER TABLE %s DROP COLUMN %s', v_ref, coldfront._engine_ident(d)))
+                coldfront._lake_action(v_ref, 'alter_schema', jsonb_build_array(jsonb_build_object('drop', d)))
            FROM unnest(v_lost) AS d;
         PERFORM coldfront._resume_layout(p_table, v_layout, v_retyped) WHERE v_layout IS NOT NULL;
         PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
@@ -227,11 +226,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._note_indexed_columns(p_table regclass, p_index oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._write_lake_table(
-                (coldfront._entry_of(p_table)).iceberg_table,
-                jsonb_build_array(jsonb_build_object(
-                    'set_properties',
-                    jsonb_build_object('coldfront.indexed-columns', jsonb_agg(DISTINCT attname)::text))))
+    PERFORM coldfront._set_lake_property((coldfront._entry_of(p_table)).iceberg_table, 'coldfront.indexed-columns',
+                                         jsonb_agg(DISTINCT attname)::text)
        FROM pg_index
        JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0])
        JOIN pg_type AS t ON t.oid = atttypid

@@ -38,15 +38,10 @@ DECLARE
     v_names      text[] := ARRAY(SELECT name::text FROM coldfront._columns(p_root) ORDER BY "position");
     v_types      text[] :=
         ARRAY(SELECT coldfront._declared_type(p_root, name) FROM coldfront._columns(p_root) ORDER BY "position");
-    v_storage    text := coldfront._lake_definition(v_names, v_types, '{}');
 BEGIN
     PERFORM coldfront._claim_iceberg_lock(p_ref);
-    PERFORM coldfront._exec_iceberg_with_claim(
-        p_ref,
-        format('CREATE TABLE %s (%s)%s WITH %s', p_ref, v_storage,
-               coldfront._partition_clause(coldfront._lake_partitioning(p_period, v_key.key_column, v_key.key_type),
-                                           v_names, v_types),
-               coldfront._new_table_options(p_ref)));
+    PERFORM coldfront._create_lake_table(p_ref, coldfront._table_definition(
+        v_names, v_types, coldfront._lake_partitioning(p_period, v_key.key_column, v_key.key_type), '{}'));
 
     EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
                    'OPTIONS (namespace %L, table_name %L, relation %L)',
@@ -145,7 +140,7 @@ BEGIN
         v_token := coldfront._lake_token(v_new);
         IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN
             SELECT (r ->> 'n')::bigint INTO v_rows
-              FROM coldfront.query(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
+              FROM coldfront._scan_lake(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
             IF v_rows = 0 THEN
                 -- A table that has snapshots keeps its files, in case an earlier one has rows.
                 PERFORM coldfront._drop_lake_table(v_new, p_purge => coldfront._lake_head(v_new) IS NULL);

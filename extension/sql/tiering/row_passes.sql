@@ -44,9 +44,7 @@ BEGIN
     PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
     -- A restored copy of this database needs the cutoff to take the table over.
     IF coldfront._published_cutoff(v_entry.iceberg_table) IS DISTINCT FROM v_cutoff THEN
-        PERFORM coldfront._write_lake_table(
-            v_entry.iceberg_table,
-            jsonb_build_array(jsonb_build_object('set_properties', jsonb_build_object('coldfront.cutoff', v_cutoff))));
+        PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.cutoff', v_cutoff);
     END IF;
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase = 'done';
     -- Returning space may keep failing, and must not delay the rows that have become due since.
@@ -64,9 +62,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._published_cutoff(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT r ->> 'value'
-      FROM coldfront.query(format('SELECT value FROM iceberg_table_properties(%L) WHERE key = ''coldfront.cutoff''',
-                                  p_ref)) AS r;
+    SELECT coldfront._lake_property(p_ref, 'coldfront.cutoff');
 $$;
 
 -- Takes the locks of a drain, which the table's writers wait for.

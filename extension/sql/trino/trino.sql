@@ -183,9 +183,7 @@ CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass)
                        ELSE 'CAST(%1$s AS array(decimal(38, 18))) AS %1$s' END,
                   coldfront._engine_ident(c.name))
       FROM coldfront._delta_columns(p_table, 0) AS c,
-           LATERAL (SELECT substr(coldfront._lake_definition('{c}', ARRAY[coldfront._declared_type(p_table, c.name)],
-                                                             '{}'),
-                                  length('"c" ') + 1)) AS s (storage);
+           coldfront._iceberg_storage_type(coldfront._declared_type(p_table, c.name)) AS s (storage);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._in_postgres(p_query text) RETURNS text

@@ -211,8 +211,8 @@ BEGIN
         RETURN;
     END IF;
     IF p_old = ANY (v_entry.vec_columns) THEN
-        IF EXISTS (SELECT FROM coldfront.query(format('DESCRIBE %s', p_ref)) AS r
-                    WHERE r ->> 'column_name' = '_cf_vec_list_' || p_old) THEN
+        IF coldfront._describe_lake_table(p_ref) -> 'columns'
+           @> jsonb_build_array(jsonb_build_object('name', '_cf_vec_list_' || p_old)) THEN
             PERFORM coldfront._rename_lake_column(p_ref, '_cf_vec_list_' || p_old, '_cf_vec_list_' || p_new);
         END IF;
         UPDATE coldfront.tiered_views SET vec_columns = array_replace(vec_columns, p_old, p_new)

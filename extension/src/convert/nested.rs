@@ -47,16 +47,8 @@ impl Storage {
         Self::List(Box::new(Self::Scalar(ColumnType::Float4)))
     }
 
-    /// Returns the type in the engine's `CREATE TABLE`.
     pub fn sql(&self) -> String {
-        match self {
-            Self::Scalar(ty) => ty.storage_type(),
-            Self::List(element) => format!("{}[]", element.sql()),
-            Self::Struct(fields) => {
-                let fields = fields.iter().map(|(name, field)| format!("{} {}", quote::ident(name), field.sql()));
-                format!("STRUCT({})", fields.collect::<Vec<_>>().join(", "))
-            }
-        }
+        engine_type(&self.iceberg())
     }
 
     /// Returns the type in the format of Iceberg's metadata. The engine assigns the field IDs.
@@ -71,6 +63,25 @@ impl Storage {
                 json!({"type": "struct", "fields": fields.iter().map(field).collect::<Vec<_>>()})
             }
         }
+    }
+}
+
+/// Returns the engine's name for a type that is in the format of Iceberg's metadata.
+pub fn engine_type(ty: &Value) -> String {
+    match ty.as_str().or(ty["type"].as_str()).unwrap_or_default() {
+        "list" => format!("{}[]", engine_type(&ty["element"])),
+        "map" => format!("MAP({}, {})", engine_type(&ty["key"]), engine_type(&ty["value"])),
+        "struct" => {
+            let fields = ty["fields"].as_array().into_iter().flatten().map(|field| {
+                format!("{} {}", quote::ident(field["name"].as_str().unwrap_or_default()), engine_type(&field["type"]))
+            });
+            format!("STRUCT({})", fields.collect::<Vec<_>>().join(", "))
+        }
+        "int" => "INTEGER".into(),
+        "long" => "BIGINT".into(),
+        "string" => "VARCHAR".into(),
+        name if name == "binary" || name.starts_with("fixed[") => "BLOB".into(),
+        name => name.replace(' ', "").to_uppercase(),
     }
 }
 

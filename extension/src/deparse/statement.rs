@@ -328,9 +328,8 @@ fn function_column(name: &str, var: &pg_sys::Var) -> Shippable<Expr> {
 
 /// Deparses a column of an Iceberg table.
 pub fn iceberg_column(alias: Option<&str>, relation: pg_sys::Oid, attribute: i16) -> Shippable<Expr> {
-    // The engine would cast predicates to the narrower type that an older file has.
-    if catalog::is_converted(relation, attribute) {
-        return not_shippable("a column whose type was widened, or is nested");
+    if catalog::is_nested(relation, attribute) {
+        return not_shippable("a column that is nested");
     }
     // SAFETY: the parser has resolved the column, and the output pointers refer to local variables.
     let (type_oid, typmod) = unsafe {

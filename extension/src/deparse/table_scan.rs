@@ -135,7 +135,7 @@ impl TableScan {
         self.statement.run_time_value(known).ok()
     }
 
-    /// Returns the quoted name and the type of a plain column, unless its type was widened.
+    /// Returns the quoted name and the type of a plain column, unless it is nested.
     ///
     /// # Safety
     /// `expression` is a valid expression of the query that `root` plans.
@@ -149,7 +149,7 @@ impl TableScan {
             }
             let var: *mut pg_sys::Var = node::cast(expression, pg_sys::NodeTag::T_Var)?;
             let is_own = (*var).varno as pg_sys::Index == self.relid && (*var).varlevelsup == 0 && (*var).varattno > 0;
-            if !is_own || catalog::is_converted(self.relation, (*var).varattno) {
+            if !is_own || catalog::is_nested(self.relation, (*var).varattno) {
                 return None;
             }
             let ty = ColumnType::from_postgres((*var).vartype.to_u32(), (*var).vartypmod).ok()?;

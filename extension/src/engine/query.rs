@@ -15,10 +15,11 @@ use crate::{
 };
 
 /// Runs a statement and collects about `limit` rows, converted by `convert`. Returns `None` if a query's result has
-/// unsupported types.
+/// unsupported types. Unless it `is_raw`, it runs on the engine's own scans.
 pub fn collect<T>(
     sql: &str,
     scope: Scope,
+    is_raw: bool,
     limit: usize,
     convert: impl Fn(&RecordBatch) -> Result<Vec<T>>,
 ) -> Result<Option<Vec<T>>> {
@@ -27,7 +28,7 @@ pub fn collect<T>(
         out.extend(convert(batch)?);
         Ok(out.len() < limit)
     };
-    let is_known = read_batches(sql, scope, true, Delivery::Streamed, text_rows::are_known, &mut take)?;
+    let is_known = read_batches(sql, scope, is_raw, Delivery::Streamed, text_rows::are_known, &mut take)?;
     Ok(is_known.then_some(out))
 }
 

@@ -24,6 +24,14 @@ pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) 
         let response = s.write_call(|c| c.call(Kind::Write, Kind::Done, &request, Interrupts::Serve))?;
         s.txn.writes += 1;
         s.mark_dirty(table, kind, command);
+        match request.actions[..] {
+            [Action::Create(_)] => s.txn.created.push(table.clone()),
+            [Action::Drop] => {
+                s.txn.dirty.retain(|dirty| dirty.table != *table);
+                s.txn.dropped.push(table.clone());
+            }
+            _ => {}
+        }
         decode(&response)
     })
 }
@@ -56,16 +64,6 @@ pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
         }
         Ok(decode::<Done>(&response)?.rows)
     })
-}
-
-/// Drops a table that this transaction has created. The catalog never learns of it.
-pub fn drop_created(table: &TableRef) -> Result<()> {
-    exec(&format!("DROP TABLE {table}"), table)?;
-    session::with(|s| {
-        s.txn.dirty.retain(|dirty| dirty.table != *table);
-        s.txn.dropped.push(table.clone());
-    });
-    Ok(())
 }
 
 /// Creates a namespace in a REST catalog. This is not transactional: a table can only be staged in a namespace that

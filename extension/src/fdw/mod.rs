@@ -72,7 +72,7 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
                     "namespace" | "table_name" | "relation" | "padded" | "write_path" | "time_column" | "cutoff"
                 )
             }
-            // Dumps of release 0.2.0 may have `misplaced`, which has no effect.
+            // Tables and dumps of earlier releases may have `widened` and `misplaced`, which have no effect.
             pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),
             pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog" | "properties"),
             _ => false,

@@ -221,11 +221,6 @@ pub fn is_nested(relation: pg_sys::Oid, attribute: i16) -> bool {
     has_option(relation, attribute, &["nested"])
 }
 
-/// Whether the engine cannot filter by a column. Its files may have a narrower or nested type.
-pub fn is_converted(relation: pg_sys::Oid, attribute: i16) -> bool {
-    has_option(relation, attribute, &["widened", "nested"])
-}
-
 /// Returns a type's name in `pg_type`, such as `int4`.
 pub fn internal_type_name(type_oid: pg_sys::Oid) -> String {
     // SAFETY: the tuple is pinned until it is released.

@@ -2,15 +2,10 @@
 
 use std::cell::RefCell;
 
-use coldfront_core::{
-    frame::Scope,
-    ident::{NO_NAMESPACE, TableRef},
-    lake_names::PreparedStatements,
-    quote, sqlstate,
-    write::Action,
-};
+use coldfront_core::{frame::Scope, ident::TableRef, lake_names::PreparedStatements, quote, sqlstate, write::Action};
 use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
 
+use super::older_sql;
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
     convert::{nested, text_rows},
@@ -92,13 +87,14 @@ fn _changes_are_unseen(table_ref: &str) {
 fn _write_lake_table(table_ref: &str, actions: JsonB) -> i64 {
     let table = parse_table_ref(table_ref);
     let invalid = |cause| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid actions: {cause}"));
-    let actions: Vec<Action> = serde_json::from_value(actions.0).map_err(invalid).or_raise();
+    let actions: Vec<Action> =
+        serde_json::from_value(older_sql::current_actions(actions.0)).map_err(invalid).or_raise();
     let kind = if actions.iter().any(Action::changes_rows) { Write::Rows } else { Write::Unseen };
     txn::refuse_read_only(table_ref);
     lake::require_configured().or_raise();
     txn::lock_table(&table);
     let written = write::apply(&table, actions, kind, xact::writing_command());
-    i64::try_from(written.map_err(|error| error.on_relation(table_ref)).or_raise().deleted).unwrap_or(i64::MAX)
+    i64::try_from(written.map_err(|error| explain_existing(error, &table)).or_raise().deleted).unwrap_or(i64::MAX)
 }
 
 /// Drops an Iceberg table after the transaction commits. Returns false if the table no longer exists.
@@ -107,7 +103,8 @@ fn _drop_lake_table(table_ref: &str, purge: bool) -> bool {
     let table = parse_table_ref(table_ref);
     txn::lock_table(&table);
     if session::with(|s| s.txn.has_created(&table)) {
-        write::drop_created(&table).or_raise();
+        // The catalog never learns of the table.
+        write::apply(&table, vec![Action::Drop], Write::Unseen, xact::writing_command()).or_raise();
         return true;
     }
     txn::drops::queue(&table, purge).or_raise()
@@ -156,36 +153,6 @@ fn _lake_head(table_ref: &str) -> Option<i64> {
     session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise().snapshot
 }
 
-/// Returns why the engine cannot write to a table that another program created, or NULL if it can.
-#[pg_extern]
-fn _lake_obstacle(table_ref: &str) -> Option<String> {
-    lake::require_configured().or_raise();
-    session::ensure_connected().or_raise();
-    let table = session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise();
-    match table.format {
-        1 => Some("has format version 1, which does not support row-level deletes".to_owned()),
-        3.. => Some("has a format version above 2".to_owned()),
-        _ => table
-            .restricts_members
-            .then(|| "has lists or structs with required members, or members of a fixed length".to_owned()),
-    }
-}
-
-/// Release 0.2.0 declares this function. It listed the columns by which DuckDB's Iceberg extension pruned incorrectly.
-#[pg_extern]
-fn _lake_misplaced(_table_ref: &str) -> Vec<String> {
-    Vec::new()
-}
-
-/// Returns CHECK conditions for the columns of type `fixed`, which PostgreSQL sees as `bytea` of any length.
-#[pg_extern]
-fn _lake_length_checks(table_ref: &str) -> Vec<String> {
-    lake::require_configured().or_raise();
-    session::ensure_connected().or_raise();
-    let columns = session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise().fixed_lengths;
-    columns.iter().map(|(column, length)| format!("octet_length({}) = {length}", quote::ident(column))).collect()
-}
-
 /// Whether the catalog knows a snapshot of a table.
 #[pg_extern]
 fn _lake_has_snapshot(table_ref: &str, snapshot: i64) -> bool {
@@ -200,30 +167,6 @@ fn _lake_growth(table_ref: &str) -> Vec<i64> {
     session::ensure_connected().or_raise();
     let table = session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise();
     vec![table.files as i64, table.bytes as i64, table.sequence]
-}
-
-#[pg_extern]
-fn ensure_attached() {
-    lake::require_configured().or_raise();
-    let sql = "SELECT database_name FROM duckdb_databases() WHERE database_name = 'ice'";
-    if collect(sql, Scope::Read(0), 1, text_rows::rows).or_raise().is_none_or(|rows| rows.is_empty()) {
-        Error::refused(
-            sqlstate::UNDEFINED_OBJECT,
-            "coldfront: could not attach the Iceberg catalog",
-            "Check coldfront.warehouse and coldfront.lakekeeper_endpoint.",
-        )
-        .raise();
-    }
-    let nothing = TableRef::new(NO_NAMESPACE, "nothing");
-    let unless_missing = |error: Error| match error.sqlstate() {
-        sqlstate::UNDEFINED_TABLE | sqlstate::UNDEFINED_SCHEMA => Ok(()),
-        _ => Err(error),
-    };
-    // Check that the catalog responds. DuckDB cannot do that, because it caches failed lookups.
-    session::with(|s| s.table_stats(&nothing, true)).map(|_| ()).or_else(unless_missing).or_raise();
-    // Check that the warehouse exists. Some catalogs accept any name until the first lookup in it.
-    let sql = format!("SELECT 1 FROM {nothing}");
-    collect(&sql, Scope::Read(0), 1, text_rows::rows).map(|_| ()).or_else(unless_missing).or_raise();
 }
 
 #[pg_extern]
@@ -244,7 +187,7 @@ fn raw_query(sql: &str) {
     // A statement that fails must not change the list.
     let mut prepared = PREPARED.with_borrow(Clone::clone);
     let sql = &heap_catalog::resolve(&prepared.expand(sql)).or_raise();
-    let run = |sql: &str| collect(sql, Scope::Write, RAW_ROWS_SHOWN + 1, text_rows::rows).or_raise();
+    let run = |sql: &str| collect(sql, Scope::Write, true, RAW_ROWS_SHOWN + 1, text_rows::rows).or_raise();
     let rows = run(sql).or_else(|| {
         let query = sql.trim_end().trim_end_matches(';');
         run(&format!("SELECT CAST(COLUMNS(*) AS VARCHAR) FROM ({query}) AS q"))
@@ -268,15 +211,24 @@ pub fn read_scope() -> Scope {
 
 #[pg_extern]
 fn query(sql: &str) -> SetOfIterator<'static, AnyElement> {
-    let (sql, scope) = (heap_catalog::resolve(sql).or_raise(), read_scope());
+    rows_as_json(&heap_catalog::resolve(sql).or_raise(), true)
+}
+
+#[pg_extern]
+fn _scan_lake(sql: &str) -> SetOfIterator<'static, AnyElement> {
+    rows_as_json(sql, false)
+}
+
+fn rows_as_json(sql: &str, is_raw: bool) -> SetOfIterator<'static, AnyElement> {
+    let scope = read_scope();
     let plain = format!("SELECT * FROM ({sql}) AS q");
-    let rows = match collect(&plain, scope, usize::MAX, text_rows::objects) {
+    let rows = match collect(&plain, scope, is_raw, usize::MAX, text_rows::objects) {
         Ok(Some(rows)) => rows,
         Err(error) if scope == Scope::Write || error.sqlstate() != sqlstate::FEATURE_NOT_SUPPORTED => error.raise(),
         // The engine can convert every type to JSON, though not always exactly.
         _ => {
             let wrapped = format!("SELECT {} FROM ({sql}) AS q", nested::to_json("q"));
-            let texts = collect(&wrapped, scope, usize::MAX, text_rows::rows).or_raise().unwrap_or_default();
+            let texts = collect(&wrapped, scope, is_raw, usize::MAX, text_rows::rows).or_raise().unwrap_or_default();
             texts.into_iter().flatten().map(text_rows::Value::text).collect()
         }
     };

@@ -3,11 +3,13 @@
 mod arrow;
 mod check;
 mod delta;
+mod describe;
 mod dump;
 mod engine;
 mod handler;
 mod heap_part;
 mod history;
+mod older_sql;
 mod publication;
 mod replication;
 mod row_hash;

@@ -2,8 +2,9 @@
 
 use std::ffi::{CStr, CString};
 
-use coldfront_core::{ident::TableRef, partition, quote, sqlstate, types::ColumnType};
+use coldfront_core::{ident::TableRef, partition, quote, sqlstate, types::ColumnType, write::Column};
 use pgrx::{JsonB, PgSqlErrorCode, PgTryBuilder, iter::TableIterator, name, pg_extern, pg_sys};
+use serde_json::json;
 
 use crate::{
     convert::{self, nested::Storage},
@@ -102,24 +103,30 @@ fn _iceberg_storage_type(declared: &str) -> String {
     resolve(declared).or_raise().storage.sql()
 }
 
-/// Returns the Iceberg type of a PostgreSQL type, or NULL unless it is a list or a struct.
+/// Returns the Iceberg type of a PostgreSQL type, in the format of table metadata.
 #[pg_extern]
-fn _nested_type(declared: &str) -> Option<JsonB> {
-    Some(resolve(declared).or_raise().storage.iceberg()).filter(|ty| ty.is_object()).map(JsonB)
+pub fn _iceberg_type(declared: &str) -> JsonB {
+    JsonB(resolve(declared).or_raise().storage.iceberg())
 }
 
-/// Returns the column list of the engine's CREATE TABLE. Iceberg can neither partition nor sort by a nested column, so
-/// an array or a composite type that one of the `keys` names is stored as text.
 #[pg_extern]
-fn _lake_definition(names: Vec<String>, types: Vec<String>, keys: Vec<String>) -> String {
+fn _table_definition(names: Vec<String>, types: Vec<String>, partition_by: Vec<String>, keys: Vec<String>) -> JsonB {
+    let columns = columns(&names, &types, &[partition_by.as_slice(), keys.as_slice()].concat());
+    JsonB(json!({"columns": columns, "partition_by": partition_terms(&partition_by, names, &types)}))
+}
+
+/// Returns the columns of a new table. Iceberg can neither partition nor sort by a nested column, so an array or a
+/// composite type that one of the `keys` names is stored as text.
+pub fn columns(names: &[String], types: &[String], keys: &[String]) -> Vec<Column> {
     // A sort key is a column that may be followed by keywords.
     let prefixes = keys.iter().flat_map(|key| key.match_indices(' ').map(|(at, _)| &key[..at]).chain([key.as_str()]));
     let keys: Vec<String> = prefixes.filter_map(|key| Some(partition::parse(key)?.column)).collect();
     let column = |(name, text): (&String, &String)| {
         let Resolved { ty, storage, .. } = resolve(text).map_err(|error| name_column(error, name)).or_raise();
-        format!("{} {}", quote::ident(name), if keys.contains(name) { ty.storage_type() } else { storage.sql() })
+        let is_text = keys.contains(name) && matches!(ty, ColumnType::AsText { .. });
+        Column { name: name.clone(), r#type: if is_text { "string".into() } else { storage.iceberg() } }
     };
-    names.iter().zip(&types).map(column).collect::<Vec<_>>().join(", ")
+    names.iter().zip(types).map(column).collect()
 }
 
 /// Returns each column's PostgreSQL type name, storage type and vector dimensions. Errors name the column.
@@ -155,15 +162,14 @@ fn typed(names: Vec<String>, types: &[String]) -> Vec<(String, ColumnType)> {
     columns.collect::<Result<_>>().or_raise()
 }
 
-#[pg_extern]
-fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>) -> String {
-    let columns = typed(names, &types);
-    for term in partition::left_out(&terms, &columns) {
+pub fn partition_terms(terms: &[String], names: Vec<String>, types: &[String]) -> Vec<String> {
+    let columns = typed(names, types);
+    for term in partition::left_out(terms, &columns) {
         pgrx::warning!(
             "coldfront: the table is not partitioned by {term}, because other programs compute uuid buckets differently"
         );
     }
-    partition::clause(&terms, &columns)
+    partition::checked(terms, &columns)
         .map_err(|e| Error::refused(e.sqlstate, format!("coldfront: {e}"), e.hint))
         .or_raise()
 }

@@ -65,7 +65,7 @@ unsafe fn materialize(info: pg_sys::FunctionCallInfo, source: impl Fn(&str) -> R
         // SAFETY: the batch has the declared columns, and the tuplestore copies the values before they are freed.
         unsafe { memory.switch_to(|_| store_batch(result, &columns, batch)) }.map(|()| Vec::<()>::new())
     };
-    collect(&sql, read_scope(), usize::MAX, store)?.expect("every column is cast to a supported type");
+    collect(&sql, read_scope(), true, usize::MAX, store)?.expect("every column is cast to a supported type");
     Ok(Datum::null())
 }
 

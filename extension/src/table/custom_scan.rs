@@ -234,7 +234,7 @@ unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
         let lake = Lake::of(table).or_raise().filter(|lake| !table_changes::is_changing(lake.table))?;
         let is_plain = |name: &str| {
             let number = catalog::column_number(lake.foreign_table, CStr::from_ptr(node::c_string(name)));
-            number.is_some_and(|number| !catalog::is_converted(lake.foreign_table, number))
+            number.is_some_and(|number| !catalog::is_nested(lake.foreign_table, number))
         };
         let columns = targets(table, |_| true).or_raise().into_iter().filter(|column| is_plain(&column.name));
         let columns = columns.map(|column| (column.attribute, column.name, column.ty)).collect();

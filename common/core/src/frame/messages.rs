@@ -1,6 +1,6 @@
 //! The JSON payloads of the frames.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
@@ -310,6 +310,23 @@ pub enum Source {
     View(Box<View>),
 }
 
+/// Requests the definition of a table. In the write scope, it includes the transaction's changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Describe {
+    pub table: TableRef,
+    pub scope: Scope,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// A table of format version 1 may have none.
+    pub uuid: Option<String>,
+    pub format_version: u32,
+    /// The fields of the current schema, in the format of table metadata.
+    pub columns: Vec<serde_json::Value>,
+    pub properties: HashMap<String, String>,
+}
+
 /// Requests the statistics of a table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
@@ -346,15 +363,6 @@ pub struct TableStats {
     /// Ancestors of that snapshot from which only appends lead to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub appended_to: Vec<i64>,
-    /// Version of the table's format.
-    #[serde(default)]
-    pub format: u32,
-    /// The name and the length of each column of type `fixed`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub fixed_lengths: Vec<(String, i64)>,
-    /// Whether a list or a struct has a member that is required or of type `fixed`, other than in a `list<float>`.
-    #[serde(default)]
-    pub restricts_members: bool,
     /// The sequence number of the table's last change, or of the requested snapshot. With [`Stats::served`], it is a
     /// lower bound of what the session read.
     #[serde(default)]

@@ -10,7 +10,7 @@ use crate::system::{Action, Database, Network, Node, OldReader, Phase, State, Tr
 const RECOVERY_STEPS_MAX: usize = 40;
 
 impl State {
-    /// Mirrors `visible_state` in `engine/src/publish/view.rs`. Returns `None` for a serialization failure.
+    /// Mirrors `visible_state` in `engine/src/instance/view.rs`. Returns `None` for a serialization failure.
     fn read(&self, server: &Server, latest: &Database, snapshot: &OldReader) -> Option<Rows> {
         let seen =
             if snapshot.database.rows_changed_by == latest.rows_changed_by { latest } else { &snapshot.database };

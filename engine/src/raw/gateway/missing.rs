@@ -5,8 +5,6 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use coldfront_core::ident::NO_NAMESPACE;
-
 #[derive(Default)]
 pub struct MissingNamespaces {
     /// The names in lower case, because DuckDB ignores case.
@@ -16,10 +14,7 @@ pub struct MissingNamespaces {
 
 impl MissingNamespaces {
     pub fn note(&self, namespace: &[String]) {
-        let name = namespace.join(".").to_lowercase();
-        if name != NO_NAMESPACE {
-            self.lock().insert(name);
-        }
+        self.lock().insert(namespace.join(".").to_lowercase());
     }
 
     /// Returns true if `sql` may name a missing namespace. False positives are possible.
@@ -56,9 +51,8 @@ mod tests {
     fn a_namespace_is_missing_until_it_is_forgotten() {
         let missing = MissingNamespaces::default();
         missing.note(&["Sales".into(), "q 1".into()]);
-        missing.note(&[NO_NAMESPACE.into()]);
         assert!(missing.are_in(r#"CREATE SCHEMA ice."sales.Q 1""#));
-        assert!(!missing.are_in("SELECT 1 FROM ice.sales.t") && !missing.are_in(NO_NAMESPACE));
+        assert!(!missing.are_in("SELECT 1 FROM ice.sales.t"));
         let first = missing.forget();
         missing.attached();
         assert!(!missing.are_in(r#"CREATE SCHEMA ice."sales.q 1""#));

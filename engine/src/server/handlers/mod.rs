@@ -3,6 +3,7 @@
 mod close;
 mod commit;
 mod deltas;
+mod describe;
 mod embedded;
 mod exec;
 mod fallback;
@@ -22,6 +23,7 @@ mod write;
 pub use close::close_stream;
 pub use commit::{commit, protocol};
 pub use deltas::deltas;
+pub use describe::describe;
 pub use embedded::{settle, table_context};
 pub use exec::exec;
 pub use fallback::fallback;

@@ -8,23 +8,29 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::upkeep::Upkeep;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
+use futures::TryStreamExt;
 use serde_json::{Value, json};
 
 use super::{inspect, instance, parse};
 use crate::catalog::{LakeCatalog, client};
 use crate::error;
+use crate::request::Request;
 use crate::server::worker::{Response, Worker};
 
 /// The number of drops that are remembered. Repeating a forgotten drop costs one request to the catalog.
 const DROPS_MAX: usize = 10_000;
 
-pub fn upkeep(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
-    let request: Upkeep = parse(frame)?;
+pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
+    let task: Upkeep = parse(frame)?;
     let instance = instance(worker)?;
     let lake = instance.catalog().ok_or_else(|| error::protocol("no catalog is configured"))?;
     let files =
         || lake.embedded().map(|catalog| &catalog.files).ok_or_else(|| error::protocol("the lake is not embedded"));
-    let response = match request {
+    let response = match task {
+        Upkeep::ProbeStore { directory } => {
+            let list = async { instance.stores.list(&directory)?.try_next().await.map(|_| Value::Null) };
+            Ok(instance.objects.wait(&|| request.is_cancelled(), list)?)
+        }
         Upkeep::CreateNamespace { name } => {
             client::create_namespace(lake, &name).map_err(|cause| match client::check_warehouse(lake) {
                 Err(missing @ LakeError::NotFound { .. }) => error::no_warehouse(&missing),

@@ -28,6 +28,10 @@ pub fn write(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
 fn apply(worker: &mut Worker, request: &Request, write: &Write) -> Result<Written, Failure> {
     let session = worker.session.clone();
     let mut transaction = transaction(worker, Scope::Write)?;
+    if let [Action::Create(definition)] = &write.actions[..] {
+        transaction.statement(|own| own.lake.create_table(&write.table, definition, &|| request.is_cancelled()))?;
+        return Ok(Written::default());
+    }
     if write.actions.contains(&Action::UseLatest) {
         transaction.lake.unpin(&write.table);
     }

@@ -45,7 +45,7 @@ pub struct JoinSide<'a> {
 pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
     // SAFETY: the node is initialized.
     let scan = unsafe { callbacks::of_base_scan(plan) }?;
-    let is_plain = |attribute: i16| !catalog::is_converted(scan.plan.foreign_table.into(), attribute);
+    let is_plain = |attribute: i16| !catalog::is_nested(scan.plan.foreign_table.into(), attribute);
     let column = |output: &Output| match output {
         Output::Column { attribute, name, ty, .. } if is_plain(*attribute) => Some((*attribute, name.clone(), *ty)),
         _ => None,

@@ -1,0 +1,116 @@
+//! Builds the updates that change a table's columns. No file is rewritten, because files identify columns by their IDs.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use coldfront_core::frame::Failure;
+use coldfront_core::ident::TableRef;
+use coldfront_core::sqlstate;
+use coldfront_core::write::{Column, ColumnChange};
+use iceberg::TableUpdate;
+use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Type};
+use serde_json::{Value, json};
+
+use crate::error::failure;
+use crate::publish::change::{invalid, parse};
+
+pub fn alter_schema(
+    table: &TableRef,
+    metadata: &TableMetadata,
+    changes: &[ColumnChange],
+) -> Result<Vec<TableUpdate>, Failure> {
+    let (current, mut last_id) = (metadata.current_schema(), metadata.last_column_id());
+    let mut fields = current.as_struct().fields().to_vec();
+    let refuse = |state, name: &str, problem: &str| {
+        failure(state, format!("column \"{name}\" of Iceberg table {table} {problem}"))
+    };
+    for change in changes {
+        // Like DuckDB and most other engines, this does not distinguish names that differ only in case.
+        let position = |name: &str| fields.iter().position(|field| field.name.eq_ignore_ascii_case(name));
+        let existing = |name, state| position(name).ok_or_else(|| refuse(state, name, "does not exist"));
+        let require_free = |name, own: Option<usize>| match position(name) {
+            Some(other) if Some(other) != own => Err(refuse(sqlstate::DUPLICATE_COLUMN, name, "already exists")),
+            _ => Ok(()),
+        };
+        match change {
+            ColumnChange::Add(column) => {
+                require_free(&column.name, None)?;
+                fields.push(new_field(table, column, &mut last_id)?);
+            }
+            ColumnChange::Drop(name) => {
+                let at = existing(name, sqlstate::SYNTAX_OR_ACCESS)?;
+                let id = fields.remove(at).id;
+                if metadata.default_partition_spec().fields().iter().any(|field| field.source_id == id) {
+                    let problem = "cannot be dropped, because the partition spec refers to it";
+                    return Err(refuse(sqlstate::FEATURE_NOT_SUPPORTED, name, problem));
+                }
+            }
+            ColumnChange::Rename { from, to } => {
+                let at = existing(from, sqlstate::UNDEFINED_OBJECT)?;
+                require_free(to, Some(at))?;
+                Arc::make_mut(&mut fields[at]).name.clone_from(to);
+            }
+            ColumnChange::Promote(Column { name, r#type }) => {
+                let (at, wider): (_, Type) =
+                    (existing(name, sqlstate::UNDEFINED_COLUMN)?, parse(table, r#type.clone())?);
+                if !is_promotion(&fields[at].field_type, &wider) {
+                    return Err(refuse(sqlstate::SYNTAX_OR_ACCESS, name, &format!("cannot be read as {wider}")));
+                }
+                *Arc::make_mut(&mut fields[at]).field_type = wider;
+            }
+        }
+    }
+    if fields.is_empty() {
+        return Err(invalid(table, "it would have no columns"));
+    }
+    // A part of the identifier fields would not identify a row.
+    let all = Schema::builder().with_fields(fields.clone()).with_identifier_field_ids(current.identifier_field_ids());
+    let schema = all.build().or_else(|_| Schema::builder().with_fields(fields).build());
+    let schema = schema.map_err(|error| invalid(table, error.message()))?;
+    // Catalogs disagree about the ID of a schema that is added for the second time.
+    let is_same = |earlier: &&Arc<Schema>| {
+        earlier.as_struct() == schema.as_struct() && identifiers(earlier) == identifiers(&schema)
+    };
+    let make_current = |schema_id| TableUpdate::SetCurrentSchema { schema_id };
+    Ok(match metadata.schemas_iter().find(is_same) {
+        Some(earlier) => vec![make_current(earlier.schema_id())],
+        None => vec![TableUpdate::AddSchema { schema }, make_current(TableMetadataBuilder::LAST_ADDED)],
+    })
+}
+
+fn identifiers(schema: &Schema) -> HashSet<i32> {
+    schema.identifier_field_ids().collect()
+}
+
+/// See "Schema Evolution" in the table specification.
+fn is_promotion(from: &Type, to: &Type) -> bool {
+    use PrimitiveType::{Decimal, Double, Float, Int, Long};
+    match from.as_primitive_type().zip(to.as_primitive_type()) {
+        Some((Int, Long) | (Float, Double)) => true,
+        Some((Decimal { precision, scale }, Decimal { precision: wider, scale: same })) => {
+            precision <= wider && scale == same
+        }
+        _ => from == to,
+    }
+}
+
+/// Gives a column and its members the IDs that follow `last_id`.
+pub(super) fn new_field(table: &TableRef, column: &Column, last_id: &mut i32) -> Result<NestedFieldRef, Failure> {
+    let mut field = json!({"id": 0, "name": column.name, "required": false, "type": column.r#type});
+    assign_ids(&mut field, last_id);
+    parse(table, field).map(Arc::new)
+}
+
+fn assign_ids(value: &mut Value, last_id: &mut i32) {
+    for key in ["id", "element-id"] {
+        if let Some(id) = value.get_mut(key) {
+            *last_id += 1;
+            *id = (*last_id).into();
+        }
+    }
+    match value {
+        Value::Object(members) => members.values_mut().for_each(|member| assign_ids(member, last_id)),
+        Value::Array(items) => items.iter_mut().for_each(|item| assign_ids(item, last_id)),
+        _ => {}
+    }
+}

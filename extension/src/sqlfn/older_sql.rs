@@ -1,0 +1,37 @@
+//! Functions that only the SQL of earlier releases calls, until the extension is updated. That SQL creates and alters
+//! Iceberg tables with DuckDB's statements.
+
+use coldfront_core::quote;
+use pgrx::{JsonB, pg_extern};
+use serde_json::{Value, json};
+
+use super::tables;
+use crate::convert::nested::engine_type;
+
+/// Release 0.2.0 declares this function. It listed the columns by which DuckDB's Iceberg extension pruned incorrectly.
+#[pg_extern]
+fn _lake_misplaced(_table_ref: &str) -> Vec<String> {
+    Vec::new()
+}
+
+#[pg_extern]
+fn _nested_type(declared: &str) -> Option<JsonB> {
+    Some(tables::_iceberg_type(declared)).filter(|ty| ty.0.is_object())
+}
+
+#[pg_extern]
+fn _lake_definition(names: Vec<String>, types: Vec<String>, keys: Vec<String>) -> String {
+    let columns = tables::columns(&names, &types, &keys).into_iter();
+    columns.map(|it| format!("{} {}", quote::ident(&it.name), engine_type(&it.r#type))).collect::<Vec<_>>().join(", ")
+}
+
+#[pg_extern]
+fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>) -> String {
+    let terms = tables::partition_terms(&terms, names, &types).join(", ");
+    if terms.is_empty() { terms } else { format!(" PARTITIONED BY ({terms})") }
+}
+
+/// Translates the action with which release 0.3.0 adds a list or a struct.
+pub fn current_actions(actions: Value) -> Value {
+    actions[0].get("add_nested").map(|column| json!([{"alter_schema": [{"add": column}]}])).unwrap_or(actions)
+}
