@@ -36,6 +36,40 @@ pub unsafe fn protect(query: *mut pg_sys::Query) {
     }
 }
 
+/// Replaces the whole rows of a query's first entry with `ROW(…)` if that is a subquery, so that it can gain outputs.
+///
+/// # Safety
+/// The planner owns the query, which has an entry.
+pub unsafe fn spell_out(query: *mut pg_sys::Query) {
+    #[pg_guard]
+    unsafe extern "C-unwind" fn row(
+        var: *mut pg_sys::Var,
+        context: *mut pg_sys::replace_rte_variables_context,
+    ) -> *mut pg_sys::Node {
+        // SAFETY: the argument is the entry, and only new nodes are written to.
+        unsafe {
+            if (*var).varattno != 0 {
+                return node::copy(var).cast();
+            }
+            let entry = &*(*context).callback_arg.cast::<pg_sys::RangeTblEntry>();
+            let outputs = node::members::<pg_sys::TargetEntry>((*entry.subquery).targetList).into_iter();
+            let fields = outputs.filter(|it| !(**it).resjunk).map(|it| pg_sys::makeVarFromTargetEntry(1, it).cast());
+            let row = node::row(fields.collect()).cast::<pg_sys::RowExpr>();
+            ((*row).row_typeid, (*row).colnames) = ((*var).vartype, node::copy((*entry.eref).colnames));
+            pg_sys::IncrementVarSublevelsUp(row.cast(), (*var).varlevelsup as i32, 0);
+            row.cast()
+        }
+    }
+    // SAFETY: the range table holds entries, and the copy of a query is a query.
+    unsafe {
+        let entry = node::members::<pg_sys::RangeTblEntry>((*query).rtable)[0];
+        if !(*entry).subquery.is_null() && uses_whole_row(query, 1) {
+            let none = std::ptr::null_mut();
+            *query = *pg_sys::replace_rte_variables(query.cast(), 1, 0, Some(row), entry.cast(), none).cast();
+        }
+    }
+}
+
 fn has_dropped_column(relation: pg_sys::Oid) -> bool {
     // SAFETY: the descriptor is valid while the relation is open.
     catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {

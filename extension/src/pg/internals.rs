@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
 
 thread_local! {
     /// The open relations that [`as_heap`] is presenting as heap tables.
@@ -177,6 +177,31 @@ pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::
         );
         pg_sys::CatalogTupleUpdate(classes, &raw mut (*new).t_self, new);
         pg_sys::table_close(classes, pg_sys::RowExclusiveLock as i32);
+    }
+}
+
+/// `TidExpr` in `nodeTidscan.c`.
+#[repr(C)]
+struct TidExpression {
+    state: *mut pg_sys::ExprState,
+    is_array: bool,
+    current_of: *mut pg_sys::CurrentOfExpr,
+}
+
+/// Gives the scan of WHERE CURRENT OF its row, so that it does not ask the cursor, also when a join repeats it.
+///
+/// # Safety
+/// The node is initialized, and has not run.
+pub unsafe fn set_current_row(scan: *mut pg_sys::TidScanState, at: Option<pg_sys::ItemPointerData>) {
+    // SAFETY: such a scan has one expression, and the constant lives as long as the executor.
+    unsafe {
+        let state = PgMemoryContexts::For((*(*scan).ss.ps.state).es_query_cxt).switch_to(|_| {
+            let (value, length) = (at.into_datum().unwrap_or(0.into()), size_of::<pg_sys::ItemPointerData>() as i32);
+            let place = pg_sys::makeConst(pg_sys::TIDOID, -1, pg_sys::InvalidOid, length, value, at.is_none(), false);
+            pg_sys::ExecInitExpr(place.cast(), scan.cast())
+        });
+        *super::node::members((*scan).tss_tidexprs)[0] =
+            TidExpression { state, is_array: false, current_of: std::ptr::null_mut() };
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use pgrx::{
-    PgMemoryContexts, itemptr, pg_guard,
+    itemptr, pg_guard,
     pg_sys::{self, ItemPointerData, NodeTag as Tag, Oid, PlanState},
 };
 
@@ -29,7 +29,7 @@ use crate::{
     error::{Error, OrRaise, Result},
     fdw::Nested,
     pg::{
-        catalog, expressions,
+        catalog, expressions, internals,
         node::{self, Step},
         xact,
     },
@@ -86,26 +86,8 @@ unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
             {
                 hold_row((opened, &lake), at, cursor, (*(*(*top).state).es_snapshot).curcid).or_raise();
             }
-            set_places(&mut *scan, &[at][..((*opened).rd_id == table).into()]);
+            internals::set_current_row(scan, ((*opened).rd_id == table).then_some(at));
         }
-    }
-}
-
-/// Does what a TID scan does before its first row, so that it does not ask the cursor itself.
-unsafe fn set_places(scan: &mut pg_sys::TidScanState, places: &[ItemPointerData]) {
-    // SAFETY: the node is initialized and has not run. It frees the list and ends the scan of its table.
-    unsafe {
-        let (table, estate) = (scan.ss.ss_currentRelation, &*scan.ss.ps.state);
-        let begin = (*(*table).rd_tableam).scan_begin.expect("every access method can scan");
-        let kind = pg_sys::ScanOptions::SO_TYPE_TIDSCAN;
-        PgMemoryContexts::For(estate.es_query_cxt).switch_to(|_| {
-            scan.ss.ss_currentScanDesc = pg_sys::ffi::pg_guard_ffi_boundary(|| {
-                begin(table, estate.es_snapshot, 0, null_mut(), null_mut(), kind)
-            });
-            scan.tss_TidList = pg_sys::palloc(size_of_val(places)).cast();
-        });
-        scan.tss_TidList.copy_from_nonoverlapping(places.as_ptr(), places.len());
-        (scan.tss_NumTids, scan.tss_TidPtr) = (places.len() as i32, -1);
     }
 }
 

@@ -3,7 +3,10 @@
 //! PostgreSQL would take the place from the cursor's scan of the table, but the plan scans the foreign table instead, and may
 //! store or sort its rows. The place therefore travels with each row, in two hidden outputs.
 
-use std::{cell::Cell, ffi::CStr};
+use std::{
+    cell::Cell,
+    ffi::{CStr, CString},
+};
 
 use pgrx::{
     pg_guard,
@@ -13,7 +16,7 @@ use pgrx::{
 use super::ctids;
 use crate::{
     catalog::real_tables,
-    deparse::{table_rows, time_travel},
+    deparse::{time_travel, whole_rows},
     pg::{
         catalog,
         node::{self, Step},
@@ -39,53 +42,56 @@ pub unsafe extern "C-unwind" fn add(cursor: *mut Query) {
     unsafe {
         let Some(entry) = only_entry(cursor).filter(|entry| (**entry).relkind as u8 != b'f') else { return };
         let mut sources = Vec::new();
-        if has_order_of_index(cursor, &*entry) && find_sources(entry, &mut sources) && sources.into_iter().any(is_real)
-        {
+        if find_sources(entry, &mut sources) && sources.into_iter().any(is_real) {
             add_outputs(cursor, true);
             ARE_PLANNED.set(true);
         }
     }
 }
 
-/// Returns the source of a query, if each of its rows is one row of that source.
+/// Returns the source of a query, if each of its rows is one row of that source, and a heap table might need no sort.
 unsafe fn only_entry(query: *mut Query) -> Option<*mut RangeTblEntry> {
     // SAFETY: the query is valid, and the cast follows a check of the tag.
     unsafe {
         let [entry] = node::members::<RangeTblEntry>((*query).rtable)[..] else { return None };
-        // The row type of a subquery must not gain columns.
-        let uses_whole_row = || {
-            node::walk(query.cast(), &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
-                Some(var) if (*var).varattno == 0 => Step::Found,
-                _ => Step::Into,
-            })
-        };
         let query = &*query;
         let lists = [query.rowMarks, query.groupClause, query.groupingSets, query.distinctClause];
         let is_scan = query.commandType == pg_sys::CmdType::CMD_SELECT
             && !(query.hasAggs || query.hasWindowFuncs || query.hasTargetSRFs)
             && lists.iter().all(|list| list.is_null())
             && query.havingQual.is_null()
-            && ((*entry).subquery.is_null() || !uses_whole_row());
+            && node::members(query.sortClause)
+                .first()
+                .is_none_or(|key| is_indexed(pg_sys::get_sortgroupclause_expr(*key, query.targetList), entry));
         is_scan.then_some(entry)
     }
 }
 
-/// Whether a heap table could return the rows without sorting them. With LIMIT, the engine should find the first rows, and
-/// it does not return their places.
-unsafe fn has_order_of_index(cursor: *mut Query, entry: &RangeTblEntry) -> bool {
-    // SAFETY: the sort clause refers to an output, and each index is open while its columns are read.
+/// Whether indexes have all columns of an entry that an expression uses. The engine sorts by other keys, without places.
+unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -> bool {
+    // SAFETY: the entry is valid and locked, and the cast follows a check of the tag.
     unsafe {
-        let Some(first) = node::members((*cursor).sortClause).first().copied() else { return true };
-        let key = pg_sys::get_sortgroupclause_expr(first, (*cursor).targetList);
-        let Some(column) = node::cast::<pg_sys::Var, _>(key, Tag::T_Var) else { return false };
-        let begins_with_column = |index| {
-            let first = |index: pg_sys::Relation| (*(*index).rd_index).indkey.values.as_slice(1)[0];
-            catalog::with_relation(index, pg_sys::AccessShareLock, first) == (*column).varattno
+        let has_index = |column: i16| match (*entry).subquery.as_ref() {
+            // The outputs of a union refer to one of its branches, which all have the same columns.
+            Some(query) => pg_sys::get_tle_by_resno(query.targetList, column).as_ref().is_some_and(|output| {
+                node::members(query.rtable).into_iter().any(|inner| is_indexed(output.expr.cast(), inner))
+            }),
+            None if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION || column <= 0 => false,
+            None => {
+                let table = real_tables::of_foreign_table((*entry).relid).unwrap_or((*entry).relid);
+                let name = CString::new(catalog::column_name((*entry).relid, column)).unwrap_or_default();
+                let kind = pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_HOT_BLOCKING;
+                let indexed = |table| pg_sys::RelationGetIndexAttrBitmap(table, kind);
+                catalog::column_number(table, &name).is_some_and(|number| {
+                    let member = i32::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber;
+                    pg_sys::bms_is_member(member, catalog::with_relation(table, pg_sys::AccessShareLock, indexed))
+                })
+            }
         };
-        let indexes = |table| node::oids(pg_sys::RelationGetIndexList(table));
-        (*cursor).limitCount.is_null()
-            && entry.relid != pg_sys::InvalidOid
-            && catalog::with_relation(entry.relid, pg_sys::NoLock, indexes).into_iter().any(begins_with_column)
+        !node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            Some(var) if !has_index((*var).varattno) => Step::Found,
+            _ => Step::Into,
+        })
     }
 }
 
@@ -98,7 +104,7 @@ unsafe fn find_sources(entry: *mut RangeTblEntry, sources: &mut Vec<pg_sys::Oid>
             return time_travel::point(entry).is_none();
         }
         let query = (*entry).subquery;
-        if query.is_null() || !(*query).sortClause.is_null() {
+        if query.is_null() {
             return false;
         }
         let Some(union) = (*query).setOperations.cast::<pg_sys::SetOperationStmt>().as_ref() else {
@@ -107,6 +113,7 @@ unsafe fn find_sources(entry: *mut RangeTblEntry, sources: &mut Vec<pg_sys::Oid>
         let tiers = node::members::<RangeTblEntry>((*query).rtable);
         union.op == pg_sys::SetOperation::SETOP_UNION
             && union.all
+            && (*query).sortClause.is_null()
             && tiers.len() == 2
             && tiers.into_iter().all(|tier| find_sources(tier, sources))
     }
@@ -125,23 +132,32 @@ fn is_real(source: pg_sys::Oid) -> bool {
 unsafe fn add_outputs(query: *mut Query, is_hidden: bool) -> i16 {
     // SAFETY: `find_sources` has accepted the query, so its entries are subqueries or one relation.
     unsafe {
+        whole_rows::spell_out(query);
         let mut columns = [pg_sys::SelfItemPointerAttributeNumber as i16, pg_sys::TableOidAttributeNumber as i16];
         for entry in node::members::<RangeTblEntry>((*query).rtable).into_iter().filter(|it| !(**it).subquery.is_null())
         {
             let first = add_outputs((*entry).subquery, false);
-            table_rows::name_new_columns(entry, (*entry).subquery);
+            let names = &mut (*(*entry).eref).colnames;
+            for _ in node::members::<pg_sys::Node>(*names).len()..=first as usize {
+                *names = pg_sys::lappend(*names, pg_sys::makeString(pg_sys::pstrdup(OUTPUT.as_ptr())).cast());
+            }
             columns = [first, first + 1];
         }
         let source = &*node::members::<RangeTblEntry>((*query).rtable)[0];
-        let first = node::members::<pg_sys::TargetEntry>((*query).targetList).len() as i16 + 1;
+        // Hidden sort keys must follow the outputs of a subquery.
+        let outputs = node::members::<pg_sys::TargetEntry>((*query).targetList);
+        let first = outputs.iter().filter(|output| !(***output).resjunk).count() as i16 + 1;
+        outputs[first as usize - 1..].iter().for_each(|output| (**output).resno += 2);
+        let union = (*query).setOperations.cast::<pg_sys::SetOperationStmt>();
+        let leftmost = union.as_ref().map_or(1, |union| (*union.larg.cast::<pg_sys::RangeTblRef>()).rtindex);
         for ((column, ty), number) in columns.into_iter().zip([pg_sys::TIDOID, pg_sys::OIDOID]).zip(first..) {
             let value = match ty == pg_sys::OIDOID && source.relkind as u8 == b'f' {
                 true => pg_sys::makeConst(ty, -1, pg_sys::InvalidOid, 4, source.relid.into(), false, true).cast(),
-                false => pg_sys::makeVar(1, column, ty, -1, pg_sys::InvalidOid, 0).cast(),
+                false => pg_sys::makeVar(leftmost, column, ty, -1, pg_sys::InvalidOid, 0).cast(),
             };
             let output = pg_sys::makeTargetEntry(value, number, pg_sys::pstrdup(OUTPUT.as_ptr()), is_hidden);
-            (*query).targetList = pg_sys::lappend((*query).targetList, output.cast());
-            if let Some(union) = (*query).setOperations.cast::<pg_sys::SetOperationStmt>().as_mut() {
+            (*query).targetList = pg_sys::list_insert_nth((*query).targetList, i32::from(number) - 1, output.cast());
+            if let Some(union) = union.as_mut() {
                 union.colTypes = pg_sys::lappend_oid(union.colTypes, ty);
                 union.colTypmods = pg_sys::lappend_int(union.colTypmods, -1);
                 union.colCollations = pg_sys::lappend_oid(union.colCollations, pg_sys::InvalidOid);
