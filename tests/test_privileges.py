@@ -165,7 +165,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "table_size(regclass)", "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
-    pure += ["_shown_ctid(tid,oid,internal)", "_checked_ctid(anyelement,oid,internal)"]  # SQL cannot call them.
+    pure += ["_shown_ctid(tid,oid,internal)", "_checked_ctid(anyelement,oid,internal)", "_untagged_ctid(anyelement,oid,internal)"]  # SQL cannot call them.
     operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
     pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history])] + [("snowflake.nextval()",)]

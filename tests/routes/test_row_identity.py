@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import os
+from dataclasses import replace
 
 import pytest
 from bare import Bare
@@ -132,8 +134,7 @@ def test_the_ctid_of_a_row_that_has_moved_is_refused(bare, make, form):
     for statement in STALE:
         refused(t, statement, in_heap)
     with connect(bare) as other:
-        if form != "partitions":
-            fails(other, STALE[0].format(t=t.name), "0A000", params=[in_heap])
+        fails(other, STALE[0].format(t=t.name), "0A000", params=[in_heap])
         assert other.execute(f"SELECT id FROM {t.name} WHERE ctid = %s::tid", [in_file]).fetchall() == [(1,)]
     t.cool()
     t.compact()
@@ -169,6 +170,43 @@ def test_a_hot_row_keeps_its_ctid_while_others_move(make):
     place = t.value("SELECT ctid::text FROM {t} WHERE id = 1")
     t.cool()
     assert t.rows("DELETE FROM {t} WHERE ctid = %s::tid RETURNING id", place) == [(1,)]
+
+
+@pytest.mark.parametrize("form", ["wal", "rows"])
+def test_any_session_tells_the_occupants_of_a_place_apart(bare, make, form):
+    """A table editor behind a connection pool reads a ctid in one session, and uses it in another."""
+    t, moved = make(form), []
+    with connect(bare) as db:
+        other = replace(t, db=db)
+        for row in 1, 2, 3:
+            place = t.value("INSERT INTO {t} VALUES (%s, 0) RETURNING ctid::text", row)
+            for condition in "ctid = %s::tid", "ctid::text = %s", "ctid IN (%s::tid, NULL)", "ctid IN (SELECT %s::tid)":
+                assert other.rows(f"SELECT id FROM {{t}} WHERE {condition}", place) == [(row,)]
+            for session, stale in itertools.product((t, other), moved):
+                refused(session, STALE[0], stale)
+            change = "UPDATE {t} SET v = v + 1 WHERE ctid = %s::tid"
+            assert [other.run(change, place).rowcount for _ in range(2)] == [1, 0]
+            moved += [place, t.value("SELECT ctid::text FROM {t} WHERE id = %s", row)]
+            t.cool()
+            t.admin.execute(f"VACUUM {t.name}")
+    assert t.rows(CONTENT) == [(1, 1), (2, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("form", ["wal", "lake", "rows"])
+def test_triggers_and_inlined_functions_agree_on_a_ctid(make, form):
+    t = make(form)
+    t.run("INSERT INTO {t} VALUES (1, 0)")
+    t.cool()
+    t.admin.execute(f"""
+        CREATE FUNCTION {t.name}_mark() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN UPDATE {t.name} SET v = 1 WHERE ctid = NEW.ctid; RETURN NULL; END';
+        CREATE TRIGGER mark AFTER INSERT ON {t.name} FOR EACH ROW EXECUTE FUNCTION {t.name}_mark();
+        CREATE FUNCTION {t.name}_at(tid) RETURNS TABLE (place tid, id int) STABLE LANGUAGE sql AS 'SELECT ctid, id FROM {t.name} WHERE ctid = $1';
+        CREATE FUNCTION {t.name}_nested(tid) RETURNS SETOF int STABLE LANGUAGE sql AS 'SELECT id FROM {t.name}_at($1)'""")
+    t.run("INSERT INTO {t} VALUES (2, 0)")
+    place = t.value("SELECT ctid::text FROM {t} WHERE id = 2")
+    assert t.value("SELECT * FROM {t}_nested(%s::tid)", place) == 2
+    t.run("UPDATE {t} SET v = v + 10 FROM {t}_at(%s::tid) WHERE ctid = place", place)
+    assert t.rows(CONTENT) == [(1, 0), (2, 11)]
 
 
 @pytest.mark.parametrize("form", ["wal", "lake"])
@@ -212,6 +250,37 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
             assert t.rows("FETCH 0 c") == t.rows("WITH gone AS (DELETE FROM {t} WHERE CURRENT OF c RETURNING id) TABLE gone")
     refused(t, "DECLARE c CURSOR FOR TABLE {t}; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
     refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
+
+
+CURSORS = [
+    "SELECT id, r, r IS NOT NULL, (SELECT to_json(r)) FROM {t} AS r",
+    "SELECT id, to_json(r) FROM (SELECT v AS other, id FROM {t}) AS r",
+    "SELECT id FROM {t} ORDER BY id DESC LIMIT 3 OFFSET 1",
+    "SELECT id FROM {t} ORDER BY ts, id LIMIT 4",
+    "SELECT id FROM {t} WHERE id = 2 ORDER BY ts",
+    "SELECT id FROM {t} ORDER BY -id",
+    "SELECT id FROM (SELECT id FROM {t} ORDER BY ts DESC, id DESC LIMIT 4) AS r",
+]
+
+
+@pytest.mark.parametrize("form", ["heap", *FORMS])
+def test_current_of_with_whole_rows_orders_and_joins(make, form):
+    t = make(form, has_key=True)
+    t.admin.execute("CREATE INDEX ON {t} (ts, id); CREATE INDEX ON {t} ((-id)); ALTER TABLE {t} ADD gone int; ALTER TABLE {t} DROP gone".format(t=t.name))
+    t.run("INSERT INTO {t} SELECT generate_series(1, 3), 0")
+    if form != "heap":
+        t.cool()
+    t.run(f"INSERT INTO {{t}} VALUES (4, 0, {NEW}), (5, 0, {NEW}); SET enable_sort = off; SET enable_material = off")
+    for query in CURSORS:
+        expected, seen = t.rows(query), []
+        with t.db.transaction(force_rollback=True):
+            t.run(f"DECLARE c CURSOR FOR {query}")
+            while found := t.rows("FETCH c"):
+                seen += found
+                # The planner expects one row of the function, and repeats the scan of the table for each.
+                joined = "(SELECT FROM generate_series(1, 3) AS n WHERE n % 1 = 0 OFFSET 0) AS a, pg_sleep(0)"
+                assert t.value(f"UPDATE {{t}} SET v = 1 FROM {joined} WHERE CURRENT OF c RETURNING id") == found[0][0], query
+        assert seen == expected if "ORDER" in query else sorted(seen) == sorted(expected), query
 
 
 @pytest.mark.parametrize("is_cold", [False, True])

@@ -24,6 +24,7 @@ pub mod quote;
 pub mod redact;
 pub mod regex;
 pub mod sqlstate;
+pub mod tagged_tid;
 pub mod types;
 pub mod upkeep;
 pub mod vector;

@@ -4,8 +4,10 @@
 CREATE OR REPLACE FUNCTION coldfront._keep_row_versions(p_table oid, p_partitions oid[]) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_keep_row_versions_wrapper';
 
--- The planner adds calls of these two functions. Their last argument keeps SQL from calling them.
+-- The planner adds calls of these three functions. Their last argument keeps SQL from calling them.
 CREATE OR REPLACE FUNCTION coldfront._shown_ctid(tid, oid, internal) RETURNS tid
     LANGUAGE c STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'coldfront_shown_ctid';
 CREATE OR REPLACE FUNCTION coldfront._checked_ctid(anyelement, oid, internal) RETURNS anyelement
     LANGUAGE c STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'coldfront_checked_ctid';
+CREATE OR REPLACE FUNCTION coldfront._untagged_ctid(anyelement, oid, internal) RETURNS anyelement
+    LANGUAGE c IMMUTABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'coldfront_untagged_ctid';

@@ -75,7 +75,7 @@ REVOKE EXECUTE ON FUNCTION coldfront.grant_app_access(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.grant_app_access(text) TO coldfront_admin;
 
 -- Every query that uses the ctid of a real table calls these.
-GRANT EXECUTE ON FUNCTION coldfront._shown_ctid, coldfront._checked_ctid TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._shown_ctid, coldfront._checked_ctid, coldfront._untagged_ctid TO PUBLIC;
 
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;

@@ -27,9 +27,10 @@ COMMENT ON TABLE coldfront.delta_base IS
 GRANT SELECT ON coldfront.delta_base TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.row_version (
-    relation oid NOT NULL,
-    number   bigint NOT NULL,
-    versions bytea STORAGE PLAIN NOT NULL
+    relation    oid NOT NULL,
+    number      bigint NOT NULL,
+    first_mover bigint NOT NULL,
+    versions    bytea STORAGE PLAIN NOT NULL
 ) USING heap;
 CREATE INDEX IF NOT EXISTS row_version_number ON coldfront.row_version (relation, number DESC);
 COMMENT ON TABLE coldfront.row_version IS 'The xmin of the rows that have moved to the lake most recently';

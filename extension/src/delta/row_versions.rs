@@ -34,9 +34,28 @@ pub struct Moved {
     is_incomplete: bool,
 }
 
+/// The moves of a table's rows so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Moves {
+    /// This grows with each move.
+    number: i64,
+    /// The lowest ID of a transaction that has moved rows.
+    first_mover: i64,
+}
+
+impl Moves {
+    /// Whether a transaction may have reused the place of a moved row. A tuple is not removed while a transaction is
+    /// running that is older than the one that has deleted it.
+    pub fn may_precede(self, xid: u32) -> bool {
+        // SAFETY: the function only reads a shared counter.
+        let next = unsafe { pg_sys::ReadNextFullTransactionId() }.value as i64;
+        (1..next - self.first_mover).contains(&xid.wrapping_sub(self.first_mover as u32).into())
+    }
+}
+
 struct Run {
     at: pg_sys::ItemPointerData,
-    number: i64,
+    moves: Moves,
     bytes: Vec<u8>,
 }
 
@@ -84,7 +103,8 @@ impl Moved {
                 forget_dropped_tables(store);
             }
             let added = if self.is_incomplete { KEPT + 1 } else { (self.bytes.len() / ENTRY_BYTES).max(1) };
-            let last = newest.as_ref().map_or(0, |run| run.number) + added as i64;
+            let last = newest.as_ref().map_or(0, |run| run.moves.number) + added as i64;
+            let first_mover = xact::current_id().min(newest.as_ref().map_or(i64::MAX, |run| run.moves.first_mover));
             let mut bytes = self.bytes;
             if let Some(mut run) = newest.filter(|run| run.bytes.len() < RUN_BYTES && !self.is_incomplete) {
                 pg_sys::simple_heap_delete(store, &raw mut run.at);
@@ -95,7 +115,8 @@ impl Moved {
             }
             for start in (0..bytes.len().max(1)).step_by(RUN_BYTES) {
                 let end = bytes.len().min(start + RUN_BYTES);
-                insert(store, table, last - ((bytes.len() - end) / ENTRY_BYTES) as i64, &bytes[start..end]);
+                let number = last - ((bytes.len() - end) / ENTRY_BYTES) as i64;
+                insert(store, table, Moves { number, first_mover }, &bytes[start..end]);
             }
         });
     }
@@ -135,10 +156,10 @@ pub fn entries(table: pg_sys::Oid) -> Vec<Entry> {
     runs.iter().flat_map(|run| run.bytes.chunks(ENTRY_BYTES)).filter_map(entry).collect()
 }
 
-/// Returns a number that grows whenever rows move, as the active snapshot sees it. It is zero if none ever have.
-pub fn generation(table: pg_sys::Oid) -> i64 {
+/// Returns the moves that the active snapshot sees, if there are any.
+pub fn moves(table: pg_sys::Oid) -> Option<Moves> {
     let snapshot = xact::active_snapshot().unwrap_or(&raw mut pg_sys::SnapshotSelfData);
-    newest_runs(table, snapshot, 1).pop().map_or(0, |run| run.number)
+    newest_runs(table, snapshot, 1).pop().map(|run| run.moves)
 }
 
 /// Whether a table has entries that are committed or this transaction's.
@@ -177,8 +198,8 @@ unsafe fn runs(
             let value = |column| pg_sys::heap_getattr(tuple, column, (*store).rd_att, &mut false);
             Run {
                 at: (*tuple).t_self,
-                number: value(2).value() as i64,
-                bytes: io::with_varlena(value(3), <[u8]>::to_vec),
+                moves: Moves { number: value(2).value() as i64, first_mover: value(3).value() as i64 },
+                bytes: io::with_varlena(value(4), <[u8]>::to_vec),
             }
         };
         let found = std::iter::from_fn(|| predicate::next_tuple(scan, snapshot)).take(limit).map(run).collect();
@@ -187,11 +208,12 @@ unsafe fn runs(
     }
 }
 
-unsafe fn insert(store: pg_sys::Relation, table: pg_sys::Oid, number: i64, bytes: &[u8]) {
-    let mut values = [table.into(), number.into(), bytes.into_datum().expect("a slice is not NULL")];
+unsafe fn insert(store: pg_sys::Relation, table: pg_sys::Oid, moves: Moves, bytes: &[u8]) {
+    let mut values =
+        [table.into(), moves.number.into(), moves.first_mover.into(), bytes.into_datum().expect("a slice is not NULL")];
     // SAFETY: the values have the types of the open store's columns.
     unsafe {
-        let tuple = pg_sys::heap_form_tuple((*store).rd_att, values.as_mut_ptr(), [false; 3].as_mut_ptr());
+        let tuple = pg_sys::heap_form_tuple((*store).rd_att, values.as_mut_ptr(), [false; 4].as_mut_ptr());
         pg_sys::heap_insert(store, tuple, xact::writing_command(), pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
         index::insert(store, &INDEX_COLUMNS, &mut values[..2], &raw mut (*tuple).t_self);
     }

@@ -178,6 +178,20 @@ pub unsafe fn outer_references(query: *mut pg_sys::Query) -> usize {
     count
 }
 
+/// Whether a tree uses the `ctid` of any table.
+///
+/// # Safety
+/// As for [`walk`].
+pub unsafe fn mentions_ctid(tree: *mut pg_sys::Node) -> bool {
+    // SAFETY: the cast follows a check of the tag.
+    unsafe {
+        walk(tree, &mut |found, _| match cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
+            Some(var) if i32::from((*var).varattno) == pg_sys::SelfItemPointerAttributeNumber => Step::Found,
+            _ => Step::Into,
+        })
+    }
+}
+
 /// What a walk does after a node.
 pub enum Step {
     Into,

@@ -112,6 +112,11 @@ pub fn has_id() -> bool {
     unsafe { pg_sys::GetTopTransactionIdIfAny() != pg_sys::InvalidTransactionId }
 }
 
+pub fn is_in_trigger() -> bool {
+    // SAFETY: the function has no arguments, and returns an integer.
+    unsafe { pg_sys::OidFunctionCall0Coll(pg_sys::F_PG_TRIGGER_DEPTH.into(), pg_sys::InvalidOid).value() != 0 }
+}
+
 pub fn now() -> pg_sys::TimestampTz {
     // SAFETY: the function only reads the clock.
     unsafe { pg_sys::GetCurrentTimestamp() }

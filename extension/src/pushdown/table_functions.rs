@@ -6,7 +6,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{is_cold, reads};
+use super::{is_cold, may_recheck, reads};
 use crate::{
     catalog::{real_tables, tiers::Parts},
     pg::{
@@ -37,41 +37,68 @@ impl Inlined {
     }
 }
 
-/// Replaces each such call by a subquery. The functions that a body calls in its own FROM are left to the planner,
-/// which guards against recursion.
+/// The depth to which the functions in the bodies of functions are inlined. The planner guards against recursion.
+const NESTING_MAX: u32 = 4;
+
+/// Replaces each such call by a subquery.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn inline(statement: *mut pg_sys::Query, params: pg_sys::ParamListInfo) -> Inlined {
-    let mut calls = Vec::new();
-    // SAFETY: the planner owns the tree, and each cast follows a check of the tag.
+    // SAFETY: the planner owns the tree.
     unsafe {
-        node::walk(statement.cast(), &mut |found, _| match node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
-            // The planner needs the function's result type to identify the rows of such a query.
-            Some(query) if (*query).commandType != pg_sys::CmdType::CMD_SELECT || !(*query).rowMarks.is_null() => {
-                Step::Past
-            }
-            query => {
-                let entries = query.map_or(Vec::new(), |query| node::members((*query).rtable));
-                calls.extend(entries.into_iter().filter(|entry| is_candidate(*entry)));
-                Step::Into
-            }
-        });
+        let calls = find_calls(statement, false);
         if calls.is_empty() || !catalog::has_schema("coldfront_cold") {
             return Inlined::NONE;
         }
         let root = node::planner_state(params);
-        for entry in calls {
-            // An error is left to the planner, which skips the calls in a branch that it has removed.
-            let body = subxact::attempt(|| {
-                let call = node::copy(entry);
-                (*call).functions = pg_sys::eval_const_expressions(root, (*call).functions.cast()).cast();
-                pg_sys::inline_set_returning_function(root, call)
-            });
-            if let Some(body) = body.filter(|body| !body.is_null() && reads(*body, has_cold_rows)) {
-                ((*entry).rtekind, (*entry).subquery) = (pg_sys::RTEKind::RTE_SUBQUERY, body);
+        calls.into_iter().for_each(|call| inline_call(root, call, 0));
+        Inlined((*root).glob)
+    }
+}
+
+/// The entry of a function, and whether it belongs to a query that changes or locks rows.
+type Call = (*mut pg_sys::RangeTblEntry, bool);
+
+unsafe fn find_calls(statement: *mut pg_sys::Query, is_in_write: bool) -> Vec<Call> {
+    let mut calls = Vec::new();
+    // SAFETY: the tree is valid, and the cast follows a check of the tag.
+    unsafe {
+        let is_in_write = is_in_write || may_recheck(statement);
+        let entries = node::members((*statement).rtable).into_iter();
+        calls.extend(entries.filter(|entry| is_candidate(*entry)).map(|entry| (entry, is_in_write)));
+        node::walk(statement.cast(), &mut |found, _| match node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+            Some(query) if query != statement => {
+                pg_sys::check_stack_depth();
+                calls.extend(find_calls(query, is_in_write));
+                Step::Past
+            }
+            _ => Step::Into,
+        });
+    }
+    calls
+}
+
+unsafe fn inline_call(root: *mut pg_sys::PlannerInfo, (entry, is_in_write): Call, depth: u32) {
+    // SAFETY: the planner owns the entry, and the body is new.
+    unsafe {
+        // An error is left to the planner, which skips the calls in a branch that it has removed.
+        let body = subxact::attempt(|| {
+            let call = node::copy(entry);
+            (*call).functions = pg_sys::eval_const_expressions(root, (*call).functions.cast()).cast();
+            pg_sys::inline_set_returning_function(root, call)
+        });
+        let Some(body) = body.filter(|body| !body.is_null()) else { return };
+        if depth < NESTING_MAX {
+            find_calls(body, is_in_write).into_iter().for_each(|call| inline_call(root, call, depth + 1));
+        }
+        // A use of ctid must be rewritten like those of the statement itself.
+        let is_needed = node::mentions_ctid(body.cast());
+        if is_needed || (!is_in_write && reads(body, has_cold_rows)) {
+            ((*entry).rtekind, (*entry).subquery) = (pg_sys::RTEKind::RTE_SUBQUERY, body);
+            // The planner needs the function's result type to identify the rows of a write.
+            if !is_in_write {
                 (*entry).functions = std::ptr::null_mut();
             }
         }
-        Inlined((*root).glob)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The SQL functions behind the `xmin` and the `ctid` of real tables.
 
 use pgrx::{
-    FromDatum, PgMemoryContexts, itemptr, pg_extern, pg_guard,
+    FromDatum, IntoDatum, PgMemoryContexts, itemptr, pg_extern, pg_guard,
     pg_sys::{self, Datum, ItemPointerData},
 };
 
@@ -28,7 +28,35 @@ pub extern "C" fn pg_finfo_coldfront_shown_ctid() -> &'static pg_sys::Pg_finfo_r
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_shown_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
     // SAFETY: the first argument is a tid.
-    unsafe { pass_on(info, |table, at| ctids::show(table, *at.cast_mut_ptr())) }
+    unsafe { map_value(info, |table, at| to_datum(ctids::show(table, *at.cast_mut_ptr()))) }
+}
+
+fn to_datum(value: impl IntoDatum) -> Datum {
+    value.into_datum().expect("the value is not NULL")
+}
+
+/// Declares the function's calling convention, like `PG_FUNCTION_INFO_V1`.
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_untagged_ctid() -> &'static pg_sys::Pg_finfo_record {
+    &crate::sqlfn::VERSION_1
+}
+
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub unsafe extern "C-unwind" fn coldfront_untagged_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
+    // SAFETY: the planner passes a tid or an array of them, whose shape does not matter to a comparison. An array has the
+    // same header as a bytea.
+    unsafe {
+        if pg_sys::getBaseType(pg_sys::get_fn_expr_argtype((*info).flinfo, 0)) == pg_sys::TIDOID {
+            return map_value(info, |_, at| to_datum(ctids::without_tag(*at.cast_mut_ptr())));
+        }
+        let untag = |_, array, _| {
+            let all = Vec::<Option<ItemPointerData>>::from_datum(array, false).into_iter().flatten();
+            let untagged: Vec<_> = all.map(|at| at.map(ctids::without_tag)).collect();
+            io::with_varlena(to_datum(untagged), <[u8]>::to_vec)
+        };
+        once_for_each_value(info, untag, |_, array| to_datum(array.as_slice()))
+    }
 }
 
 /// Declares the function's calling convention, like `PG_FUNCTION_INFO_V1`.
@@ -40,36 +68,50 @@ pub extern "C" fn pg_finfo_coldfront_checked_ctid() -> &'static pg_sys::Pg_finfo
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_checked_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
-    // SAFETY: the planner has added the call, so its expression has the type of the first argument. `fn_extra` is private to
-    // this function.
+    // SAFETY: the planner has added the call, and the value has the type.
     unsafe {
-        pass_on(info, |table, value| {
+        let check =
+            |table, value, ty| places(value, ty).into_iter().try_for_each(|at| ctids::check(table, at)).or_raise();
+        once_for_each_value(info, check, |value, ()| value)
+    }
+}
+
+/// Passes a value and what `compute` makes of it to `finish`. The latter is kept until the value changes, because the array of
+/// a subquery is passed again for each row.
+unsafe fn once_for_each_value<T: Default>(
+    info: pg_sys::FunctionCallInfo,
+    compute: impl FnOnce(pg_sys::Oid, Datum, pg_sys::Oid) -> T,
+    finish: impl FnOnce(Datum, &T) -> Datum,
+) -> Datum {
+    // SAFETY: the call has an expression with the value's type, and `fn_extra` is private to this function.
+    unsafe {
+        map_value(info, |table, value| {
             let function = (*info).flinfo;
             if (*function).fn_extra.is_null() {
                 let mut memory = PgMemoryContexts::For((*function).fn_mcxt);
-                (*function).fn_extra = memory.leak_and_drop_on_delete(Vec::<u8>::new()).cast();
+                (*function).fn_extra = memory.leak_and_drop_on_delete(<(Vec<u8>, T)>::default()).cast();
             }
-            // The array of a subquery would otherwise be checked again for each row.
             let ty = pg_sys::getBaseType(pg_sys::get_fn_expr_argtype(function, 0));
-            let (last, image) = ((*function).fn_extra.cast::<Vec<u8>>(), io::image([(ty, Some(value))].into_iter()));
-            if *last != image {
-                places(value, ty).into_iter().try_for_each(|at| ctids::check(table, at)).or_raise();
-                *last = image;
+            let (last, image) =
+                ((*function).fn_extra.cast::<(Vec<u8>, T)>(), io::image([(ty, Some(value))].into_iter()));
+            if (*last).0 != image {
+                *last = (image, compute(table, value, ty));
             }
+            finish(value, &(*last).1)
         })
     }
 }
 
-/// Passes the table and the value of a call to `report` unless one is NULL, and returns the value.
-unsafe fn pass_on(info: pg_sys::FunctionCallInfo, report: impl FnOnce(pg_sys::Oid, Datum)) -> Datum {
+/// Returns what `map` makes of the table and the value of a call, or the value itself if one is NULL.
+unsafe fn map_value(info: pg_sys::FunctionCallInfo, map: impl FnOnce(pg_sys::Oid, Datum) -> Datum) -> Datum {
     // SAFETY: the function has these two arguments, of which the second is an OID.
     unsafe {
         let (value, table) = ((*info).args.as_slice(2)[0], (*info).args.as_slice(2)[1]);
-        if !value.isnull && !table.isnull {
-            report((table.value.value() as u32).into(), value.value);
-        }
         (*info).isnull = value.isnull;
-        value.value
+        match value.isnull || table.isnull {
+            true => value.value,
+            false => map((table.value.value() as u32).into(), value.value),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Prepares a statement that uses the system columns of a real table.
 //!
-//! A value that the statement compares with a `ctid` passes through `_checked_ctid()`, and a `ctid` that it uses in any other
-//! way through `_shown_ctid()`. Both return their argument, and report it to [`super::ctids`].
+//! A value that the statement compares with a `ctid` passes through `_checked_ctid()` and `_untagged_ctid()`, and a `ctid`
+//! that it uses in any other way through `_shown_ctid()`. [`super::ctids`] has the rules of these functions.
 
 use std::ffi::c_void;
 
@@ -22,6 +22,7 @@ const XMIN: i16 = pg_sys::MinTransactionIdAttributeNumber as i16;
 struct Rewriter {
     show: Oid,
     check: Oid,
+    untag: Oid,
     /// The enclosing queries, of which the innermost comes last.
     queries: Vec<*mut Query>,
     /// The table that a `tid` from a subquery belongs to, if the statement uses the `ctid` of no other.
@@ -64,9 +65,10 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
         if tables.iter().any(|table| has_real_member(*table))
             && let Some(show) = function(c"_shown_ctid", pg_sys::TIDOID)
             && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
+            && let Some(untag) = function(c"_untagged_ctid", pg_sys::ANYELEMENTOID)
         {
             let only_table = tables.first().copied().filter(|_| tables.len() == 1);
-            *statement = *Rewriter { show, check, queries: Vec::new(), only_table }.query(statement);
+            *statement = *Rewriter { show, check, untag, queries: Vec::new(), only_table }.query(statement);
         }
     }
 }
@@ -145,12 +147,14 @@ impl Rewriter {
             let table = column.or(self.only_table).filter(|table| has_real_member(*table))?;
             let table = pg_sys::makeConst(pg_sys::OIDOID, -1, pg_sys::InvalidOid, 4, table.into(), false, true);
             let (checked, copy) = (call(self.check, self.node(operands[value]), table.cast()), node::copy(found));
-            if column.is_none() {
-                operands[1 - value] = self.node(operands[1 - value]);
-            }
             let is_checked_first = is_given(operands[value]);
             if !is_checked_first {
                 operands[value] = checked;
+            }
+            // The column stays as it is where it can, so that heap partitions keep their TID scans.
+            match column.filter(|_| is_tid) {
+                Some(_) => operands[value] = call(self.untag, operands[value], table.cast()),
+                None => operands[1 - value] = self.node(operands[1 - value]),
             }
             *parts(copy).1 = node::list(operands);
             // A condition of its own runs once, before the statement can show the same place. A list also stays hashable.
@@ -201,7 +205,7 @@ unsafe fn is_given(expression: *mut Node) -> bool {
 }
 
 unsafe fn call(function: Oid, value: *mut Node, table: *mut Node) -> *mut Node {
-    // SAFETY: both functions take these arguments and return the first.
+    // SAFETY: the three functions take these arguments, and return the type of the first.
     unsafe {
         let internal = pg_sys::makeNullConst(pg_sys::INTERNALOID, -1, pg_sys::InvalidOid);
         node::call(function.to_u32(), pg_sys::exprType(value), &[value, table, internal.cast()])

@@ -2,15 +2,19 @@
 //! values that they show, and those with which they compare the column.
 //!
 //! A cold row stays at its place for as long as its file belongs to the table. A place in the heap part is reused after a
-//! drain, and the value does not tell which occupant it means, so each session remembers the ones that it has shown.
+//! drain, so a row that was written after the table's first drain shows its place with a [tag](coldfront_core::tagged_tid).
+//! Any session can then tell whether a value means the present occupant.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::{HashMap, HashSet},
     ptr::null_mut,
 };
 
-use coldfront_core::sqlstate;
+use coldfront_core::{
+    sqlstate,
+    tagged_tid::{Tags, Tid},
+};
 use pgrx::{
     itemptr,
     pg_sys::{self, ItemPointerData, Oid},
@@ -26,25 +30,21 @@ use super::{
 };
 use crate::{
     catalog::real_tables,
-    delta::{bulk::View, row_versions},
-    engine::{row_set, rowid},
+    delta::{
+        bulk::View,
+        row_versions::{self, Moves},
+    },
+    engine::row_set,
     error::{Error, Result},
     fdw::Nested,
     pg::{catalog, xact},
 };
 
-/// A session remembers this many places.
+/// A session remembers this many places of a table.
 const SHOWN_MAX: usize = 1 << 20;
 
-/// The row that a session last showed at a place of a heap part.
-#[derive(Clone, Copy)]
-struct Shown {
-    xmin: Option<pg_sys::TransactionId>,
-    generation: i64,
-    transaction: u32,
-    /// The session has also shown an earlier occupant that may have moved.
-    is_reused: bool,
-}
+/// `MaxHeapTuplesPerPage`: a page has a header of 24 bytes, and a tuple takes at least 28 with its line pointer.
+const TAGS: Tags = Tags((pg_sys::BLCKSZ as u64 - 24) / 28);
 
 /// The data files of a table, each named by the ID of its first row.
 struct Files {
@@ -53,31 +53,23 @@ struct Files {
 }
 
 #[derive(Default)]
-struct Session {
-    shown: HashMap<(Oid, u64), Shown>,
-    /// The generation in which a table has shown more places than are remembered.
-    overflows: HashMap<Oid, i64>,
-}
-
-#[derive(Default)]
 struct Transaction {
     /// The tables that have shown a `ctid`, and whether it was a cold one.
     shown: HashSet<(Oid, bool)>,
-    generations: PerSnapshot<i64>,
+    moves: PerSnapshot<Option<Moves>>,
     files: PerSnapshot<Files>,
-    /// The real tables among a table and its descendants.
+    /// The tables with storage among a table and its descendants.
     members: PerSnapshot<Vec<Oid>>,
 }
 
 thread_local! {
-    static SESSION: RefCell<Session> = RefCell::default();
+    /// The values that this session has shown since rows last left a table. If such a row is gone, a user has changed it.
+    static SHOWN: RefCell<HashMap<Oid, (Moves, HashSet<Tid>)>> = RefCell::default();
     static TRANSACTION: RefCell<Transaction> = RefCell::default();
-    static TRANSACTIONS: Cell<u32> = const { Cell::new(0) };
 }
 
 pub fn end_transaction() {
     TRANSACTION.take();
-    TRANSACTIONS.set(TRANSACTIONS.get().wrapping_add(1));
 }
 
 pub fn abort_subtransaction() {
@@ -101,50 +93,67 @@ pub fn real_members(table: Oid) -> Vec<Oid> {
     tables
 }
 
-fn generation(table: Oid) -> i64 {
-    TRANSACTION.with_borrow_mut(|own| own.generations.get(table).copied()).unwrap_or_else(|| {
-        let generation = row_versions::generation(table);
-        TRANSACTION.with_borrow_mut(|own| own.generations.set(table, generation));
-        generation
+fn moves(table: Oid) -> Option<Moves> {
+    TRANSACTION.with_borrow_mut(|own| own.moves.get(table).copied()).unwrap_or_else(|| {
+        let moves = row_versions::moves(table);
+        TRANSACTION.with_borrow_mut(|own| own.moves.set(table, moves));
+        moves
     })
 }
 
-/// Notes that a statement shows the place of a row. The statement has locked the table.
-pub fn show(table: Oid, at: ItemPointerData) {
+fn pointer((block, offset): Tid) -> ItemPointerData {
+    let mut at = ItemPointerData::default();
+    itemptr::item_pointer_set_all(&mut at, block, offset);
+    at
+}
+
+/// Returns the TID that a scan gives the row for which [`show`] has returned a value.
+pub fn without_tag(at: ItemPointerData) -> ItemPointerData {
+    pointer(TAGS.remove(itemptr::item_pointer_get_both(at)))
+}
+
+/// Returns the value that a statement shows for the TID of a row. The statement has locked the table.
+pub fn show(table: Oid, at: ItemPointerData) -> ItemPointerData {
     let is_cold = tid::is_cold(at);
     // SAFETY: the relation is open.
     if !is_cold && !catalog::with_relation(table, pg_sys::NoLock, |table| unsafe { real_tables::is_real(table) }) {
-        return;
+        return at;
     }
     TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, is_cold)));
-    if is_cold {
-        return;
-    }
-    let (key, generation) = ((table, rowid::of_delta(at)), generation(table));
-    let xmin = occupant(table, at, &raw mut pg_sys::SnapshotAnyData);
-    SESSION.with_borrow_mut(|session| {
-        let earlier = session.shown.get(&key).copied();
-        if earlier.is_none() && session.shown.len() == SHOWN_MAX {
-            session.overflows.insert(table, generation);
-            return;
+    let Some(moves) = (!is_cold).then(|| moves(table)).flatten() else { return at };
+    let Some(Occupant { shown, .. }) = occupant(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else { return at };
+    SHOWN.with_borrow_mut(|all| {
+        let known = all.entry(table).or_insert_with(|| (moves, HashSet::new()));
+        if known.0 != moves || known.1.len() == SHOWN_MAX {
+            *known = (moves, HashSet::new());
         }
-        let is_reused = earlier.is_some_and(|it| it.is_reused || (it.xmin != xmin && it.generation != generation));
-        session.shown.insert(key, Shown { xmin, generation, transaction: TRANSACTIONS.get(), is_reused });
+        known.1.insert(shown);
     });
+    pointer(shown)
 }
 
-/// Returns the transaction that has written the row which a snapshot sees at a place of the heap part.
-fn occupant(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Option<pg_sys::TransactionId> {
-    // SAFETY: the table is open, only a block that it has is read, and the buffer is pinned while its tuple is used.
+/// A tuple of the heap part.
+struct Occupant {
+    shown: Tid,
+    /// A drain has deleted the tuple, but may not have committed.
+    has_moved: bool,
+}
+
+fn occupant(table: Oid, at: ItemPointerData, moves: Moves, snapshot: pg_sys::Snapshot) -> Option<Occupant> {
+    let place = itemptr::item_pointer_get_both(at);
+    // SAFETY: the table is open, only a block that it has is read, and the buffer is locked while its tuple is used.
     catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
         let blocks = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
         let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
-        let is_found = itemptr::item_pointer_get_both(at).0 < blocks
-            && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
+        let is_found = place.0 < blocks && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
         is_found.then(|| {
-            let xmin = (*tuple.t_data).t_choice.t_heap.t_xmin;
-            pg_sys::ReleaseBuffer(buffer);
-            xmin
+            pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
+            let (xmin, next) = ((*tuple.t_data).t_choice.t_heap.t_xmin.into_inner(), (*tuple.t_data).t_ctid);
+            pg_sys::UnlockReleaseBuffer(buffer);
+            Occupant {
+                shown: if moves.may_precede(xmin) { TAGS.add(place, xmin) } else { place },
+                has_moved: itemptr::item_pointer_get_both(next).0 == pg_sys::InvalidBlockNumber,
+            }
         })
     })
 }
@@ -156,39 +165,48 @@ pub fn check(table: Oid, at: ItemPointerData) -> Result<()> {
         return Ok(());
     };
     let members = TRANSACTION.with_borrow_mut(|own| own.members.get(table).cloned()).unwrap_or_else(|| {
-        let members = real_members(table);
+        let mut members = catalog::with_descendants(table, pg_sys::NoLock);
+        members.retain(|member| catalog::relation_kind(*member) != b'p');
         TRANSACTION.with_borrow_mut(|own| own.members.set(table, members.clone()));
         members
     });
-    // A place in a file belongs to one of the members, but each of them has every place in a heap.
-    let mut is_valid = !tid::is_cold(at);
     for member in members {
-        // SAFETY: the table is open.
-        match catalog::with_relation(member, pg_sys::AccessShareLock, |member| unsafe { Lake::of(member) })? {
-            Some(lake) if tid::is_cold(at) => is_valid = is_valid || is_in_file(&lake, at, snapshot)?,
-            Some(_) => is_valid &= is_in_heap_part(member, at, snapshot).unwrap_or(member != table),
-            None => {}
+        let lake = match real_tables::is_real_table(member) {
+            // SAFETY: the table is open.
+            true => catalog::with_relation(member, pg_sys::AccessShareLock, |member| unsafe { Lake::of(member) })?,
+            false => None,
+        };
+        let is_valid = match lake {
+            Some(lake) if tid::is_cold(at) => is_in_file(&lake, at, snapshot)?,
+            Some(_) => is_in_heap_part(member, at, snapshot),
+            None => is_plain(at),
+        };
+        if is_valid {
+            return Ok(());
         }
     }
-    is_valid.then_some(()).ok_or_else(|| {
-        let name = catalog::qualified_name(table);
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: cannot use the ctid ({block},{offset}) of {name}, because its row may have moved"),
-            "Select the row by its columns, or read its ctid with FOR UPDATE in the same transaction.",
-        )
-    })
+    let name = catalog::qualified_name(table);
+    Err(Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("coldfront: cannot use the ctid ({block},{offset}) of {name}, because its row may have moved"),
+        "Select the row by its columns, or read its ctid with FOR UPDATE in the same transaction.",
+    ))
 }
 
-/// Returns `None` if rows have moved, and this session has not shown the place.
-fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Option<bool> {
-    let generation = generation(table);
-    let (shown, overflow) = SESSION.with_borrow(|session| {
-        (session.shown.get(&(table, rowid::of_delta(at))).copied(), session.overflows.get(&table).copied())
-    });
-    let Some(shown) = shown else { return (generation == overflow.unwrap_or(0)).then_some(true) };
-    let is_ambiguous = shown.is_reused && shown.transaction != TRANSACTIONS.get();
-    Some(!is_ambiguous && (shown.generation == generation || occupant(table, at, snapshot) == shown.xmin))
+/// Whether a heap table could have shown a value.
+fn is_plain(at: ItemPointerData) -> bool {
+    let value = itemptr::item_pointer_get_both(at);
+    !tid::is_cold(at) && TAGS.remove(value) == value
+}
+
+fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> bool {
+    let Some(moves) = moves(table) else { return is_plain(at) };
+    let value = itemptr::item_pointer_get_both(at);
+    // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag.
+    let is_meant = |row: &Occupant| row.shown == value || (is_plain(at) && xact::is_in_trigger());
+    let find = |snapshot| occupant(table, without_tag(at), moves, snapshot).filter(is_meant);
+    SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)))
+        || find(&raw mut pg_sys::SnapshotAnyData).is_some_and(|row| !row.has_moved || find(snapshot).is_some())
 }
 
 fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Result<bool> {

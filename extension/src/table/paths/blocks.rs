@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     pg::{
         catalog,
-        node::{self, Step},
+        node::{self, Step, mentions_ctid},
     },
 };
 
@@ -177,16 +177,6 @@ unsafe fn is_subquery_output(root: *mut PlannerInfo, found: *mut pg_sys::Node) -
                 .filter(|with| catalog::text((**with).ctename) == catalog::text((**entry).ctename))
                 .any(|with| mentions_ctid((*with).ctequery)),
             _ => false,
-        })
-    }
-}
-
-unsafe fn mentions_ctid(tree: *mut pg_sys::Node) -> bool {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::walk(tree, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
-            Some(var) if (*var).varattno == CTID => Step::Found,
-            _ => Step::Into,
         })
     }
 }
