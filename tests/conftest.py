@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import os
 import re
@@ -25,7 +26,8 @@ os.umask(0o022)  # PostgreSQL's user has to pass through our directories
 SCRATCH = LOCAL / "tests"
 # Tests count files, snapshots and requests, so nothing may compact their tables unless they ask for it.
 Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
-TESTS_TOGETHER = 25
+# Collections would otherwise traverse the objects of all test modules again and again.
+gc.set_threshold(50_000)
 LONG = [line for line in Path(__file__).with_name("long_tests.txt").read_text().splitlines() if line and not line.startswith("#")]
 _numbers = itertools.count(1)
 
@@ -42,12 +44,11 @@ def pytest_itemcollected(item):
 
 
 def pytest_collection_modifyitems(config, items):
-    """Neighbours share a worker, and so what their file has set up; a long file goes to several.
+    """The tests of a file share a worker, so that the file's servers start only once.
 
     Without the extension its tests cannot run; `make test` builds it first, so there nothing is left out."""
-    for file, members in itertools.groupby(items, lambda item: item.path.stem):
-        for number, item in enumerate(members):
-            item.add_marker(pytest.mark.xdist_group(f"group-{file}-{number // TESTS_TOGETHER}"))
+    for item in items:
+        item.add_marker(pytest.mark.xdist_group(f"group-{item.path.stem}"))
     if Postgres.extension_installed():
         return
     if os.environ.get("COLDFRONT_REQUIRE_EXTENSION"):

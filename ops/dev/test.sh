@@ -21,6 +21,8 @@ step() { # NAME COMMAND…
 
 # Lints, unit tests and programs share one build.
 use_compiler_wrapper
+# CI builds a clone only once, so incremental compilation would only cost time.
+[ -z "${CI:-}" ] || export CARGO_INCREMENTAL=0
 python=$LOCAL/venv/bin/python
 unit_tests() { LD_LIBRARY_PATH=$DUCKDB_LIB_DIR cargo test --locked --workspace; }
 flaky=$LOCAL/flaky

@@ -6,6 +6,7 @@ import shutil
 import signal
 from pathlib import Path
 
+import fresh_cluster
 import psutil
 import psycopg
 from stack import Postgres, Stack, wait_until
@@ -36,6 +37,8 @@ class Mesh:
             }
 
     def start(self) -> Mesh:
+        for server in self.servers:
+            fresh_cluster.init(server)
         self.stack.start()
         for server in self.servers[1:]:
             server.start()

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import fresh_cluster
 import lake
 import psycopg
 import pyarrow as pa
@@ -29,6 +30,7 @@ _copies = itertools.count(1)
 def proxied_stack(directory: Path, settings: dict[str, str]) -> Iterator[tuple[Stack, CatalogProxy]]:
     """Starts a stack whose server reaches the catalog through a proxy. PyIceberg reaches it directly."""
     stack = Stack(directory, {**SETTINGS, **settings})
+    fresh_cluster.init(stack.pg)
     with CatalogProxy(stack.weed.ports["iceberg"]) as proxy:
         stack.pg.settings["coldfront.lakekeeper_endpoint"] = proxy.url
         with stack:

@@ -157,7 +157,7 @@ class SeaweedFS:
             ],
             self.log,
             cwd=self.dir,
-            env={**os.environ, "HOME": str(self.dir)},
+            env={**os.environ, "HOME": str(self.dir), "GOGC": "400"},
         )  # fmt: skip
         self.wait_ready()
 
@@ -194,10 +194,8 @@ class SeaweedFS:
         return done.stdout + done.stderr
 
     def ensure_bucket(self) -> bool:
-        if BUCKET in self.shell("s3tables.bucket -list -account admin"):
-            return True
-        self.shell(f"s3tables.bucket -create -name {BUCKET} -account admin")
-        return False
+        output = self.shell(f"s3tables.bucket -create -name {BUCKET} -account admin", "s3tables.bucket -list -account admin")
+        return f"Name: {BUCKET}" in output
 
     def stop(self) -> None:
         """Its own shutdown waits 15 s for streams that never end; what it has acknowledged is in its files already."""
