@@ -49,7 +49,8 @@ mod worker;
 
 use pgrx::{pg_guard, pg_sys};
 
-use crate::catalog::{lake, server_identity};
+use catalog::{lake, server_identity};
+use delta::bulk::lock_bitmaps;
 
 pgrx::pg_module_magic!();
 
@@ -73,7 +74,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     server_identity::init();
     worker::init();
     delta::shmem::init();
-    delta::bulk::row_locks::init();
+    lock_bitmaps::init();
     scan::statistics::init();
     lake::init();
     hooks::install();

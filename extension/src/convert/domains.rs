@@ -5,7 +5,7 @@
 
 use pgrx::pg_sys::{self, Datum};
 
-use super::nested::{attributes, base_type, is_composite};
+use super::column_types::{attributes, base_type, is_composite};
 use crate::pg::{io, node};
 
 /// Works like [`io::input_stored`].

@@ -7,24 +7,13 @@ use coldfront_core::{
 use pgrx::pg_sys;
 use serde_json::{Value, json};
 
-use super::{column_type, write::Column};
-use crate::{
-    error::Result,
-    pg::{catalog, compat},
-};
+use super::column_types::{Attribute, attributes, base_type, column_type, is_composite};
 
 /// The type that a new column has in the lake.
 pub enum Storage {
     Scalar(ColumnType),
     List(Box<Storage>),
     Struct(Vec<(String, Storage)>),
-}
-
-pub struct Attribute {
-    pub number: i16,
-    pub name: String,
-    pub type_oid: pg_sys::Oid,
-    typmod: i32,
 }
 
 impl Storage {
@@ -111,68 +100,6 @@ pub fn to_json(value: &str) -> String {
     )
 }
 
-/// Whether a type was made by `CREATE TYPE … AS (…)`. The row type of a table changes too easily to be stored.
-pub fn is_composite(type_oid: pg_sys::Oid) -> bool {
-    // SAFETY: the catalog lookup accepts any OID.
-    let relation = unsafe { pg_sys::get_typ_typrelid(type_oid) };
-    relation != pg_sys::InvalidOid && catalog::relation_kind(relation) == pg_sys::RELKIND_COMPOSITE_TYPE
-}
-
-/// Checks that the attributes of a composite type can be the fields of a struct.
-pub fn check_composite(type_oid: pg_sys::Oid) -> std::result::Result<(), UnsupportedType> {
-    let attributes = attributes(type_oid);
-    let names: std::collections::HashSet<_> = attributes.iter().map(|it| it.name.to_lowercase()).collect();
-    if names.is_empty() || names.len() < attributes.len() {
-        return Err(UnsupportedType::Attributes);
-    }
-    attributes.iter().try_for_each(|it| column_type(it.type_oid, it.typmod).map(drop))
-}
-
-/// Rejects the composite values that a struct cannot hold, by the rules for columns.
-pub struct Fields(Vec<(i16, Column)>);
-
-impl Fields {
-    /// Returns `None` unless the type is composite.
-    pub fn of(ty: ColumnType, column: &str) -> Option<Self> {
-        let ColumnType::AsText { type_oid } = ty else { return None };
-        let may_be_rejected = |it: Attribute| {
-            let ty = column_type(it.type_oid, it.typmod).ok()?;
-            let is_limited = match ty {
-                ColumnType::AsText { type_oid } => is_composite(type_oid.into()),
-                ty => ty.takes_time_transform() || matches!(ty, ColumnType::Time | ColumnType::Numeric { .. }),
-            };
-            is_limited.then(|| (it.number, Column::new(ty, format!("{column}.{}", it.name))))
-        };
-        is_composite(type_oid.into())
-            .then(|| Self(attributes(type_oid.into()).into_iter().filter_map(may_be_rejected).collect()))
-    }
-
-    /// # Safety
-    /// `datum` is a value of the composite type.
-    pub unsafe fn check(&mut self, datum: pg_sys::Datum) -> Result<()> {
-        for (number, column) in &mut self.0 {
-            // SAFETY: a detoasted composite value is a tuple, whose attribute has the type of the column.
-            unsafe {
-                let (tuple, mut is_null) = (pg_sys::pg_detoast_datum(datum.cast_mut_ptr()).cast(), false);
-                let value = pg_sys::GetAttributeByNum(tuple, *number, &raw mut is_null);
-                column.append(value, is_null)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Frees the values that were checked.
-    pub fn clear(&mut self) {
-        self.0.iter_mut().for_each(|(_, column)| drop(column.finish()));
-    }
-}
-
-pub fn base_type(type_oid: pg_sys::Oid, mut typmod: i32) -> (pg_sys::Oid, i32) {
-    // SAFETY: the type exists, and the output pointer refers to a local variable.
-    let base = unsafe { pg_sys::getBaseTypeAndTypmod(type_oid, &raw mut typmod) };
-    (base, typmod)
-}
-
 /// Returns the element type of an array whose text is a list with commas, which excludes `box[]` and `int2vector`.
 pub fn element_type(type_oid: pg_sys::Oid) -> Option<pg_sys::Oid> {
     // SAFETY: the catalog lookups accept any OID, and the output pointers refer to local variables.
@@ -194,23 +121,5 @@ pub fn element_type(type_oid: pg_sys::Oid) -> Option<pg_sys::Oid> {
             &raw mut function,
         );
         (delimiter as u8 == b',').then_some(element)
-    }
-}
-
-/// Returns the attributes of a composite type that were not dropped.
-pub fn attributes(composite: pg_sys::Oid) -> Vec<Attribute> {
-    // SAFETY: the type is composite, and the copy of its descriptor is freed after it was read.
-    unsafe {
-        let descriptor = pg_sys::lookup_rowtype_tupdesc_copy(composite, -1);
-        let all = (0..(*descriptor).natts).map(|at| &*compat::attribute(descriptor, at));
-        let attribute = |it: &pg_sys::FormData_pg_attribute| Attribute {
-            number: it.attnum,
-            name: catalog::text(it.attname.data.as_ptr()),
-            type_oid: it.atttypid,
-            typmod: it.atttypmod,
-        };
-        let attributes = all.filter(|it| !it.attisdropped).map(attribute).collect();
-        pg_sys::FreeTupleDesc(descriptor);
-        attributes
     }
 }

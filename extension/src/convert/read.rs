@@ -9,6 +9,7 @@ use arrow_array::{Array, ArrayRef, StringArray, cast::AsArray, types};
 use coldfront_core::{epoch, numeric, sqlstate, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
 
+use super::column_types;
 use crate::{
     error::{Error, Result},
     pg::{cast, io},
@@ -181,7 +182,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Float4Array => real_arrays(array),
         ColumnType::Vector { type_oid } => {
-            let from_reals = crate::convert::cast_to_vector(type_oid)?;
+            let from_reals = column_types::cast_to_vector(type_oid)?;
             // SAFETY: the function takes a real[].
             let vector = |reals| unsafe { cast::call(from_reals, reals) };
             real_arrays(array)

@@ -4,8 +4,8 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
+use super::column_types;
 use crate::{
-    convert,
     error::{Error, Result},
     pg::catalog,
 };
@@ -46,7 +46,7 @@ pub unsafe fn targets(relation: pg_sys::Relation, wanted: impl Fn(i32) -> bool) 
 
 /// Returns the lake's type for a column, or an error that names the column.
 pub fn column_type(type_oid: pg_sys::Oid, typmod: i32, relation: pg_sys::Oid, name: &str) -> Result<ColumnType> {
-    convert::column_type(type_oid, typmod).map_err(|why| {
+    column_types::column_type(type_oid, typmod).map_err(|why| {
         Error::refused(
             coldfront_core::sqlstate::FEATURE_NOT_SUPPORTED,
             format!(

@@ -10,9 +10,9 @@ use coldfront_core::{
     numeric, sqlstate,
     types::ColumnType,
 };
-use pgrx::pg_sys::Datum;
+use pgrx::pg_sys::{self, Datum};
 
-use super::nested::Fields;
+use super::column_types::{self, Attribute, attributes, column_type, is_composite};
 use crate::{
     error::{Error, Result},
     pg::io,
@@ -146,7 +146,7 @@ impl Column {
                 }
                 (Builder::Floats(c), ty) => {
                     let datum = match ty {
-                        ColumnType::Vector { type_oid } => crate::convert::vector_to_reals(datum, type_oid)?,
+                        ColumnType::Vector { type_oid } => column_types::vector_to_reals(datum, type_oid)?,
                         _ => datum,
                     };
                     let elements = io::real_elements(datum).ok_or_else(|| dimensions(name))?;
@@ -258,4 +258,43 @@ fn dimensions(name: &str) -> Error {
         format!("coldfront: arrays in column \"{name}\" must have one dimension with lower bound 1"),
         "Iceberg lists have one dimension.",
     )
+}
+
+/// Rejects the composite values that a struct cannot hold, by the rules for columns.
+pub struct Fields(Vec<(i16, Column)>);
+
+impl Fields {
+    /// Returns `None` unless the type is composite.
+    pub fn of(ty: ColumnType, column: &str) -> Option<Self> {
+        let ColumnType::AsText { type_oid } = ty else { return None };
+        let may_be_rejected = |it: Attribute| {
+            let ty = column_type(it.type_oid, it.typmod).ok()?;
+            let is_limited = match ty {
+                ColumnType::AsText { type_oid } => is_composite(type_oid.into()),
+                ty => ty.takes_time_transform() || matches!(ty, ColumnType::Time | ColumnType::Numeric { .. }),
+            };
+            is_limited.then(|| (it.number, Column::new(ty, format!("{column}.{}", it.name))))
+        };
+        is_composite(type_oid.into())
+            .then(|| Self(attributes(type_oid.into()).into_iter().filter_map(may_be_rejected).collect()))
+    }
+
+    /// # Safety
+    /// `datum` is a value of the composite type.
+    pub unsafe fn check(&mut self, datum: pg_sys::Datum) -> Result<()> {
+        for (number, column) in &mut self.0 {
+            // SAFETY: a detoasted composite value is a tuple, whose attribute has the type of the column.
+            unsafe {
+                let (tuple, mut is_null) = (pg_sys::pg_detoast_datum(datum.cast_mut_ptr()).cast(), false);
+                let value = pg_sys::GetAttributeByNum(tuple, *number, &raw mut is_null);
+                column.append(value, is_null)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees the values that were checked.
+    pub fn clear(&mut self) {
+        self.0.iter_mut().for_each(|(_, column)| drop(column.finish()));
+    }
 }

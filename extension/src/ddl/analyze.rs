@@ -5,7 +5,7 @@
 
 use pgrx::{PgSqlErrorCode, pg_sys};
 
-use super::{dispatch::Plan, views::registered};
+use super::{plan::Plan, views::registered};
 use crate::{
     catalog::{real_tables, registry},
     pg::{catalog, compat, locks, node, privilege, xact},

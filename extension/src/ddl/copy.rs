@@ -8,7 +8,7 @@ use std::ffi::{CString, c_char};
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::Target, dispatch::Plan, older_views};
+use super::{copy_cold::Target, older_views, plan::Plan};
 use crate::{
     catalog::{real_tables, registry},
     error::Error,

@@ -5,7 +5,9 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, copy_cold::Target, dump, files, former_names, guard, late_locks, like, owner::NewOwner,
+    analyze, copy, dump, files, former_names, guard, late_locks, like,
+    owner::NewOwner,
+    plan::{Drops, Plan},
     real_statements, rename, replication, tiers, triggers, types, using_iceberg, views,
 };
 use crate::{
@@ -14,44 +16,6 @@ use crate::{
     pg::{node, xact},
     watermark,
 };
-
-/// The actions that the handlers have chosen for a statement.
-pub struct Plan {
-    /// The statement to run, which may be a modified copy.
-    pub statement: *mut pg_sys::PlannedStmt,
-    /// An ANALYZE of foreign tables to run afterwards.
-    pub analyze: Option<*mut pg_sys::VacuumStmt>,
-    /// Temporary tables that LIKE reads, to be dropped afterwards.
-    pub like_sources: Vec<String>,
-    /// A domain whose new constraints cold rows must satisfy.
-    domain: Option<types::AlteredDomain>,
-    /// A COPY into a decoupled table that is run in place of the statement.
-    pub copy_cold: Option<Target>,
-    /// Null, or a COPY with files that is run in place of the statement.
-    pub transfer: *mut files::Transfer,
-    /// Null, or the text of a COPY that fills the new table at the very end.
-    pub load: *const std::ffi::c_char,
-    /// A new owner to give to the other parts of a relation afterwards.
-    owner: Option<NewOwner>,
-    /// A change of a view to apply to its base table afterwards.
-    pub view: Option<views::Pending>,
-    /// The statement itself must not be run, because the handlers do all of its work.
-    pub is_done: bool,
-    /// A rename to record in the registry afterwards.
-    pub renamed: Option<rename::Pending>,
-    /// Null, or the name of a real table to put behind a view at the very end.
-    pub to_hide: *mut pg_sys::RangeVar,
-    /// A publication or a subscription to examine afterwards.
-    replication: Option<replication::Subject>,
-    /// Decoupled tables to drop.
-    pub drops: using_iceberg::Drops,
-    /// The statement sets `coldfront.min_watermark`.
-    sets_watermark: bool,
-    /// The statement is a DO or CALL, which can catch an error that leaves the transaction unable to commit.
-    is_block: bool,
-    /// A snapshot was pushed for the statement and must be popped.
-    has_snapshot: bool,
-}
 
 /// Runs the handlers. Returns null if the statement needs no special handling.
 #[pg_guard]
@@ -130,7 +94,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         renamed: None,
         replication: None,
         to_hide: std::ptr::null_mut(),
-        drops: using_iceberg::Drops::default(),
+        drops: Drops::default(),
         sets_watermark: false,
         is_block: false,
         has_snapshot: false,

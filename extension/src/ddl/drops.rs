@@ -11,8 +11,8 @@ use pgrx::{
 };
 
 use super::{
+    call::call,
     dependencies::{self, Object},
-    real_tables::call,
 };
 use crate::{
     catalog::{

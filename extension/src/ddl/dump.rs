@@ -6,22 +6,26 @@ use std::{
 };
 
 use coldfront_core::sqlstate;
-use pgrx::{Spi, pg_guard, pg_sys, pg_sys::NodeTag};
+use pgrx::{
+    Spi, pg_guard,
+    pg_sys::{self, NodeTag},
+};
 
-use super::{copy, dispatch::Plan, guard, part_access};
+use super::{
+    copy, guard, part_access,
+    plan::Plan,
+    restore::{CLEANED, is_restoring},
+};
 use crate::{
     catalog::{real_tables, registry},
     delta::heap_part,
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, config, node, privilege},
-    table,
+    pg::{catalog, config, node},
 };
 
 thread_local! {
     static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
-    /// The relation that the last DROP of a restore named.
-    static CLEANED: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// The foreign tables whose DROP waits for that of their real tables.
     static SPARED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
 }
@@ -35,15 +39,6 @@ pub unsafe extern "C-unwind" fn observe_query(state: *mut pg_sys::ParseState) {
     if text.starts_with("SELECT oid FROM pg_catalog.pg_foreign_server s") && text.contains("coldfront") {
         INCLUDES_FOREIGN_DATA.set(true);
     }
-}
-
-/// Whether an administrator is running the output of pg_dump, which does not check function bodies.
-pub fn is_restoring() -> bool {
-    table::is_loading_dump()
-        // pg_upgrade creates the objects of the extension one by one, and restores no rows.
-        && !config::is_binary_upgrade()
-        && privilege::is_administrator()
-        && catalog::relation_oid("coldfront", "restore_step") != 0
 }
 
 /// Returns true if no other handler may see the statement. A dump has its own statements for each part of a relation,
@@ -200,11 +195,6 @@ unsafe fn filter_rows(plan: &mut Plan) -> bool {
         }
         true
     }
-}
-
-/// Whether `--clean` is dropping this relation, in order to create it again.
-pub fn is_cleaned(relation: pg_sys::Oid) -> bool {
-    CLEANED.get() == relation && is_restoring()
 }
 
 /// Handles the statements of `--clean`, each of which drops one object without CASCADE.

@@ -8,10 +8,7 @@ use std::ffi::CStr;
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use super::{
-    real_tables::{call, count_heap_part, is_new},
-    types,
-};
+use super::{call::call, new_tables::is_new, real_tables::count_heap_part, types};
 use crate::{
     catalog::{
         extension_version, real_tables, registry,

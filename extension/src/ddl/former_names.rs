@@ -9,7 +9,7 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{dispatch::Plan, tiers, views};
+use super::{plan::Plan, tier_roles, views};
 use crate::{
     catalog::real_tables,
     delta,
@@ -53,7 +53,7 @@ unsafe fn rewrite(statement: *mut pg_sys::Node, applies: bool) -> Option<()> {
     // SAFETY: each cast follows a check of the tag, and the object type tells how an object is named.
     unsafe {
         let as_table = |kind: &mut ObjectType::Type, range: &dyn Fn() -> *mut RangeVar| {
-            let was_view = |table| real_tables::is_real_table(table) || tiers::role(table).is_some();
+            let was_view = |table| real_tables::is_real_table(table) || tier_roles::role(table).is_some();
             let is_real = *kind == ObjectType::OBJECT_VIEW && was_view(catalog::resolve(range()));
             is_real.then(|| *kind = if applies { ObjectType::OBJECT_TABLE } else { *kind })
         };

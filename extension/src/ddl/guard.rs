@@ -5,7 +5,10 @@ use std::cell::Cell;
 use coldfront_core::sqlstate;
 use pgrx::{PgList, Spi, pg_guard, pg_sys};
 
-use super::tiers::{self, Role};
+use super::{
+    restore,
+    tier_roles::{self, Role},
+};
 use crate::{
     catalog::{real_tables, registry},
     delta,
@@ -42,7 +45,7 @@ pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
 #[pg_guard]
 pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
     if xact::can_use_engine() && !is_suspended() && !is_internal(argument) {
-        if !super::dump::is_cleaned(relation) {
+        if !restore::is_cleaned(relation) {
             refuse_drop(relation);
             delta::refuse_drop(relation);
         }
@@ -62,7 +65,7 @@ fn is_internal(argument: *mut std::ffi::c_void) -> bool {
 }
 
 fn refuse_drop(relation: pg_sys::Oid) {
-    if let Some(entry) = real_tables::entry(relation).or_else(|| tiers::role(relation).map(|(entry, _)| entry)) {
+    if let Some(entry) = real_tables::entry(relation).or_else(|| tier_roles::role(relation).map(|(entry, _)| entry)) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {} implicitly, because its rows are stored in Iceberg", entry.relation()),
@@ -95,10 +98,10 @@ pub unsafe fn refuse_drop_of_tier(statement: *mut pg_sys::DropStmt) {
         }
         for name in PgList::<pg_sys::List>::from_pg((*statement).objects).iter_ptr() {
             let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            if let Some((entry, Role::Hot | Role::Cold)) = tiers::role(relation)
+            if let Some((entry, Role::Hot | Role::Cold)) = tier_roles::role(relation)
                 && privilege::owns_relation(relation, privilege::current_user())
             {
-                tiers::refuse_for_part("drop", relation, &entry);
+                tier_roles::refuse_for_part("drop", relation, &entry);
             }
         }
     }
@@ -207,7 +210,7 @@ pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
             format!("coldfront: must be superuser to create a {what} on {}", catalog::qualified_name(relation));
         Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
     }
-    if let Some((entry, Role::Hot)) = tiers::role(relation) {
+    if let Some((entry, Role::Hot)) = tier_roles::role(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!(

@@ -5,7 +5,7 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{dispatch::Plan, guard, views::registered};
+use super::{guard, plan::Plan, views::registered};
 use crate::{
     catalog::{extension_version, real_tables, registry::Entry},
     error::{Error, OrRaise},

@@ -3,17 +3,18 @@
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    pg_guard,
+    Spi, pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::real_tables::call;
+use super::call::call;
 use crate::{
     catalog::{extension_version, real_tables, registry},
     delta::{self, bulk},
     engine::session,
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, xact},
+    mesh,
+    pg::{catalog, locks, node, privilege, xact},
 };
 
 /// What to do about a tiered table that is still a view.
@@ -129,4 +130,13 @@ fn is_older(table: pg_sys::Oid) -> bool {
         && catalog::is_cold_schema(table)
         && real_tables::of_foreign_table(table).is_none()
         && !session::with(|s| s.txn.bypasses_delta(&catalog::cold_table(table).table))
+}
+
+/// Whether a member of the mesh could not apply the definition of a real table.
+pub(super) fn has_older_members() -> bool {
+    let ask = || Spi::get_one("SELECT coldfront._has_older_members()");
+    mesh::is_member() && {
+        extension_version::check().or_raise();
+        privilege::as_bootstrap_superuser(ask) == Ok(Some(true))
+    }
 }

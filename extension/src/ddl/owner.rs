@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::real_tables::call;
+use super::call::call;
 use crate::{
     catalog::registry,
     pg::{catalog, node},

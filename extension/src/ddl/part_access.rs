@@ -7,7 +7,7 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, Oid},
 };
 
-use super::{dump, guard, real_tables::call};
+use super::{call::call, guard, restore};
 use crate::{
     catalog::real_tables,
     delta::heap_part,
@@ -104,7 +104,7 @@ pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
             Tag::T_CreateSeqStmt => remove_default_privileges((*statement.cast::<pg_sys::CreateSeqStmt>()).sequence),
             Tag::T_GrantStmt => follow_revoke(&*statement.cast()),
             // A dump has these statements after all grants.
-            Tag::T_AlterDefaultPrivilegesStmt if dump::is_restoring() && is_installed(c"_confine_parts") => {
+            Tag::T_AlterDefaultPrivilegesStmt if restore::is_restoring() && is_installed(c"_confine_parts") => {
                 let query = "SELECT coldfront._confine_foreign_tables()";
                 xact::with_snapshot(|| call::<()>(pg_sys::InvalidOid, query, &[]));
             }

@@ -2,10 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::{
-    dump, real_statements,
-    real_tables::{call, is_new},
-};
+use super::{call::call, new_tables::is_new, restore};
 use crate::{
     catalog::{real_tables, table_changes::Change},
     delta,
@@ -40,8 +37,7 @@ pub fn has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
 /// The build of an index has seen the heap part only.
 pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
     let query = call::<String>(index, CHECK_INDEX, &[]);
-    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !real_statements::is_being_restored(table))
-    else {
+    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !is_being_restored(table)) else {
         return;
     };
     let cold = catalog::cold_table(foreign_table).table;
@@ -53,7 +49,7 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
         // SAFETY: both relations are open.
         catalog::with_relation(index, pg_sys::AccessShareLock, |index| unsafe {
             // An earlier release may have accepted the index of a dump.
-            if !dump::is_restoring() {
+            if !restore::is_restoring() {
                 table::validation::index_rows::check(table, index).or_raise();
             }
             (*(*index).rd_index).indisexclusion
@@ -106,4 +102,12 @@ fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
             privilege::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
         })
     })
+}
+
+/// Whether a restore that has loaded the registry, or has yet to, is running this statement. It may have no access to the
+/// lake, and the original has enforced the table's keys.
+pub fn is_being_restored(table: pg_sys::Oid) -> bool {
+    restore::is_restoring()
+        && (real_tables::foreign_table(table).is_none()
+            || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
 }

@@ -1,18 +1,18 @@
 //! Adjusts the statements that create or change real tables before PostgreSQL runs them.
 
-use std::cell::RefCell;
-
 use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
 use super::{
-    detach,
-    dispatch::Plan,
-    drops, dump, enum_labels,
+    call::call,
+    detach, drops, enum_labels,
     layout::Layout,
+    new_tables::OPTIONS,
     older_views,
-    real_tables::{call, count_heap_part, require_shared_rows},
-    using_iceberg,
+    plan::{Plan, edit},
+    real_constraints::is_being_restored,
+    real_tables::{count_heap_part, require_shared_rows},
+    restore,
 };
 use crate::{
     catalog::{
@@ -28,20 +28,6 @@ use crate::{
 
 /// The storage option that marks a real table in a dump. PostgreSQL would reject it, so it is taken out of each statement.
 const HAS_COLD_ROWS: &str = "has_cold_rows";
-
-thread_local! {
-    /// The options of the real table that the running statement creates next.
-    static OPTIONS: RefCell<Option<Options>> = RefCell::default();
-}
-
-pub fn take_options() -> Options {
-    OPTIONS.take().unwrap_or_default()
-}
-
-/// Whether the running statement is about to create a real table.
-pub fn is_creating() -> bool {
-    OPTIONS.with_borrow(Option::is_some)
-}
 
 /// # Safety
 /// The list holds DefElem nodes.
@@ -76,15 +62,6 @@ unsafe fn owned(range: *mut pg_sys::RangeVar) -> Option<pg_sys::Oid> {
     // SAFETY: `range` is null or a RangeVar.
     let table = unsafe { catalog::resolve(range) };
     (real_tables::is_real_table(table) && privilege::owns_relation(table, privilege::current_user())).then_some(table)
-}
-
-/// Replaces the plan's statement with a copy, because the original may be cached, and returns its utility statement.
-pub(super) unsafe fn edit<'a, T>(plan: &mut Plan) -> &'a mut T {
-    // SAFETY: the caller has checked the tag of the utility statement.
-    unsafe {
-        plan.statement = node::copy(plan.statement);
-        &mut *(*plan.statement).utilityStmt.cast()
-    }
 }
 
 /// # Safety
@@ -125,7 +102,7 @@ pub unsafe fn handle(plan: &mut Plan) {
             Tag::T_AlterEnumStmt => enum_labels::prepare(&*statement.cast()),
             Tag::T_CreateTrigStmt => refuse_repack(&*statement.cast()),
             Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(&*statement.cast()),
-            Tag::T_TruncateStmt if dump::is_restoring() => skip_truncate_of_restore(plan),
+            Tag::T_TruncateStmt if restore::is_restoring() => skip_truncate_of_restore(plan),
             _ => {}
         }
     }
@@ -142,7 +119,7 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
     let Some(entry) = registry::find(view).filter(|_| catalog::relation_kind(view) == b'v') else { return false };
     extension_version::check().or_raise();
     privilege::require_owner(view);
-    if entry.hot_table.is_none() && using_iceberg::has_older_members() {
+    if entry.hot_table.is_none() && older_views::has_older_members() {
         let message = format!(
             "coldfront: cannot convert {}, because a member of the mesh has an older release",
             entry.relation()
@@ -182,7 +159,7 @@ unsafe fn before_alter(plan: &mut Plan) {
     unsafe {
         let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
         let table = owned(original.relation);
-        if dump::is_restoring() {
+        if restore::is_restoring() {
             skip_validation(plan, catalog::resolve(original.relation));
         }
         OPTIONS.take();
@@ -320,14 +297,6 @@ unsafe fn is_generated(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> b
     // SAFETY: the command names a column.
     let number = catalog::column_number(table, unsafe { std::ffi::CStr::from_ptr(command.name) });
     number.is_some_and(|number| catalog::is_generated(table, number))
-}
-
-/// Whether a restore that has loaded the registry, or has yet to, is running this statement. It may have no access to the
-/// lake, and the original has enforced the table's keys.
-pub fn is_being_restored(table: pg_sys::Oid) -> bool {
-    dump::is_restoring()
-        && (real_tables::foreign_table(table).is_none()
-            || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
 }
 
 unsafe fn skip_validation(plan: &mut Plan, table: pg_sys::Oid) {

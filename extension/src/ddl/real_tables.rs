@@ -3,13 +3,15 @@
 //! through its partitioned parent or by CASCADE.
 
 use coldfront_core::{quote, sqlstate};
-use pgrx::{FromDatum, IntoDatum, JsonB, Spi, datum::DatumWithOid, pg_guard, pg_sys};
+use pgrx::{JsonB, Spi, datum::DatumWithOid, pg_guard, pg_sys};
 
 use super::{
-    dump, guard,
+    call::{call, failed},
+    guard,
     layout::Layout,
+    new_tables::{self, is_new},
     real_constraints::{self, CHECK_INDEX, check_index, check_widened},
-    real_statements,
+    restore, tier_roles,
 };
 use crate::{
     catalog::{
@@ -68,7 +70,7 @@ fn relation_created(relation: pg_sys::Oid) {
         let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
         table_changes::note(table, Change::Rewritten(file));
     } else if is_real {
-        table_changes::note(table, Change::Created(real_statements::take_options()));
+        table_changes::note(table, Change::Created(new_tables::take_options()));
     } else if class.relkind as u8 == b'i' {
         // The index does not show its table yet.
         table_changes::note(relation, Change::IndexCreated);
@@ -106,11 +108,11 @@ pub extern "C-unwind" fn settle(position: usize) {
         } else if real_tables::is_real_table(table) {
             let uncheck = || call(index, "SELECT coldfront._uncheck_key($1::pg_catalog.regclass)", &[]) == Some(true);
             xact::with_snapshot(|| {
-                if !(gucs::tables::unchecked_keys() && !dump::is_restoring() && uncheck()) {
+                if !(gucs::tables::unchecked_keys() && !restore::is_restoring() && uncheck()) {
                     require_shared_rows(table, index);
                     check_index(table, index, "could not create");
                     // A restore may have no access to the lake.
-                    if !dump::is_restoring() && real_tables::foreign_table(table).is_some() {
+                    if !restore::is_restoring() && real_tables::foreign_table(table).is_some() {
                         call::<()>(
                             table,
                             "SELECT coldfront._note_indexed_columns($1::pg_catalog.regclass, $2)",
@@ -125,14 +127,9 @@ pub extern "C-unwind" fn settle(position: usize) {
 
 /// In a mesh, rejects a statement that needs all rows of a table, unless every server drains them at COMMIT.
 pub(super) fn require_shared_rows(table: pg_sys::Oid, new_index: pg_sys::Oid) {
-    if mesh::is_member() && !is_new(table) && super::tiers::role(table).is_none() {
+    if mesh::is_member() && !is_new(table) && tier_roles::role(table).is_none() {
         call::<()>(table, "SELECT coldfront._require_shared_rows($1::pg_catalog.regclass, $2)", &[new_index.into()]);
     }
-}
-
-pub(super) fn is_new(table: pg_sys::Oid) -> bool {
-    let cold = real_tables::foreign_table(table).map(catalog::cold_table);
-    cold.is_none_or(|cold| session::with(|s| s.txn.has_created(&cold.table)))
 }
 
 fn settle_table(table: pg_sys::Oid) {
@@ -147,7 +144,7 @@ fn settle_table(table: pg_sys::Oid) {
     match created {
         _ if !is_real => call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]),
         Some(options) if !options.has_cold_rows => bind(table, options),
-        Some(_) if is_bound && !dump::is_restoring() => Error::refused(
+        Some(_) if is_bound && !restore::is_restoring() => Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
             format!(
                 "coldfront: cannot restore {}, because its cold rows are still registered",
@@ -164,30 +161,6 @@ fn settle_table(table: pg_sys::Oid) {
     }
     call::<()>(table, include_str!("../../sql/pg_catalog/query/mark_table.sql"), &[is_real.into()]);
     xact::see_last_command();
-}
-
-/// Runs a query of the extension, whose first parameter is the table, with the privileges that the lake requires.
-pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, others: &[DatumWithOid]) -> Option<T> {
-    let others = others.iter().map(|other| match other.datum() {
-        // SAFETY: the argument is copied with its type, and the original outlives the query.
-        Some(value) => unsafe { DatumWithOid::new(value.sans_lifetime(), other.oid()) },
-        None => DatumWithOid::null_oid(other.oid()),
-    });
-    let arguments: Vec<_> = [table.into()].into_iter().chain(others).collect();
-    let run = || {
-        Spi::connect_mut(|client| {
-            let rows = client.update(query, None, &arguments)?;
-            if rows.is_empty() || T::type_oid() == pg_sys::VOIDOID { Ok(None) } else { rows.first().get_one::<T>() }
-        })
-    };
-    guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
-}
-
-fn failed(table: pg_sys::Oid, error: &pgrx::spi::Error) -> Error {
-    Error::value(
-        sqlstate::INTERNAL,
-        format!("coldfront: could not alter table {}: {error}", catalog::qualified_name(table)),
-    )
 }
 
 fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {

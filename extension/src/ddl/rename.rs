@@ -6,7 +6,7 @@ use pgrx::{Spi, pg_sys};
 
 use super::{
     guard,
-    tiers::{self, Role},
+    tier_roles::{self, Role},
 };
 use crate::{
     catalog::{extension_version, real_tables, registry},
@@ -64,7 +64,7 @@ pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Opti
 unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
     // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
     let relation = unsafe { catalog::resolve(range) };
-    if let Some((entry, role @ (Role::Hot | Role::Cold))) = tiers::role(relation) {
+    if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
         return Some(Pending::Tier { relation, entry, role });
     }
     let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) else {
@@ -133,7 +133,7 @@ pub fn propagate(pending: &Pending) {
 fn record_tier(relation: pg_sys::Oid, entry: &registry::Entry, role: Role) {
     let (schema, name) = catalog::schema_and_name(relation);
     if schema != entry.schema {
-        tiers::refuse_for_part("move only", relation, entry);
+        tier_roles::refuse_for_part("move only", relation, entry);
     }
     if role == Role::Cold {
         return;

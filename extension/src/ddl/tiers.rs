@@ -9,48 +9,18 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, RangeVar},
 };
 
-use super::{dispatch::Plan, older_views, real_statements::edit, real_tables::call};
+use super::{
+    call::call,
+    older_views,
+    plan::{Plan, edit},
+    tier_roles::{Role, refuse_for_part, role},
+};
 use crate::{
-    catalog::{
-        real_tables,
-        registry::{self, Entry},
-    },
+    catalog::real_tables,
     error::{Error, OrRaise},
     pg::{catalog, compat, config, node, partition, privilege, xact},
     table,
 };
-
-/// The role of a relation in a tiered table.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    Whole,
-    Hot,
-    Cold,
-}
-
-/// Returns the entry of the tiered table that a relation is, or is one of the two partitions of.
-pub fn role(relation: pg_sys::Oid) -> Option<(Entry, Role)> {
-    if catalog::relation_kind(relation) == b'p' {
-        let entry = registry::find(relation)?;
-        let role = if entry.view() == relation { Role::Whole } else { Role::Hot };
-        return Some((entry, role));
-    }
-    real_tables::is_cold_partition(relation).then(|| Some((real_tables::entry(relation)?, Role::Cold)))?
-}
-
-/// Raises the error for a statement that would separate a partition from its tiered table.
-pub fn refuse_for_part(what: &str, part: pg_sys::Oid, entry: &Entry) -> ! {
-    Error::refused(
-        sqlstate::FEATURE_NOT_SUPPORTED,
-        format!(
-            "coldfront: cannot {what} {}, because it is a tier of {}",
-            catalog::qualified_name(part),
-            entry.relation()
-        ),
-        format!("Name {} instead. To end tiering, call coldfront.drop_iceberg_table().", entry.relation()),
-    )
-    .raise()
-}
 
 fn name_of(relation: pg_sys::Oid) -> *mut RangeVar {
     let (schema, name) = catalog::schema_and_name(relation);

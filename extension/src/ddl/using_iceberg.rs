@@ -7,7 +7,14 @@
 use coldfront_core::sqlstate;
 use pgrx::{Spi, is_a, pg_sys};
 
-use super::{analyze, dispatch::Plan, layout::Layout, older_views, real_statements};
+use super::{
+    analyze,
+    layout::Layout,
+    new_tables,
+    older_views::{self, has_older_members},
+    plan::{Drops, Plan},
+    real_statements,
+};
 use crate::{
     catalog::{extension_version, registry},
     error::{Error, OrRaise},
@@ -22,21 +29,13 @@ use crate::{
 /// Name of the access method.
 const ICEBERG: &str = "iceberg";
 
-/// Relations that a statement drops.
-#[derive(Default)]
-pub struct Drops {
-    pub entries: Vec<registry::Entry>,
-    /// Whether to drop dependent objects too.
-    cascade: bool,
-}
-
 /// # Safety
 /// The plan's statement is a PlannedStmt of a utility statement.
 pub unsafe fn handle(plan: &mut Plan) {
     // SAFETY: casts follow tag checks; the tree is only changed in a copy, because the original may be cached.
     unsafe {
         let Some(original) = creation(plan.statement) else { return };
-        real_statements::take_options();
+        new_tables::take_options();
         let named = *method(original);
         let requested = if named.is_null() { pg_sys::default_table_access_method } else { named };
         if catalog::text(requested) != ICEBERG {
@@ -118,15 +117,6 @@ unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::N
             utility = (*node::cast::<pg_sys::Query, _>((*explain).query, T_Query)?).utilityStmt;
         }
         (is_a(utility, T_CreateStmt) || is_a(utility, T_CreateTableAsStmt)).then_some(utility)
-    }
-}
-
-/// Whether a member of the mesh could not apply the definition of a real table.
-pub(super) fn has_older_members() -> bool {
-    let ask = || Spi::get_one("SELECT coldfront._has_older_members()");
-    mesh::is_member() && {
-        extension_version::check().or_raise();
-        privilege::as_bootstrap_superuser(ask) == Ok(Some(true))
     }
 }
 

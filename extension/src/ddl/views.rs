@@ -7,7 +7,12 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{dispatch::Plan, older_views, real_statements::edit, real_tables::call};
+use super::{
+    call::call,
+    older_views,
+    plan::{Plan, edit},
+    view_changes::Pending,
+};
 use crate::{
     catalog::{extension_version, real_tables, registry},
     error::{Error, OrRaise},
@@ -17,14 +22,6 @@ use crate::{
 
 /// These options belong to the view. They have no meaning for a table, which checks the privileges of its user.
 pub const OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_invoker"];
-
-/// Work that remains after the statement has run.
-pub enum Pending {
-    /// A column of the view was renamed.
-    Names(pg_sys::Oid),
-    /// The base tables of these views are to be truncated. `restarts` is set for RESTART IDENTITY.
-    Rows { views: Vec<(pg_sys::Oid, pg_sys::Oid)>, restarts: bool },
-}
 
 /// Returns the registry entry of the view that a statement names.
 ///
@@ -162,41 +159,4 @@ unsafe fn before_truncate(plan: &mut Plan) {
             edit::<pg_sys::TruncateStmt>(plan).relations = node::list(others);
         }
     }
-}
-
-impl Pending {
-    pub fn complete(&self) {
-        match self {
-            Self::Names(view) => {
-                _ = call::<()>(*view, "SELECT coldfront._agree_on_names($1::pg_catalog.regclass)", &[])
-            }
-            Self::Rows { views, restarts } => {
-                for (view, table) in views {
-                    truncate(*table);
-                    if *restarts {
-                        call::<()>(*view, "SELECT coldfront._restart_sequences($1::pg_catalog.regclass)", &[]);
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn truncate(table: pg_sys::Oid) {
-    // SAFETY: the table is open and locked exclusively, and the lists describe it.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        pg_sys::PreventCommandIfReadOnly(c"TRUNCATE TABLE".as_ptr());
-        pg_sys::CheckTableNotInUse(opened, c"TRUNCATE".as_ptr());
-        let ids = || pg_sys::lappend_oid(std::ptr::null_mut(), table);
-        let logged =
-            if pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_LOGICAL as i32 { ids() } else { std::ptr::null_mut() };
-        pg_sys::ExecuteTruncateGuts(
-            node::list([opened]),
-            ids(),
-            logged,
-            pg_sys::DropBehavior::DROP_RESTRICT,
-            false,
-            false,
-        );
-    });
 }

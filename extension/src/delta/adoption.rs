@@ -2,7 +2,12 @@
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{FILE, OWN_COLUMNS, POSITION, column_map, heap_part, read, row_identity, stubs::Stubs};
+use super::{
+    heap_part,
+    layout::{self, FILE, OWN_COLUMNS, POSITION, column_map},
+    read, row_identity,
+    stubs::Stubs,
+};
 use crate::{
     catalog::real_tables,
     error::Result,
@@ -23,13 +28,13 @@ pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) 
             );
             let adopt_row = |stubs: &Stubs, source: *mut pg_sys::TupleTableSlot| {
                 pg_sys::slot_getallattrs(source);
-                let successor = (is_base_table || read::is_row(source)).then(|| {
+                let successor = (is_base_table || layout::is_row(source)).then(|| {
                     read::copy(source, row, &columns);
                     let tuple = pg_sys::heap_form_tuple((*table).rd_att, (*row).tts_values, (*row).tts_isnull);
                     pg_sys::heap_insert(table, tuple, command, 0, std::ptr::null_mut());
                     ((*tuple).t_self, row_identity::of(table, row).hash)
                 });
-                if !is_base_table && read::is_change(source) {
+                if !is_base_table && layout::is_change(source) {
                     let value = |at: usize| *(*source).tts_values.add(at);
                     let number = -(value(0).value() as i64).abs();
                     stubs.insert_tombstone((value(FILE), value(POSITION)), number, successor, command);

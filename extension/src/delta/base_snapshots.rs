@@ -6,7 +6,7 @@
 use coldfront_core::ident::TableRef;
 use pgrx::{IntoDatum, pg_sys};
 
-use super::read;
+use super::{layout, search};
 use crate::pg::{catalog, predicate};
 
 /// Maximum number of bases per table; further ones are recorded as unknown. Even a statement that changes no row adds a
@@ -30,7 +30,7 @@ pub fn add(table: &TableRef, delta: pg_sys::Oid, base: Option<i64>) {
         let current = || rows(relation, table, &raw mut pg_sys::SnapshotSelfData);
         let known = current();
         // Changes without a base come from a dump or from release 0.2.0, unless both were committed just now.
-        let has_unknown = known.is_empty() && read::has(delta, read::is_change) && current().is_empty();
+        let has_unknown = known.is_empty() && search::has(delta, layout::is_change) && current().is_empty();
         let base = base.filter(|_| !has_unknown && known.len() < BASES_MAX);
         if known.iter().all(|(other, _)| *other != base) {
             let values = [table.to_string().into_datum(), base.into_datum()];

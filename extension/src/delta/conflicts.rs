@@ -6,7 +6,10 @@ use coldfront_core::{frame::Scope, quote, sqlstate};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{INDEX_COLUMNS, OWN_COLUMNS, bulk, read};
+use super::{
+    bulk::write_list,
+    layout::{self, INDEX_COLUMNS, OWN_COLUMNS},
+};
 use crate::{
     convert::target::targets,
     engine::{query, row_batches::RowBatches},
@@ -47,7 +50,7 @@ pub unsafe fn find(
     scope: Scope,
     verified: &mut RoaringTreemap,
 ) -> Result<RoaringTreemap> {
-    let (mut sent, has_staged) = (RoaringTreemap::new(), bulk::rows(delta) > 0);
+    let (mut sent, has_staged) = (RoaringTreemap::new(), write_list::rows(delta) > 0);
     // SAFETY: the delta is open while it is read, and its first column is a bigint that is never NULL.
     let input = unsafe {
         let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
@@ -58,9 +61,9 @@ pub unsafe fn find(
             interrupts::serve();
             pg_sys::slot_getsomeattrs_int(slot, OWN_COLUMNS as i32);
             let number = ((*(*slot).tts_values).value() as i64).unsigned_abs();
-            if read::is_change(slot)
+            if layout::is_change(slot)
                 && !verified.contains(number)
-                && !(has_staged && bulk::is_staged(read::replaced_row(slot)?))
+                && !(has_staged && write_list::is_staged(layout::replaced_row(slot)?))
             {
                 changes.add(slot)?;
                 sent.insert(number);

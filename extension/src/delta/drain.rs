@@ -10,11 +10,12 @@ use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
 use super::{
-    OWN_COLUMNS, base_snapshots, bulk, conflicts, heap_part,
+    base_snapshots, conflicts, heap_drain, heap_part,
     hot_rows::{self, Batch},
-    legacy_drains, overlay, read,
+    layout::{self, OWN_COLUMNS},
+    legacy_drains,
     row_versions::Moved,
-    shmem, stale_snapshot, stubs, tokens,
+    shmem, stale_snapshot, tokens,
 };
 use crate::{
     catalog::{lake, tiers::Cutoff},
@@ -80,11 +81,6 @@ pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<
         pg_sys::UnregisterSnapshot(snapshot);
         found
     }
-}
-
-/// Like [`run`], but first settles the transaction's bulk writes.
-pub fn run_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
-    Ok(bulk::before_drain(delta)? + run(foreign_table, delta)?)
 }
 
 /// Drains a delta in this transaction; returns how many rows left it.
@@ -174,12 +170,12 @@ unsafe fn move_rows(
         let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
         let hot_tier = hot_tier.map(|table| pg_sys::table_open(table, pg_sys::RowExclusiveLock as i32));
         let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
-        let mut gone = RowBatches::new(targets(delta, overlay::is_identity)?, false);
+        let mut gone = RowBatches::new(targets(delta, layout::is_identity)?, false);
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
         let (running, mut versions) = (xact::running(snapshot), Moved::default());
         let (mut moved, mut sender) = match (table, hot_tier) {
             (_, Some(table)) => (0, RowSender::of_table(cold, table, 0)?),
-            (Some(table), None) => heap_part::drain(table, cold, snapshot, is_commit, &mut versions)?,
+            (Some(table), None) => heap_drain::drain(table, cold, snapshot, is_commit, &mut versions)?,
             (None, None) => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
         };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
@@ -188,15 +184,15 @@ unsafe fn move_rows(
         while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             interrupts::serve();
             pg_sys::slot_getallattrs(slot);
-            if read::is_change(slot) {
+            if layout::is_change(slot) {
                 gone.add(slot)?;
                 replaced += 1;
-                updated.extend(hot_tier.and_then(|_| stubs::successor(slot)));
+                updated.extend(hot_tier.and_then(|_| layout::successor(slot)));
             }
-            if read::is_row(slot) {
+            if layout::is_row(slot) {
                 sender.add(slot)?;
             }
-            moved += u64::from(read::counts(slot, is_real));
+            moved += u64::from(layout::counts(slot, is_real));
             pg_sys::simple_heap_delete(delta, &raw mut (*slot).tts_tid);
         }
         pg_sys::ExecDropSingleTupleTableSlot(slot);

@@ -8,6 +8,7 @@ use std::{cell::RefCell, collections::HashMap};
 use coldfront_core::{watermark::EPOCH_PROPERTY, write::Action};
 use pgrx::pg_sys;
 
+use super::lookup;
 use crate::{
     catalog::table_uuid,
     engine::{transaction::Write, write},
@@ -28,7 +29,7 @@ pub fn note_path(foreign_table: pg_sys::Oid) {
     let is_new = catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
         (*opened).rd_createSubid != 0
     });
-    let (xid, is_wal) = (xact::current_id(), super::is_on_path_wal(foreign_table));
+    let (xid, is_wal) = (xact::current_id(), lookup::is_on_path_wal(foreign_table));
     SWITCHED.with_borrow_mut(|switched| {
         switched.retain(|(other, ..)| *other == xid);
         if !is_new && switched.iter().all(|(_, other, _)| *other != foreign_table) {
@@ -45,7 +46,7 @@ pub fn begin_epochs() -> Result<()> {
             continue;
         }
         xact::see_last_command();
-        if catalog::relation_kind(foreign_table) == 0 || super::is_on_path_wal(foreign_table) == was_wal {
+        if catalog::relation_kind(foreign_table) == 0 || lookup::is_on_path_wal(foreign_table) == was_wal {
             continue;
         }
         let table = catalog::cold_table(foreign_table).table;

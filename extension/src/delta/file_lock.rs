@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{INDEX_COLUMNS, bulk::row_locks, tombstones};
+use super::{bulk::lock_bitmaps, layout::INDEX_COLUMNS, tombstones};
 use crate::pg::index;
 
 /// The lock of one row.
@@ -43,7 +43,7 @@ impl<'a> FileLock<'a> {
     /// Returns the other transaction whose bulk write has locked the row.
     pub fn bulk_holder(&self) -> Option<pg_sys::TransactionId> {
         // SAFETY: the delta is open.
-        row_locks::holder(unsafe { (*self.delta).rd_id }, self.file, self.position)
+        lock_bitmaps::holder(unsafe { (*self.delta).rd_id }, self.file, self.position)
     }
 
     /// Waits for the lock. Returns false, without holding it, if a delta row refers to the row in the data file.

@@ -11,7 +11,7 @@ use pgrx::{
     pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
 };
 
-use super::{heap_part, row_versions::Moved};
+use super::{heap_drain, heap_part, row_versions::Moved};
 use crate::{
     catalog::tiers::Cutoff,
     convert::storable,
@@ -131,7 +131,7 @@ pub(super) unsafe fn drain(
         let mut take = |at| {
             moved.push(at);
             versions.add_stored(row);
-            sender.add(row).and_then(|()| heap_part::remove(table, at))
+            sender.add(row).and_then(|()| heap_drain::remove(table, at))
         };
         // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
         let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);
@@ -179,7 +179,7 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
             scan_blocks(table, end..end + 1, snapshot, |row| {
                 let copy = pg_sys::heap_copytuple(pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut()));
                 internals::insert_moved(table, copy);
-                heap_part::remove(table, (*row).tts_tid)?;
+                heap_drain::remove(table, (*row).tts_tid)?;
                 pg_sys::ExecStoreHeapTuple(copy, stored, false);
                 (*stored).tts_tableOid = (*table).rd_id;
                 pg_sys::ExecInsertIndexTuples(target, stored, estate, false, false, null_mut(), null_mut(), false);

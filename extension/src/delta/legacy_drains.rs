@@ -6,6 +6,7 @@ use std::{cell::RefCell, collections::HashSet};
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_extern, pg_sys};
 
+use super::search;
 use crate::{
     catalog::{embedded, extension_version, lake_state},
     error::{Error, OrRaise, Result},
@@ -23,7 +24,7 @@ pub fn refuse_drained_rows(table: &TableRef, foreign_table: pg_sys::Oid, delta: 
     let query = "SELECT coldfront._lacks_legacy_drain($1)";
     let ask = || Spi::connect(|client| client.select(query, None, &[table.to_string().into()])?.first().get_one());
     let has_committed = lake_state::newest(table)?.is_some_and(|row| row.state.metadata.is_some());
-    if !has_committed && super::has_stored_rows(delta) && privilege::as_bootstrap_superuser(ask) == Ok(Some(true)) {
+    if !has_committed && search::has_stored_rows(delta) && privilege::as_bootstrap_superuser(ask) == Ok(Some(true)) {
         let relation = catalog::cold_table(foreign_table).relation;
         return Err(Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,

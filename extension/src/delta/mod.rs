@@ -32,15 +32,19 @@ pub mod drain;
 mod drain_failures;
 pub mod epochs;
 mod file_lock;
+pub mod heap_drain;
 pub mod heap_part;
 pub mod hot_rows;
+pub mod layout;
 mod legacy_drains;
+mod lookup;
 mod overlay;
 pub mod read;
 mod read_check;
 mod report;
 pub mod row_identity;
 pub mod row_versions;
+pub mod search;
 pub mod shmem;
 pub mod stale_snapshot;
 pub mod stubs;
@@ -55,26 +59,21 @@ use crate::{
         session,
         transaction::{Drain, Transaction},
     },
-    error::Error,
+    error::{Error, Result},
     pg::catalog,
 };
+use lookup::SCHEMA;
+use search::has_stored_rows;
 
 pub use completion::drain_after_ddl;
 pub use drain::drain_shared;
+pub use layout::{first_row_number, is_after_failover};
+pub use lookup::{is_on_path_wal, of};
 pub use overlay::{Content, Overlay, Source};
 pub use read::Rows;
 pub use read_check::ReadCheck;
 pub use report::{collect_metrics, send_metrics};
 pub use tombstones::Tombstones;
-
-const SCHEMA: &str = "coldfront_delta";
-/// Number of internal columns in a delta: the row number, and the file and position of the replaced row, if any.
-const OWN_COLUMNS: usize = 3;
-const FILE: usize = 1;
-const POSITION: usize = 2;
-const TIMELINE_SHIFT: u32 = 47;
-/// Columns of a delta's unique index.
-const INDEX_COLUMNS: [usize; 2] = [POSITION, FILE];
 
 /// Publishes the writes and drains of a committed transaction in shared memory. Cannot fail. `unpublished`
 /// says why the catalog does not have the commit yet.
@@ -97,22 +96,6 @@ pub fn committed(transaction: &Transaction, unpublished: Option<&str>) {
     }
 }
 
-/// Returns the lowest number of a delta row that is inserted on a timeline. After a failover, the number tells the
-/// rows that the former primary may have drained from those that it never had.
-pub fn first_row_number(timeline: u32) -> i64 {
-    i64::from(timeline.saturating_sub(1).min(u16::MAX.into())) << TIMELINE_SHIFT
-}
-
-/// Whether this primary is on a later timeline than the first.
-pub fn is_after_failover() -> bool {
-    timeline_bits() != 0
-}
-
-fn timeline_bits() -> i64 {
-    // SAFETY: rows are written only outside recovery, when the timeline is constant.
-    first_row_number(unsafe { pg_sys::GetWALInsertionTimeLine() })
-}
-
 /// Clears the drain requests of deltas that are empty or have been dropped, which releases their waiters.
 pub fn forget_empty() {
     for delta in shmem::urgent_here() {
@@ -126,20 +109,6 @@ pub fn forget_empty() {
             }
         }
     }
-}
-
-/// Returns the delta of a cold foreign table, or `None` if it has no real table.
-pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    let (_, name) = catalog::schema_and_name(foreign_table);
-    match catalog::relation_oid(SCHEMA, &name) {
-        0 => None,
-        delta => Some(delta.into()),
-    }
-}
-
-/// Whether a table is on the write path `wal`. A real table has a delta on both paths.
-pub fn is_on_path_wal(foreign_table: pg_sys::Oid) -> bool {
-    of(foreign_table).is_some() && !catalog::is_marked_for_lake(foreign_table)
 }
 
 /// Rejects a statement that changes or locks rows through a foreign table, which would bypass the indexes and the delta of
@@ -161,13 +130,9 @@ pub fn has_changes(delta: pg_sys::Oid) -> bool {
     // SAFETY: the first column of a delta is a bigint that is never NULL.
     let is_change = |row: *mut pg_sys::TupleTableSlot| unsafe { (*(*row).tts_values).value() != 0 };
     match heap_part::of_delta(delta) {
-        Some(table) => bulk::rows(delta) > 0 || read::has(table, |_| true) || read::has(delta, is_change),
+        Some(table) => bulk::rows(delta) > 0 || search::has(table, |_| true) || search::has(delta, is_change),
         None => has_rows(delta),
     }
-}
-
-fn has_stored_rows(delta: pg_sys::Oid) -> bool {
-    heap_part::undrained(delta).into_iter().chain([delta]).any(|relation| read::has(relation, |_| true))
 }
 
 /// Rejects dropping a delta that is not empty, because it holds the only copy of its rows.
@@ -209,23 +174,7 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
     }
 }
 
-/// Returns each column's zero-based attribute index in the foreign table and in the delta or heap part, which begins with
-/// `own` columns of its own.
-///
-/// # Safety
-/// The arguments are the tuple descriptors of a foreign table and its delta.
-unsafe fn column_map(foreign_table: pg_sys::TupleDesc, delta: pg_sys::TupleDesc, own: usize) -> Vec<(usize, usize)> {
-    // SAFETY: both descriptors are valid, and every index is below `natts`.
-    unsafe {
-        let columns = |descriptor: pg_sys::TupleDesc| {
-            (0..(*descriptor).natts)
-                .map(|at| (at as usize, crate::pg::compat::attribute(descriptor, at)))
-                .filter(|(_, attribute)| !(**attribute).attisdropped)
-                .map(|(at, attribute)| (at, (*attribute).attname.data))
-                .collect::<Vec<_>>()
-        };
-        let stored = columns(delta);
-        let position = |name| stored[own..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
-        columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
-    }
+/// Like [`drain::run`], but first settles the transaction's bulk writes.
+pub fn drain_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
+    Ok(bulk::before_drain(delta)? + drain::run(foreign_table, delta)?)
 }

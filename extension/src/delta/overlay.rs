@@ -4,7 +4,12 @@
 use coldfront_core::{lake_names::NO_SNAPSHOT, quote};
 use pgrx::pg_sys;
 
-use super::{FILE, INDEX_COLUMNS, OWN_COLUMNS, POSITION, bulk::View, heap_part, read};
+use super::{
+    bulk::View,
+    heap_part,
+    layout::{self, OWN_COLUMNS, is_identity},
+    search::may_have_changes,
+};
 use crate::{
     convert::{
         nested,
@@ -12,7 +17,7 @@ use crate::{
     },
     engine::{row_batches::RowBatches, row_set::RowSet, version::Version},
     error::Result,
-    pg::{index, interrupts, predicate},
+    pg::{interrupts, predicate},
 };
 
 /// The IDs of the inputs that were sent to the engine for one query.
@@ -81,10 +86,10 @@ impl Overlay {
             while predicate::next_row(scan, snapshot, slot) {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(slot);
-                if read::is_change(slot) {
+                if layout::is_change(slot) {
                     deletes.add(slot)?;
                 }
-                if with_rows && read::is_row(slot) {
+                if with_rows && layout::is_row(slot) {
                     rows.add(slot)?;
                 }
             }
@@ -118,27 +123,6 @@ impl Overlay {
         let (names, values): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
         let (names, values) = (names.join(", "), values.join(", "));
         Some(format!("(SELECT {names} FROM {files} UNION ALL SELECT {values} FROM coldfront_input({input}) AS s)"))
-    }
-}
-
-/// Whether a one-based attribute number of a delta is that of the file or position column.
-pub fn is_identity(attribute: i32) -> bool {
-    [FILE, POSITION].contains(&(attribute as usize - 1))
-}
-
-/// Whether a delta may refer to rows in data files, which is the case once its index has more than a metapage.
-///
-/// # Safety
-/// The delta is open.
-pub unsafe fn may_have_changes(delta: pg_sys::Relation) -> bool {
-    // SAFETY: the delta is open, and the index stays open while it is measured.
-    unsafe {
-        index::valid_unique(delta, &INDEX_COLUMNS).is_none_or(|index| {
-            let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
-            let pages = pg_sys::RelationGetNumberOfBlocksInFork(index, pg_sys::ForkNumber::MAIN_FORKNUM);
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
-            pages > 1
-        })
     }
 }
 

@@ -10,7 +10,7 @@ use coldfront_core::{frame::Scope, ident::TableRef};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{Source, base_snapshots, conflicts, legacy_drains, overlay};
+use super::{base_snapshots, conflicts, legacy_drains, overlay::Source, search};
 use crate::{
     engine::{session, version::Version},
     error::Result,
@@ -48,7 +48,7 @@ impl ReadCheck {
         // SAFETY: the delta is open while its index is measured.
         let may_have_changes = unsafe {
             let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let found = overlay::may_have_changes(relation);
+            let found = search::may_have_changes(relation);
             pg_sys::table_close(relation, pg_sys::NoLock as i32);
             found
         };

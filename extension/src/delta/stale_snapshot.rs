@@ -3,9 +3,9 @@
 
 use pgrx::pg_sys;
 
+use super::lookup;
 use crate::{
     catalog::real_tables,
-    delta,
     engine::version::Version,
     error::Result,
     pg::{catalog, interrupts, xact},
@@ -15,7 +15,7 @@ use crate::{
 /// Fails with 40001 if the transaction's snapshot misses a change of a cold table. The caller has locked out writers.
 pub fn refuse_stale_snapshot(foreign_table: pg_sys::Oid) -> Result<()> {
     refuse_stale_lake(foreign_table)?;
-    let Some(delta) = delta::of(foreign_table).filter(|_| xact::uses_transaction_snapshot()) else { return Ok(()) };
+    let Some(delta) = lookup::of(foreign_table).filter(|_| xact::uses_transaction_snapshot()) else { return Ok(()) };
     xact::see_last_command();
     // SAFETY: both functions return an MVCC snapshot, which is registered before another one is taken.
     require(unsafe {

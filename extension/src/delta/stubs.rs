@@ -5,20 +5,19 @@
 //! its transaction. Locking the stub locks the row. Deleting or updating the row turns the stub into a tombstone.
 //! That of an update has the TID and the [identity](super::row_identity) of the new version.
 
-use pgrx::{IntoDatum, itemptr::item_pointer_get_both, pg_sys};
+use pgrx::{IntoDatum, pg_sys};
 
 use super::{
-    FILE, INDEX_COLUMNS, POSITION, bulk, file_lock::FileLock, overlay, row_identity::Identity, timeline_bits,
-    tombstones,
+    bulk::write_list,
+    file_lock::FileLock,
+    layout::{COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, POSITION, SUCCESSOR, is_in_table, timeline_bits},
+    row_identity::Identity,
+    search, tombstones,
 };
 use crate::{
     engine::{rowid, session},
     pg::{catalog, index, internals, interrupts, predicate, sequence, xact},
 };
-
-const KEY_HASH: usize = 3;
-const SUCCESSOR: usize = 4;
-const COLUMNS: usize = 5;
 
 /// The TID and the identity of a row's newest version.
 pub type Successor = (pg_sys::ItemPointerData, i64);
@@ -133,10 +132,10 @@ impl Stubs {
         mode: pg_sys::LockTupleMode::Type,
         wait: pg_sys::LockWaitPolicy::Type,
     ) -> Lock {
-        if !bulk::begin_change(id) {
+        if !write_list::begin_change(id) {
             // SAFETY: the bulk write has assigned an ID to this transaction.
             let xid = unsafe { pg_sys::GetTopTransactionId() };
-            return Lock::Changed(Tombstone { successor: None, xid, own_command: bulk::replaced_by(id) });
+            return Lock::Changed(Tombstone { successor: None, xid, own_command: write_list::replaced_by(id) });
         }
         loop {
             interrupts::serve();
@@ -386,7 +385,7 @@ impl Stubs {
     pub(super) unsafe fn miss_changes(&self, identity: Option<i64>, snapshot: pg_sys::Snapshot) {
         // SAFETY: the delta is open, and its first column is a bigint that is never NULL.
         unsafe {
-            if !overlay::may_have_changes(self.0) {
+            if !search::may_have_changes(self.0) {
                 return;
             }
             let scan = self.begin_scan(identity, &raw mut pg_sys::SnapshotAnyData);
@@ -463,20 +462,4 @@ type Place = (pg_sys::Datum, pg_sys::Datum);
 
 fn place(id: u64) -> Place {
     rowid::resolve(id, |file, position| (file.into_datum().unwrap_or(pg_sys::Datum::null()), position.into()))
-}
-
-/// Returns the later version that a stub's row has in the same table.
-///
-/// # Safety
-/// The slot holds a deformed stub.
-pub unsafe fn successor(slot: *mut pg_sys::TupleTableSlot) -> Option<pg_sys::ItemPointerData> {
-    // SAFETY: the column is a bigint.
-    let (is_null, at) = unsafe { (*(*slot).tts_isnull.add(SUCCESSOR), (*(*slot).tts_values.add(SUCCESSOR)).value()) };
-    let at = (!is_null).then(|| rowid::to_item_pointer(at as u64));
-    at.filter(|at| is_in_table(*at))
-}
-
-/// Whether a successor is not the mark of a move to another partition.
-fn is_in_table(successor: pg_sys::ItemPointerData) -> bool {
-    item_pointer_get_both(successor).0 != pg_sys::InvalidBlockNumber
 }

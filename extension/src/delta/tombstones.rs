@@ -5,7 +5,10 @@ use std::cell::{Cell, OnceCell};
 
 use pgrx::{IntoDatum, pg_sys};
 
-use super::{FILE, INDEX_COLUMNS, POSITION, overlay, read};
+use super::{
+    layout::{FILE, INDEX_COLUMNS, POSITION},
+    search,
+};
 use crate::{
     engine::{row_set::RowSet, rowid},
     error::OrRaise,
@@ -34,7 +37,7 @@ impl Tombstones {
         unsafe {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
             let index = index::valid_unique(delta, &INDEX_COLUMNS);
-            let is_empty = !overlay::may_have_changes(delta);
+            let is_empty = !search::may_have_changes(delta);
             Self { delta, index, snapshot, is_empty, lookups: Cell::new(0), all: OnceCell::new() }
         }
     }
@@ -56,7 +59,7 @@ impl Tombstones {
         }
         if self.lookups.get() == LOOKUPS_MAX {
             // SAFETY: the delta is open and the snapshot is registered until `close`.
-            let load = || unsafe { read::replaced_rows_in((*self.delta).rd_id, self.snapshot) }.or_raise();
+            let load = || unsafe { search::replaced_rows_in((*self.delta).rd_id, self.snapshot) }.or_raise();
             return self.all.get_or_init(load).contains(id);
         }
         self.lookups.set(self.lookups.get() + 1);

@@ -11,7 +11,10 @@ use super::{
     statement::{Column, ColumnScale, Statement},
     template::Template,
 };
-use crate::{convert, pg::node};
+use crate::{
+    convert::{self, column_types},
+    pg::node,
+};
 
 /// Whether the engine and PostgreSQL give each value of a type the same text, and no other value has it.
 pub fn is_element(ty: ColumnType) -> bool {
@@ -135,7 +138,7 @@ impl Statement {
             return not_shippable("a field of an unsupported type");
         };
         self.fallible("a field of a composite value")?;
-        let attributes = convert::nested::attributes(type_oid.into());
+        let attributes = column_types::attributes(type_oid.into());
         let before = attributes.iter().filter(|attribute| attribute.number < field.fieldnum).count();
         let sql = Template::format(&format!("coldfront_record_field({{}}, {before})"), &[&composite.sql]);
         Ok(Expr::computed(sql, ty).needing_cast().with_storage_type())

@@ -10,6 +10,7 @@ pub mod row_set;
 pub mod rowid;
 pub mod session;
 pub mod table_context;
+pub mod table_source;
 pub mod transaction;
 pub mod undo;
 pub mod version;

@@ -13,7 +13,7 @@ use coldfront_core::{
 
 use super::{
     client::{Connection, Interrupts, decode},
-    table_context,
+    table_source,
     transaction::Transaction,
     version::{Served, Version},
 };
@@ -191,7 +191,7 @@ impl Session {
         if !fresh && !embedded::is_used() {
             return self.request_stats(table, frame::Stats::default());
         }
-        self.stats_at(table, table_context::newest(table)?, has)
+        self.stats_at(table, table_source::newest(table)?, has)
     }
 
     /// Returns the size and current snapshot of a table in a given state.

@@ -9,9 +9,12 @@ use coldfront_core::{
     lake_names,
 };
 
-use super::session::Session;
+use super::{
+    session::Session,
+    table_source::{newest, seen},
+};
 use crate::{
-    catalog::{embedded, lake_state, table_uuid},
+    catalog::{embedded, table_uuid},
     error::Result,
     gucs,
     pg::xact,
@@ -60,36 +63,6 @@ impl Session {
             None => self.table_stats(table, true),
             source => self.stats_at(table, source, None),
         }
-    }
-}
-
-/// Returns the latest committed state of a table.
-pub fn newest(table: &TableRef) -> Result<Option<Source>> {
-    // SAFETY: no snapshot is passed.
-    unsafe { source(table, None) }
-}
-
-fn seen(table: &TableRef) -> Result<Option<Source>> {
-    // SAFETY: the active snapshot remains on the stack during the lookup.
-    match unsafe { source(table, xact::active_snapshot()) }? {
-        // The table is newer than the snapshot. A scan then asks for no rows, but the engine still needs its columns.
-        None if embedded::is_used() => newest(table),
-        found => Ok(found),
-    }
-}
-
-/// Returns the state of a table that a snapshot sees, or the latest one.
-///
-/// # Safety
-/// `snapshot` is an MVCC snapshot that stays registered or active.
-pub unsafe fn source(table: &TableRef, snapshot: Option<pgrx::pg_sys::Snapshot>) -> Result<Option<Source>> {
-    // SAFETY: the snapshot stays valid during the lookup.
-    unsafe {
-        Ok(match (embedded::is_used(), snapshot) {
-            (true, Some(snapshot)) => embedded::read(table, snapshot)?.map(Source::File),
-            (true, None) => embedded::newest(table)?.map(Source::File),
-            (false, _) => lake_state::view(table, snapshot)?.map(|view| Source::View(Box::new(view))),
-        })
     }
 }
 

@@ -4,7 +4,7 @@ use arrow_array::RecordBatch;
 use coldfront_core::frame::Scope;
 use pgrx::{pg_guard, pg_sys};
 
-use super::paths;
+use super::outputs;
 use crate::{
     delta,
     engine::{query, session},
@@ -49,9 +49,10 @@ unsafe extern "C-unwind" fn sample(
     unsafe {
         let id = (*relation).rd_id;
         (*total, *dead) = (rows_of(id).or_raise(), 0.0);
-        let outputs = paths::all_columns(relation, id).or_raise();
+        let outputs = outputs::all_columns(relation, id).or_raise();
         let table = catalog::cold_table(id).table;
-        let sql = format!("{} FROM {table} USING SAMPLE reservoir({wanted} ROWS)", paths::select_list(&outputs, false));
+        let sql =
+            format!("{} FROM {table} USING SAMPLE reservoir({wanted} ROWS)", outputs::select_list(&outputs, false));
         let mut found = 0;
         let mut keep = |arrived: &RecordBatch| {
             let batch = batch::convert(&outputs, false, arrived)?;

@@ -8,8 +8,10 @@ pub mod estimate;
 mod modify;
 mod modify_plan;
 mod nested;
+mod outputs;
 mod parallel_path;
 mod paths;
+mod rel_state;
 mod scan;
 mod shortcut;
 mod upper;
@@ -17,10 +19,14 @@ mod upper;
 use pgrx::{PgBox, pg_guard, pg_sys};
 
 use crate::error::Error;
+use scan::callbacks;
 
 pub use nested::Nested;
-pub use paths::{all_columns, select_list};
-pub use scan::{JoinSide, collect_join_keys, explain, find_whole_files, join_side};
+pub use outputs::{all_columns, select_list};
+pub use scan::{
+    callbacks::{explain, find_whole_files, join_side},
+    join_keys::{JoinSide, collect_join_keys},
+};
 
 /// Reports that INSERT, UPDATE and DELETE are all supported.
 #[pg_guard]
@@ -36,10 +42,10 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     routine.GetForeignPaths = Some(paths::paths);
     routine.GetForeignPlan = Some(paths::plan);
     routine.GetForeignUpperPaths = Some(upper::upper_paths);
-    routine.BeginForeignScan = Some(scan::begin);
-    routine.IterateForeignScan = Some(scan::iterate);
-    routine.ReScanForeignScan = Some(scan::rescan);
-    routine.EndForeignScan = Some(scan::end);
+    routine.BeginForeignScan = Some(callbacks::begin);
+    routine.IterateForeignScan = Some(callbacks::iterate);
+    routine.ReScanForeignScan = Some(callbacks::rescan);
+    routine.EndForeignScan = Some(callbacks::end);
     routine.IsForeignScanParallelSafe = Some(parallel_path::is_considered);
     routine.EstimateDSMForeignScan = Some(scan::parallel::estimate);
     routine.InitializeDSMForeignScan = Some(scan::parallel::initialize);
@@ -56,7 +62,7 @@ pub fn routine() -> PgBox<pg_sys::FdwRoutine, pgrx::AllocatedByRust> {
     routine.EndForeignInsert = Some(modify::end);
     routine.IsForeignRelUpdatable = Some(updatable);
     routine.AnalyzeForeignTable = Some(analyze::analyze);
-    routine.ExplainForeignScan = Some(scan::explain);
+    routine.ExplainForeignScan = Some(callbacks::explain);
     routine
 }
 

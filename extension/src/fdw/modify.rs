@@ -5,7 +5,10 @@
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{modify_plan, scan};
+use super::{
+    modify_plan,
+    scan::{callbacks, join_keys},
+};
 use crate::{
     catalog::{lake, real_tables},
     delta,
@@ -47,7 +50,8 @@ impl Modify {
     /// `node` is a running DELETE whose subplan has returned its first row.
     unsafe fn remove_whole_files(&mut self, node: &pg_sys::ModifyTableState) {
         // SAFETY: the subplan is initialized, and its scan is not running at the moment.
-        if let Some(files) = unsafe { scan::whole_files_of(node.ps.lefttree) }.filter(|files| !files.rows.is_empty()) {
+        let files = unsafe { callbacks::whole_files_of(node.ps.lefttree) };
+        if let Some(files) = files.filter(|files| !files.rows.is_empty()) {
             self.seen = files.rows.clone();
             self.sender.whole_files = files.rows.clone();
             files.skip(&self.seen);
@@ -119,7 +123,7 @@ pub unsafe extern "C-unwind" fn begin(
     unsafe {
         let state = start(info, (*node).ps.state, plan::unpack(fdw_private));
         let subplan = (*node).ps.lefttree;
-        scan::collect_join_keys(subplan, scan::join_side);
+        join_keys::collect_join_keys(subplan, callbacks::join_side);
         state.ctid_attribute = pg_sys::ExecFindJunkAttributeInTlist((*(*subplan).plan).targetlist, c"ctid".as_ptr());
         state.node = node;
     }

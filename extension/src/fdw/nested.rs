@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 
-use super::scan::SharedKeys;
+use super::scan::join_keys::SharedKeys;
 use crate::{delta::bulk::View, engine::row_set::RowSet};
 
 /// A scan with these settings leaves out the heap part.

@@ -1,30 +1,27 @@
 //! Plans the foreign scan of a base relation: its size, its path and its plan node.
 
-use coldfront_core::types::ColumnType;
 use pgrx::{PgList, pg_guard, pg_sys};
 
-use super::{estimate, parallel_path};
+use super::{
+    estimate,
+    outputs::{is_target, key_columns, outputs, select_list},
+    parallel_path,
+    rel_state::{RelState, state},
+};
 use crate::{
     catalog::table_uuid,
-    convert::target::column_type,
     delta,
     deparse::{
-        constants::is_known,
-        row_lists,
-        shape::OPERANDS_MAX,
-        table_scan::TableScan,
-        template::{Piece, Template},
-        time_travel,
+        constants::is_known, row_lists, shape::OPERANDS_MAX, table_scan::TableScan, template::Template, time_travel,
     },
     error::{Error, OrRaise, Result},
     pg::{
-        catalog::{self, ColdTable},
         expressions::comes_from_nodes,
         node::{self, Step},
     },
     scan::{
         keys::{self, PlannedKey},
-        plan::{self, Output, ScanPlan},
+        plan::{self, ScanPlan},
         rescan_cache::RescanPlan,
     },
     tier::{
@@ -41,58 +38,6 @@ const STARTUP_COST: f64 = 1_000.0;
 const ROW_COST: f64 = 0.005;
 /// A scan that is expected to find at most this many rows looks up each of them in the delta.
 const FEW_ROWS: f64 = 1_000.0;
-
-/// The planning state in `RelOptInfo.fdw_private`.
-pub struct RelState {
-    pub cold: ColdTable,
-    /// The past state that the scan reads, if any.
-    past: Option<Piece>,
-    /// WHERE clauses the engine evaluates.
-    pub remote: Vec<Template>,
-    /// Those of the clauses that compare a column with a value.
-    pub keys: Vec<PlannedKey>,
-    /// If the scan can use the rescan cache, its invariant conditions and its parameterized ones.
-    pub rescan_conditions: Option<(Vec<Template>, Vec<PlannedKey>)>,
-    /// Expressions whose values the executor supplies to `remote`.
-    pub values: Vec<*mut pg_sys::Node>,
-    /// RestrictInfos that PostgreSQL evaluates for each row.
-    pub local: Vec<*mut pg_sys::RestrictInfo>,
-    /// Why the first of them is not shippable.
-    why_local: Option<String>,
-    /// The relation has a pseudoconstant condition, which the planner places only above a base scan. If it is false,
-    /// the engine is not queried.
-    pub is_gated: bool,
-    /// A condition without columns that must hold for the scan to find rows.
-    pub condition: Option<*mut pg_sys::Node>,
-}
-
-impl RelState {
-    /// Returns the FROM and WHERE clauses.
-    pub fn source(&self) -> Template {
-        self.source_where(&self.remote)
-    }
-
-    /// Returns the FROM clause, and a WHERE clause with only the given conditions.
-    pub fn source_where<'a>(&self, clauses: impl IntoIterator<Item = &'a Template>) -> Template {
-        let mut sql = Template::default();
-        sql.push(" FROM ");
-        sql.0.push(self.past.clone().unwrap_or_else(|| Piece::Table(self.cold.table.to_string())));
-        for (i, clause) in clauses.into_iter().enumerate() {
-            sql.push(if i == 0 { " WHERE " } else { " AND " });
-            sql.append(clause.clone());
-        }
-        sql
-    }
-}
-
-/// Returns the planning state of a relation.
-///
-/// # Safety
-/// [`rel_size`] has been called for `rel` in the current planner run.
-pub unsafe fn state<'a>(rel: *mut pg_sys::RelOptInfo) -> &'a RelState {
-    // SAFETY: `rel_size` stored a `RelState`, which the planner's memory context owns.
-    unsafe { &*(*rel).fdw_private.cast::<RelState>() }
-}
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn rel_size(
@@ -325,15 +270,6 @@ pub unsafe extern "C-unwind" fn plan(
     }
 }
 
-/// Whether the statement writes to this relation.
-unsafe fn is_target(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index) -> bool {
-    // SAFETY: `root` is the state of the running planner.
-    unsafe {
-        (*(*root).parse).resultRelation as pg_sys::Index == relid
-            || pg_sys::bms_is_member(relid as i32, (*root).all_result_relids)
-    }
-}
-
 /// Whether a statement reads nothing with its snapshot except the target rows.
 unsafe fn reads_nothing_else(query: *mut pg_sys::Query, target: pg_sys::Index) -> bool {
     // SAFETY: `query` is a valid Query, and the callback ignores its context.
@@ -380,89 +316,4 @@ unsafe fn locks_rows(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, relat
         }
         Ok(true)
     }
-}
-
-/// Returns the columns that upper nodes and local clauses need, and whether row IDs are needed. A physical target list
-/// names all columns, but nothing reads the others.
-unsafe fn outputs(
-    rel: *mut pg_sys::RelOptInfo,
-    relation: pg_sys::Oid,
-    local: *mut pg_sys::List,
-    is_target: bool,
-    copies_rows: bool,
-) -> Result<(Vec<Output>, bool)> {
-    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
-    unsafe {
-        let mut used: *mut pg_sys::Bitmapset = std::ptr::null_mut();
-        pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), (*rel).relid, &raw mut used);
-        pg_sys::pull_varattnos(local.cast(), (*rel).relid, &raw mut used);
-        let opened = pg_sys::RelationIdGetRelation(relation);
-        let offset = pg_sys::FirstLowInvalidHeapAttributeNumber;
-        let whole_row = copies_rows || pg_sys::bms_is_member(-offset, used);
-        let out = columns(opened, relation, |attribute| whole_row || pg_sys::bms_is_member(attribute - offset, used));
-        pg_sys::RelationClose(opened);
-        let ctid = pg_sys::bms_is_member(i32::from(pg_sys::SelfItemPointerAttributeNumber as i16) - offset, used);
-        out.map(|outputs| (outputs, is_target || ctid))
-    }
-}
-
-/// # Safety
-/// `opened` is the open relation with the OID `relation`.
-pub unsafe fn all_columns(opened: pg_sys::Relation, relation: pg_sys::Oid) -> Result<Vec<Output>> {
-    // SAFETY: the relation is open.
-    unsafe { columns(opened, relation, |_| true) }
-}
-
-/// Returns the column of each key.
-pub fn key_columns(relation: pg_sys::Oid, keys: &[PlannedKey]) -> Result<Vec<Output>> {
-    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
-    unsafe {
-        let opened = pg_sys::RelationIdGetRelation(relation);
-        let one = |key: &PlannedKey| columns(opened, relation, |attribute| key.attribute() == Some(attribute as i16));
-        let found: Result<Vec<Vec<Output>>> = keys.iter().map(one).collect();
-        pg_sys::RelationClose(opened);
-        found.map(|columns| columns.concat())
-    }
-}
-
-/// Returns the columns whose attribute numbers satisfy `is_wanted`.
-///
-/// # Safety
-/// `opened` is the open relation with the OID `relation`.
-unsafe fn columns(
-    opened: pg_sys::Relation,
-    relation: pg_sys::Oid,
-    is_wanted: impl Fn(i32) -> bool,
-) -> Result<Vec<Output>> {
-    // SAFETY: the descriptor is valid while the relation is open.
-    unsafe {
-        let descriptor = (*opened).rd_att;
-        let mut out = Vec::new();
-        for i in 0..(*descriptor).natts {
-            let attribute = crate::pg::compat::attribute(descriptor, i);
-            if (*attribute).attisdropped || !is_wanted(i + 1) {
-                continue;
-            }
-            let (name, typmod) = (catalog::text((*attribute).attname.data.as_ptr()), (*attribute).atttypmod);
-            let ty = match column_type((*attribute).atttypid, typmod, relation, &name)? {
-                ColumnType::Jsonb if catalog::is_nested(relation, (i + 1) as i16) => ColumnType::Nested,
-                ty => ty,
-            };
-            out.push(Output::Column { attribute: (i + 1) as i16, ty, typmod, name });
-        }
-        Ok(out)
-    }
-}
-
-/// Returns the SELECT clause of a base scan.
-pub fn select_list(outputs: &[Output], with_row_ids: bool) -> String {
-    let mut items: Vec<String> = outputs.iter().map(Output::of_table).collect();
-    if with_row_ids {
-        items.extend(["filename".to_owned(), "file_row_number".to_owned()]);
-    }
-    if items.is_empty() {
-        // The engine requires a column even if PostgreSQL only counts the rows.
-        items.push("TRUE".to_owned());
-    }
-    format!("SELECT {}", items.join(", "))
 }

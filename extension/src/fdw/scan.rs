@@ -1,9 +1,11 @@
 //! The foreign scan of one cold table. It adds the write lock and the rows of the delta to what [`crate::scan`] provides.
 
-mod callbacks;
-mod join_keys;
+pub(super) mod callbacks;
+pub(super) mod join_keys;
 pub mod parallel;
 mod whole_files;
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use coldfront_core::frame::{Delivery, Shortcut};
 use pgrx::pg_sys;
@@ -11,7 +13,8 @@ use pgrx::pg_sys;
 use crate::{
     catalog::lake,
     delta::{self, Content},
-    engine::{session, version::Version},
+    deparse::{literal, template::Piece},
+    engine::{row_set::RowSet, session, version::Version},
     error::Result,
     pg::xact,
     scan::{
@@ -26,9 +29,7 @@ use crate::{
     },
     txn::{self, joint},
 };
-
-pub use callbacks::{begin, end, explain, find_whole_files, iterate, rescan, whole_files_of};
-pub use join_keys::{JoinSide, SharedKeys, collect_join_keys, join_side};
+use join_keys::SharedKeys;
 
 /// The state of a foreign scan. The executor's memory context owns it.
 struct ForeignScan {
@@ -50,8 +51,15 @@ struct ForeignScan {
     /// A real table may change or lock the rows.
     is_for_write: bool,
     /// Set while the scan runs in a parallel plan.
-    shared_key: Option<parallel::SharedKey>,
+    shared_key: Option<SharedKey>,
 }
+
+/// The scan's shared memory holds the key of the stream, or this value if the leader has not opened one.
+const NO_STREAM: u64 = 0;
+
+/// The key in shared memory, which stays mapped for as long as the scan returns rows.
+#[derive(Clone, Copy)]
+struct SharedKey(*const AtomicU64);
 
 impl Scan for ForeignScan {
     fn node(&mut self) -> &mut ScanNode {
@@ -281,5 +289,62 @@ impl ForeignScan {
         if let Some(tombstones) = self.tombstones.take() {
             tombstones.close();
         }
+    }
+
+    fn find_whole_files(&mut self) -> Result<()> {
+        self.whole_files.is_asking = true;
+        open::open(self, self.access())?;
+        self.whole_files.is_asking = false;
+        while let Some(batch) = self.node.stream.receive()? {
+            self.whole_files.rows.add_batch(&batch)?;
+        }
+        self.node.stream.stats = Default::default();
+        self.whole_files.skip(&RowSet::default());
+        Ok(())
+    }
+
+    fn has_join_keys(&self) -> bool {
+        self.join_keys.as_ref().is_some_and(|keys| keys.borrow().is_complete)
+    }
+
+    /// Returns the conditions to append to the scan's query.
+    fn join_conditions(&self) -> String {
+        let mut sql = String::new();
+        let Some(keys) = self.join_keys.as_ref().filter(|_| self.has_join_keys()) else { return sql };
+        for key in &keys.borrow().keys {
+            // SAFETY: the values have the key's type, and live as long as the executor.
+            if let Some(rows) = unsafe { literal::as_rows(key.ty, &key.values) } {
+                let is_first =
+                    sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
+                sql += &format!(" {} {} IN ({rows})", if is_first { "WHERE" } else { "AND" }, key.column);
+            }
+        }
+        sql
+    }
+
+    /// Opens the stream for all processes, and returns its key.
+    fn share(&mut self) -> Result<u64> {
+        if !std::mem::take(&mut self.is_early) {
+            self.rewind();
+            if !self.would_fail_early() {
+                self.open()?;
+            }
+        }
+        self.is_started = false;
+        Ok(self.node.stream.share()?.unwrap_or(NO_STREAM))
+    }
+
+    /// Starts to read the leader's stream.
+    fn join(&mut self, key: SharedKey) -> Result<()> {
+        self.is_started = true;
+        // SAFETY: the scan is running, so its shared memory is mapped.
+        match unsafe { &*key.0 }.load(Ordering::Acquire) {
+            NO_STREAM if self.node.may_have_rows() => {
+                (0..self.node.values().len()).for_each(|n| _ = self.node.value(n))
+            }
+            NO_STREAM => {}
+            key => self.node.stream.join(key, self.plan.outputs.clone())?,
+        }
+        Ok(())
     }
 }

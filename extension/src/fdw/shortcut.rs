@@ -7,7 +7,7 @@
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
-use super::paths;
+use super::rel_state;
 use crate::{
     deparse::{table_scan::TableScan, template::Template},
     pg::node,
@@ -21,7 +21,7 @@ use crate::{
 pub unsafe fn without_cutoff(deparser: &mut TableScan, rel: *mut pg_sys::RelOptInfo) -> Option<(Template, Template)> {
     // SAFETY: the planner's nodes are only read; each condition of the relation has its text in `remote`, in order.
     unsafe {
-        let state = paths::state(rel);
+        let state = rel_state::state(rel);
         let clauses = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
         if clauses.len() != state.remote.len() {
             return None;

@@ -5,7 +5,7 @@
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
-use super::{paths, shortcut};
+use super::{outputs, rel_state, shortcut};
 use crate::{
     deparse::{
         aggregate::{Shape, shape},
@@ -16,7 +16,8 @@ use crate::{
     },
     pg::{compat, node},
     scan::{
-        plan::{self, Output, ScanPlan},
+        output::Output,
+        plan::{self, ScanPlan},
         rescan_cache::RescanPlan,
     },
     tier,
@@ -57,7 +58,7 @@ pub unsafe fn limit_clause(
             && (*parse).distinctClause.is_null()
             && (*parse).havingQual.is_null()
             && (*parse).setOperations.is_null();
-        if !is_plain_scan || !paths::state(rel).local.is_empty() {
+        if !is_plain_scan || !rel_state::state(rel).local.is_empty() {
             return None;
         }
         let mut sql = Template::default();
@@ -128,8 +129,8 @@ pub unsafe extern "C-unwind" fn upper_paths(
             || (*input).reloptkind != pg_sys::RelOptKind::RELOPT_BASEREL
             || (*input).fdw_private.is_null()
             || !(*output).fdw_private.is_null()
-            || !paths::state(input).local.is_empty()
-            || paths::state(input).is_gated
+            || !rel_state::state(input).local.is_empty()
+            || rel_state::state(input).is_gated
         {
             return;
         }
@@ -148,7 +149,7 @@ unsafe fn add_aggregate_path(
         if !(*parse).groupingSets.is_null() || !(*parse).havingQual.is_null() || (*parse).hasTargetSRFs {
             return None;
         }
-        let state = paths::state(input);
+        let state = rel_state::state(input);
         let relation = (**(*root).simple_rte_array.add((*input).relid as usize)).relid;
         let mut deparser = TableScan::new(root, (*input).relid, relation, state.values.clone());
         let target = *(*root).upper_targets.as_ptr().add(pg_sys::UpperRelationKind::UPPERREL_GROUP_AGG as usize);
@@ -168,7 +169,7 @@ unsafe fn add_aggregate_path(
             .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
         let rescan = match &state.rescan_conditions {
             Some((invariant, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
-                let columns = paths::key_columns(relation, keys).ok()?;
+                let columns = outputs::key_columns(relation, keys).ok()?;
                 let select = |names: &[String]| statement(state.source_where(invariant), names);
                 Some(RescanPlan::new(keys.clone(), columns, (*input).tuples, select))
             }

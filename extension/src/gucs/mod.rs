@@ -5,6 +5,7 @@
 mod checks;
 pub mod maintenance;
 pub mod tables;
+mod values;
 pub mod vectors;
 mod watermarks;
 
@@ -17,6 +18,7 @@ use coldfront_bakery::Node;
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum, pg_sys};
 
 use crate::pg::config;
+use values::{positive, text};
 
 pub use watermarks::*;
 
@@ -47,7 +49,6 @@ static LOCAL_PG_DSN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>
 static ALLOW_MIXED_WRITES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static WHOLE_QUERIES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static DUMP_COLD_ROWS: GucSetting<bool> = GucSetting::<bool>::new(false);
-static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 
 static COLD_WRITE_BATCH_SIZE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 /// This is a string because earlier releases accepted any value.
@@ -212,14 +213,6 @@ pub fn loopback_dsn() -> String {
 /// How long a peer may go without a heartbeat before it is considered dead.
 pub fn peer_alive_window() -> Duration {
     Duration::from_millis(PEER_ALIVE_WINDOW_MS.get().unsigned_abs().into())
-}
-
-fn text(setting: &'static GucSetting<Option<CString>>) -> String {
-    setting.get().map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
-}
-
-fn positive(value: i32) -> Option<i32> {
-    (value > 0).then_some(value)
 }
 
 /// Defines all settings. Runs once, when the library is loaded.
@@ -491,14 +484,6 @@ pub fn init() {
         c"Makes pg_dump and pg_dumpall include the rows that are stored in Iceberg.",
         c"Set it for the dump, for example in PGOPTIONS.",
         &DUMP_COLD_ROWS,
-        GucContext::Userset,
-        GucFlags::default(),
-    );
-    GucRegistry::define_bool_guc(
-        c"coldfront.unchecked_keys",
-        c"Allows primary keys and unique constraints in CREATE TABLE ... USING iceberg.",
-        c"Uniqueness is not enforced.",
-        &UNCHECKED_KEYS,
         GucContext::Userset,
         GucFlags::default(),
     );

@@ -3,6 +3,7 @@
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
 static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
+static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 static COPY_FILES: GucSetting<bool> = GucSetting::<bool>::new(true);
 
 pub fn copies_files() -> bool {
@@ -14,7 +15,7 @@ pub fn creates_real_tables() -> bool {
 }
 
 pub fn unchecked_keys() -> bool {
-    super::UNCHECKED_KEYS.get()
+    UNCHECKED_KEYS.get()
 }
 
 pub(super) fn init() {
@@ -31,6 +32,14 @@ pub(super) fn init() {
         c"Makes USING iceberg create a table instead of a view.",
         c"Such a table can have keys, triggers and row security.",
         &REAL_TABLES,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"coldfront.unchecked_keys",
+        c"Allows primary keys and unique constraints in CREATE TABLE ... USING iceberg.",
+        c"Uniqueness is not enforced.",
+        &UNCHECKED_KEYS,
         GucContext::Userset,
         GucFlags::default(),
     );

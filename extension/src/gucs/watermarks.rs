@@ -4,7 +4,10 @@ use std::{cell::Cell, ffi::CString, time::Duration};
 
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum};
 
-use super::{checks, positive, text};
+use super::{
+    checks,
+    values::{positive, text},
+};
 
 static MIN_WATERMARK: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static WATERMARK_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);

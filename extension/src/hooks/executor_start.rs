@@ -7,13 +7,13 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    ddl::{real_statements, real_tables::settle},
+    ddl::{new_tables, real_tables::settle},
     delta::{bulk, shmem},
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, xact},
     scan::verification,
-    table::{create_as, statement},
+    table::{create_as, executor_start},
     txn::joint,
     watermark,
 };
@@ -40,7 +40,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
             let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
             if is_writer(description, flags) {
-                statement::lock_targets((*description).planstate);
+                executor_start::lock_targets((*description).planstate);
             }
             // The loop ends because each iteration must have locked another of the statement's tables.
             if lock_counts() == before || !undo_if_stale(description, &raw const before) {
@@ -49,8 +49,8 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         }
         verification::check_plan(description);
         if is_writer(description, flags) {
-            statement::begin_executor(description);
-        } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && real_statements::is_creating() {
+            executor_start::begin_executor(description);
+        } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && new_tables::is_creating() {
             create_as::intercept(description, settle);
         }
     }

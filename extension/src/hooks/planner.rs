@@ -8,7 +8,7 @@ use crate::{
     deparse::time_travel,
     pg::{compat, planner},
     pushdown::{
-        self, Candidates, cursor, custom_path, raw_calls,
+        self, Candidates, cursor, custom_path, placeholder, raw_calls,
         table_functions::{self, Inlined},
     },
     table::{self, paths::union_recheck},
@@ -128,7 +128,7 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
         if INSTANCE + 1 < INSTALLED_PATHS && !is_installed(PATHS[INSTANCE]) {
             return;
         }
-        if custom_path::is_pushed_query(&*entry) {
+        if placeholder::is_pushed_query(&*entry) {
             custom_path::replace_paths(root, rel, entry);
         } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && !(*rel).baserestrictinfo.is_null() {
             raw_calls::push_conditions(root, rel, entry);

@@ -11,9 +11,9 @@ use pgrx::Spi;
 
 use super::{
     decisions::{ClaimState, ClaimStatus, Peer},
-    is_enabled,
     ledger::unreadable,
     loopback, repair,
+    this_node::is_enabled,
 };
 use crate::{
     error::{Error, Result},

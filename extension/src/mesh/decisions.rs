@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ledger::{self, Owner, unreadable},
-    me,
+    this_node::me,
 };
 use crate::{
     error::{OrRaise, Result},

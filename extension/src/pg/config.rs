@@ -10,10 +10,18 @@ pub fn is_binary_upgrade() -> bool {
     unsafe { pg_sys::IsBinaryUpgrade }
 }
 
+/// Whether a setting exists and has this value.
+fn is_set_to(name: &CStr, value: &CStr) -> bool {
+    // SAFETY: the name is a C string, and the result is a C string or null.
+    unsafe {
+        let found = pg_sys::GetConfigOption(name.as_ptr(), true, false);
+        !found.is_null() && CStr::from_ptr(found) == value
+    }
+}
+
 /// Whether the server was built with assertions.
 pub fn has_assertions() -> bool {
-    // SAFETY: the name is a C string, and the result is a C string or null.
-    unsafe { super::catalog::text(pg_sys::GetConfigOption(c"debug_assertions".as_ptr(), true, false)) == "on" }
+    is_set_to(c"debug_assertions", c"on")
 }
 
 /// Whether the search path is empty, as it is in the sessions of pg_dump and in those that run its output.
@@ -24,11 +32,9 @@ pub fn has_dump_settings() -> bool {
 
 /// Whether the session is that of pg_dump, which restricts the kinds of relation from PostgreSQL 16.4 on.
 pub fn is_dump_session() -> bool {
-    // SAFETY: the name is a C string, and the result is a C string or null.
-    let setting = |name: &CStr| unsafe { super::catalog::text(pg_sys::GetConfigOption(name.as_ptr(), true, false)) };
     has_dump_settings()
-        && (setting(c"restrict_nonsystem_relation_kind") == "view, foreign-table"
-            || setting(c"application_name") == "pg_dump")
+        && (is_set_to(c"restrict_nonsystem_relation_kind", c"view, foreign-table")
+            || is_set_to(c"application_name", c"pg_dump"))
 }
 
 /// Runs `f` without the restriction that keeps pg_dump from reading views and foreign tables.

@@ -15,6 +15,7 @@ pub mod interrupts;
 pub mod inval;
 pub mod io;
 pub mod locks;
+pub mod memory;
 pub mod node;
 pub mod partition;
 pub mod planner;

@@ -1,8 +1,9 @@
 //! Query pushdown: runs entire queries in the engine.
 //!
 //! Before PostgreSQL plans a statement, its outermost shippable queries are translated to engine SQL ([`root`]). Such a
-//! query is the statement itself, a subquery, a CTE or a branch of a set operation. [`custom_path`] replaces it with a
-//! custom scan, which [`scan`] executes. The rules for what is shippable are in [`crate::deparse`].
+//! query is the statement itself, a subquery, a CTE or a branch of a set operation. It is replaced with a
+//! [`placeholder`], for which [`custom_path`] plans the custom scan that [`scan`] executes.
+//! The rules for what is shippable are in [`crate::deparse`].
 //!
 //! If a query that groups rows is not shippable as a whole, the engine does what it can of it ([`preaggregate`]).
 //!
@@ -14,7 +15,9 @@ pub mod cursor;
 pub mod custom_path;
 mod fallback;
 mod fallback_plan;
+mod fallback_query;
 mod heap_rows;
+pub mod placeholder;
 mod preaggregate;
 pub mod raw_calls;
 mod root;
@@ -29,11 +32,12 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{extension_version, relocation},
-    deparse::{constants, heap, statement::Options, time_travel},
+    deparse::{heap, statement::Options, time_travel},
     gucs,
     pg::{catalog, node, planner, xact},
     tier::{self, Tiered},
 };
+use preaggregate::compares_columns;
 
 thread_local! {
     /// Why queries of the statement that is being planned were not pushed down, by the OID of each cold table in them.
@@ -326,7 +330,7 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
         // A subquery that stays in PostgreSQL may read cold tables itself.
         let mut context = (&raw mut *pass, is_fence);
         pushed.values.iter().for_each(|value| _ = sub_selects(*value, (&raw mut context).cast()));
-        custom_path::replace_query(lower, pushed, is_fence && (place != Position::Top || lower != query));
+        placeholder::replace_query(lower, pushed, is_fence && (place != Position::Top || lower != query));
         *query = *upper;
         Some(())
     }
@@ -425,35 +429,6 @@ unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
             && (*query).groupingSets.is_null()
             && compares_columns((*query).targetList.cast())
             && compares_columns((*query).jointree.cast())
-    }
-}
-
-/// Whether a part of a query uses columns only in comparisons and aggregates.
-unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
-    use pg_sys::NodeTag as Tag;
-    // SAFETY: tags are checked before the casts.
-    unsafe {
-        let is_more = |found: *mut pg_sys::Node| match (*found).type_ {
-            Tag::T_OpExpr => {
-                let function = pg_sys::get_opcode((*found.cast::<pg_sys::OpExpr>()).opno);
-                crate::deparse::operators::operator(function).is_none()
-                    && ![pg_sys::F_TEXTLIKE, pg_sys::F_TEXTNLIKE].contains(&function.to_u32())
-            }
-            Tag::T_FuncExpr
-            | Tag::T_CaseExpr
-            | Tag::T_CoalesceExpr
-            | Tag::T_DistinctExpr
-            | Tag::T_WindowFunc
-            | Tag::T_CoerceViaIO
-            | Tag::T_NullIfExpr => true,
-            _ => false,
-        };
-        let mut look = |found: *mut pg_sys::Node, _: u32| match is_more(found) {
-            _ if constants::is_known(found) => node::Step::Past,
-            true => node::Step::Found,
-            false => node::Step::Into,
-        };
-        !node::walk(part, &mut look)
     }
 }
 

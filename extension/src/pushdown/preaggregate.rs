@@ -5,7 +5,7 @@ use pgrx::pg_sys::{self, Aggref, Node, Query};
 
 use crate::{
     deparse::{
-        joins,
+        constants, joins,
         query::refuse_query,
         raising::{self, Values},
         shape::Shape,
@@ -47,7 +47,7 @@ unsafe fn may_scan_in_parallel(query: *mut Query, trial: &Trial, conditions: &[(
         let statement = &trial.statement;
         pg_sys::max_parallel_workers_per_gather > 0
             && statement.sources() - statement.in_tiered == 1
-            && conditions.iter().all(|(one, _)| super::compares_columns(*one))
+            && conditions.iter().all(|(one, _)| compares_columns(*one))
             && pg_sys::max_parallel_hazard(query) as u8 == pg_sys::PROPARALLEL_SAFE
     }
 }
@@ -142,5 +142,34 @@ unsafe fn input_may_raise(query: *mut Query) -> bool {
         };
         (input.limitCount, input.limitOffset, input.windowClause) = Default::default();
         raising::may_raise((&raw mut input).cast(), Values::Examined)
+    }
+}
+
+/// Whether a part of a query uses columns only in comparisons and aggregates.
+pub(super) unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
+    use pg_sys::NodeTag as Tag;
+    // SAFETY: tags are checked before the casts.
+    unsafe {
+        let is_more = |found: *mut pg_sys::Node| match (*found).type_ {
+            Tag::T_OpExpr => {
+                let function = pg_sys::get_opcode((*found.cast::<pg_sys::OpExpr>()).opno);
+                crate::deparse::operators::operator(function).is_none()
+                    && ![pg_sys::F_TEXTLIKE, pg_sys::F_TEXTNLIKE].contains(&function.to_u32())
+            }
+            Tag::T_FuncExpr
+            | Tag::T_CaseExpr
+            | Tag::T_CoalesceExpr
+            | Tag::T_DistinctExpr
+            | Tag::T_WindowFunc
+            | Tag::T_CoerceViaIO
+            | Tag::T_NullIfExpr => true,
+            _ => false,
+        };
+        let mut look = |found: *mut pg_sys::Node, _: u32| match is_more(found) {
+            _ if constants::is_known(found) => node::Step::Past,
+            true => node::Step::Found,
+            false => node::Step::Into,
+        };
+        !node::walk(part, &mut look)
     }
 }

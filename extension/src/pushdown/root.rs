@@ -28,7 +28,7 @@ use crate::{
         expressions,
         node::{self, Step},
     },
-    scan::plan::Output,
+    scan::output::Output,
     tier::{
         bounds::Bound,
         combine::{self, Kind},

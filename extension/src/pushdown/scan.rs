@@ -1,7 +1,7 @@
 //! The custom scan that runs a pushed-down query. It adds heap rows, retries and the fallback to PostgreSQL's own plan
 //! to what [`crate::scan`] provides.
 
-mod callbacks;
+pub(super) mod callbacks;
 
 use coldfront_core::{
     frame::{Delivery, FallbackCause, Kind},
@@ -10,9 +10,10 @@ use coldfront_core::{
 use pgrx::pg_sys;
 
 use super::{
-    custom_path::PushdownPlan,
     fallback::{self, Fallback},
-    fallback_plan, search,
+    fallback_plan,
+    placeholder::PushdownPlan,
+    search,
 };
 use crate::{
     catalog::lake,
@@ -29,8 +30,6 @@ use crate::{
         snapshot::Access,
     },
 };
-
-pub use callbacks::{NAME, create};
 
 /// The state of a custom scan. The executor's memory context owns it.
 struct PushdownScan {

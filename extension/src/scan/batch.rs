@@ -4,7 +4,7 @@ use arrow_array::RecordBatch;
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, Datum};
 
-use super::plan::Output;
+use super::output::Output;
 use crate::{
     convert::read::{self, Column},
     engine::rowid,

@@ -11,6 +11,7 @@ pub mod keys;
 pub mod materialize;
 pub mod node;
 pub mod open;
+pub mod output;
 pub mod plan;
 pub mod rescan_cache;
 pub mod shared;

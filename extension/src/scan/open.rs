@@ -8,7 +8,7 @@ use coldfront_core::{
 
 use super::{
     node::{ScanNode, ScanTable},
-    plan::Output,
+    output::Output,
     shared,
     snapshot::{self, Access, Choice},
 };

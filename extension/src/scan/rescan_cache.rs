@@ -12,7 +12,7 @@ use super::{
     batch::{self, Batch},
     keys::{self, PlannedKey},
     node::ScanNode,
-    plan::Output,
+    output::Output,
     stream::Stream,
 };
 use crate::{delta::Tombstones, deparse::template::Template, error::Result, pg::interrupts};

@@ -8,7 +8,7 @@ use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{
     batch::{self, Batch},
-    plan::Output,
+    output::Output,
 };
 use crate::{
     delta::Tombstones,

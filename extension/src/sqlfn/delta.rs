@@ -4,14 +4,14 @@ use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, p
 
 use crate::{
     catalog::registry,
-    delta::{base_snapshots, bulk, drain, epochs, has_rows, heap_part, of, read, shmem},
+    delta::{self, base_snapshots, bulk, drain, epochs, has_rows, heap_part, layout, of, search, shmem},
     error::OrRaise,
     pg::locks,
 };
 
 #[pg_extern]
 fn _drain(foreign_table: pg_sys::Oid) -> i64 {
-    of(foreign_table).map_or(0, |delta| drain::run_with_bulk_writes(foreign_table, delta).or_raise() as i64)
+    of(foreign_table).map_or(0, |delta| delta::drain_with_bulk_writes(foreign_table, delta).or_raise() as i64)
 }
 
 #[pg_extern]
@@ -49,7 +49,7 @@ fn _delta_status(
         name!(seconds, f64),
     ),
 > {
-    let (amount, counters) = (read::amount(delta), shmem::counters(delta));
+    let (amount, counters) = (search::amount(delta), shmem::counters(delta));
     // For rows that predate the server start, the start time gives a lower bound on their age.
     let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(shmem::server_start));
     let since = since.and_then(|at| TimestampWithTimeZone::try_from(at).ok());
@@ -71,7 +71,7 @@ fn _failing_drains(
 #[pg_extern]
 fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
     locks::rows_xact(table_ref, true);
-    of(foreign_table).is_some_and(|delta| bulk::has_changes(delta) || read::has(delta, read::is_change))
+    of(foreign_table).is_some_and(|delta| bulk::has_changes(delta) || search::has(delta, layout::is_change))
 }
 
 #[pg_extern]

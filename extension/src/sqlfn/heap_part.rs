@@ -8,7 +8,7 @@ use crate::{
         table_changes::{self, Change},
     },
     ddl::{guard, real_constraints},
-    delta::{self, heap_part},
+    delta::{self, heap_drain, heap_part},
     error::{Error, OrRaise},
     pg::{catalog, locks, privilege},
 };
@@ -60,7 +60,7 @@ fn _has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
 #[pg_extern]
 fn _remove_heap_part_rows(table: pg_sys::Oid, rows: Vec<pg_sys::ItemPointerData>) {
     lock(table);
-    heap_part::remove_rows(table, rows).or_raise();
+    heap_drain::remove_rows(table, rows).or_raise();
 }
 
 /// Copies the undrained rows of a former delta or base table to a new real table.

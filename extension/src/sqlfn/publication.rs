@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     catalog::{embedded, lake, lake_state, registry::parse_table_ref, server_identity},
-    delta,
+    delta::{self, layout, search},
     engine::{session, transaction::Write, write},
     error::{Error, OrRaise},
     pg::{locks, xact},
@@ -106,7 +106,7 @@ fn keep_positions(table_ref: &str) {
     let query = "SELECT coldfront._wal_table($1)::pg_catalog.oid";
     let found = Spi::connect(|client| client.select(query, None, &[table_ref.into()])?.first().get_one());
     let foreign_table = found.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string())).or_raise();
-    if foreign_table.and_then(delta::of).is_some_and(|delta| delta::read::has(delta, delta::read::is_change)) {
+    if foreign_table.and_then(delta::of).is_some_and(|delta| search::has(delta, layout::is_change)) {
         Error::value("55006", format!("coldfront: Iceberg table {table_ref} has undrained updates or deletes")).raise();
     }
 }

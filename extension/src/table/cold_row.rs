@@ -2,31 +2,22 @@
 
 use std::{ptr::null_mut, rc::Rc};
 
-use pgrx::{
-    PgMemoryContexts,
-    pg_sys::{
-        self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result,
-        TupleTableSlot,
-    },
+use pgrx::pg_sys::{
+    self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result, TupleTableSlot,
 };
 
 use super::{lake::Lake, old_rows, serializable, tid};
 use crate::{
     delta::{
-        bulk, dependencies,
+        bulk::{self, lock_bitmaps},
+        dependencies,
         row_identity::{self, Identity},
         stubs::{Lock, Stub, Stubs, Tombstone},
     },
     engine::rowid,
     error::OrRaise,
-    pg::xact,
+    pg::{memory::in_temporary_context, xact},
 };
-
-/// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
-pub fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the callers return no pointer into the context.
-    unsafe { PgMemoryContexts::new("coldfront row").switch_to(|_| f()) }
-}
 
 /// Whether a snapshot sees a cold row that is known to be in its state of the lake. A dirty snapshot learns for whom to
 /// wait.
@@ -38,7 +29,7 @@ pub unsafe fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot) -> bool {
         if is_dirty {
             ((*snapshot).xmin, (*snapshot).xmax, (*snapshot).speculativeToken) = (none, none, 0);
             // A bulk write may turn its locks into tombstones before it commits, so they are checked first.
-            let holder = || rowid::resolve(id, |file, position| bulk::row_locks::holder(lake.delta, file, position));
+            let holder = || rowid::resolve(id, |file, position| lock_bitmaps::holder(lake.delta, file, position));
             if let Some(holder) = in_temporary_context(holder) {
                 (*snapshot).xmax = holder;
                 return true;

@@ -21,7 +21,6 @@ use pgrx::{
 };
 
 use super::{
-    cold_row::in_temporary_context,
     cold_scan::{ColdScan, Request},
     lake::Lake,
     old_rows,
@@ -37,7 +36,7 @@ use crate::{
     engine::row_set,
     error::{Error, Result},
     fdw::Nested,
-    pg::{catalog, xact},
+    pg::{catalog, memory::in_temporary_context, xact},
 };
 
 /// A session remembers this many places of a table.

@@ -16,7 +16,6 @@ use pgrx::{
 };
 
 use super::{
-    cold_row::in_temporary_context,
     cold_scan::{ColdScan, Request},
     ctids, cursor_places,
     lake::Lake,
@@ -30,6 +29,7 @@ use crate::{
     fdw::Nested,
     pg::{
         catalog, expressions, internals,
+        memory::in_temporary_context,
         node::{self, Step},
         xact,
     },

@@ -10,8 +10,9 @@ use pgrx::{
 use super::{
     cold_row::{is_visible, set_xmax},
     lake::Lake,
-    method::heap,
-    old_rows, statement, tid,
+    old_rows,
+    originals::heap,
+    statement, tid,
 };
 use crate::{delta::stubs::Stubs, error::OrRaise};
 

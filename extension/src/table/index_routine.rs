@@ -3,49 +3,35 @@
 //! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of its routine whose
 //! insertion also [probes the lake](keys), and whose searches with a dirty snapshot end with the matching cold rows.
 
-use std::{cell::RefCell, collections::BTreeMap};
-
 use pgrx::{
     PgMemoryContexts, pg_guard,
     pg_sys::{self, IndexScanDesc, ItemPointer, Relation, TupleTableSlot},
 };
 
 use super::{
-    cold_row::{in_temporary_context, is_visible},
+    cold_row::is_visible,
     fetches,
+    index_key::Key,
     key_summary::LakeState,
     keys::{
-        self, Key,
+        self,
         conditions::{self, Comparison},
     },
     lake::Lake,
-    method::heap,
+    originals::{ROUTINES, Routines, heap, original},
     row_search::RowSearch,
     serializable, tid,
 };
 use crate::{
     catalog::real_tables,
     error::OrRaise,
-    pg::{internals, locks, node, predicate, xact},
+    pg::{internals, locks, memory::in_temporary_context, node, predicate, xact},
     scan::verification,
 };
 
 unsafe extern "C-unwind" {
     /// `replication/logicalrelation.h`; not part of the generated bindings.
     fn GetRelationIdentityOrPK(table: Relation) -> pg_sys::Oid;
-}
-
-/// The routine of an index access method, and the copies that replace it.
-struct Routines {
-    original: pg_sys::IndexAmRoutine,
-    /// Refuses the scans that would miss cold rows.
-    guarded: pg_sys::IndexAmRoutine,
-    with_lake: pg_sys::IndexAmRoutine,
-}
-
-thread_local! {
-    /// The routines by index access method. They are never freed, and are looked up for every index tuple.
-    static ROUTINES: RefCell<BTreeMap<u32, *mut Routines>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Heap's state of an index scan, and ours. All zeroes are a valid value.
@@ -55,21 +41,6 @@ struct Fetch {
     has_left_index: bool,
     /// Null, or a value that the memory context of this state owns.
     search: *mut Option<RowSearch>,
-}
-
-/// Calls the original routine of an index that has the copy, like [`heap`].
-macro_rules! original {
-    ($index:expr, $callback:ident($($argument:expr),*)) => {
-        $crate::table::index_routine::original_of($index).$callback.expect("the index has this callback")($($argument),*)
-    };
-}
-pub(super) use original;
-
-/// # Safety
-/// The index is open, and has the copy of its routine.
-pub unsafe fn original_of(index: Relation) -> &'static pg_sys::IndexAmRoutine {
-    // SAFETY: the routines were registered when the index got its copy.
-    unsafe { &(*ROUTINES.with_borrow(|all| all[&(*(*index).rd_rel).relam.to_u32()])).original }
 }
 
 /// Replaces the routines of the indexes of a table. Unique and exclusion indexes reach the lake, as does any other that a

@@ -9,8 +9,14 @@ use pgrx::{
     pg_sys::{self, Relation, TupleTableSlot},
 };
 
-use super::{cold_row::in_temporary_context, index_routine, keys, lake::Lake, method::heap, serializable, statement};
-use crate::{catalog::real_tables, convert::storable, error::OrRaise, pg::internals, txn::row_sender::ModifyKind};
+use super::{index_routine, keys, lake::Lake, originals::heap, serializable, statement};
+use crate::{
+    catalog::real_tables,
+    convert::storable,
+    error::OrRaise,
+    pg::{internals, memory::in_temporary_context},
+    txn::row_sender::ModifyKind,
+};
 
 /// Hands new rows to the statement's bulk write, and returns how many of them it has taken. `batch` is null, or the argument
 /// of [`insert_many`] that `slots` is a part of.

@@ -16,14 +16,14 @@ use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
 use coldfront_core::{frame::Scope, key_filter::KeyFilter, quote, types::ColumnType};
 use pgrx::pg_sys::{self, Datum};
 
-use super::{cold_row::in_temporary_context, keys::Key, lake::Lake, shared_filter};
+use super::{index_key::Key, lake::Lake, shared_filter};
 use crate::{
     catalog::{embedded, lake_state},
     engine::query,
     error::Result,
     fdw,
-    pg::{catalog, compat, interrupts, locks, xact},
-    scan::{batch, plan::Output},
+    pg::{catalog, compat, interrupts, locks, memory::in_temporary_context, xact},
+    scan::{batch, output::Output},
 };
 
 /// About this many keys are added to a filter in a microsecond.

@@ -9,14 +9,14 @@ use pgrx::{
     pg_sys::{self, Datum, IndexUniqueCheck, ItemPointer, ItemPointerData, Relation},
 };
 
-use self::conditions::Comparison;
 use super::{
-    cold_row::{in_temporary_context, is_visible},
+    cold_row::is_visible,
     cold_scan::{ColdScan, Request},
-    index_routine::original,
+    index_key::Key,
     key_summary::{self, LakeState},
     lake::Lake,
     old_rows,
+    originals::original,
 };
 use crate::{
     catalog::{
@@ -26,8 +26,9 @@ use crate::{
     engine::rowid,
     error::{OrRaise, Result},
     fdw::Nested,
-    pg::{compat, io, xact},
+    pg::{compat, io, memory::in_temporary_context, xact},
 };
+use conditions::Comparison;
 
 thread_local! {
     /// The row that the last write created, if it was an UPDATE that kept all keys.
@@ -58,20 +59,7 @@ pub fn refuse_changing_columns(lake: &Lake) -> Result<()> {
     if table_changes::of(lake.table).iter().any(Change::affects_columns) { Err(lake.changing()) } else { Ok(()) }
 }
 
-/// The values of an index's key columns, or of the first few.
-pub struct Key {
-    pub table: Relation,
-    pub index: Relation,
-    pub values: Vec<Option<Datum>>,
-}
-
 impl Key {
-    /// Returns the attribute number of each key column.
-    pub fn attributes(&self) -> &[i16] {
-        // SAFETY: the index is open, and `indkey` begins with its key columns.
-        unsafe { (*(*self.index).rd_index).indkey.values.as_slice(self.values.len()) }
-    }
-
     /// Whether the key consists of columns that are compared like their types.
     unsafe fn is_plain(&self) -> bool {
         // SAFETY: both relations are open, and entries of the type cache are never freed.

@@ -9,7 +9,6 @@ use std::{
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use super::statement;
 use crate::{
     catalog::{real_tables, table_changes, tiers::Cutoff},
     delta::{self, heap_part, stubs::Stubs},
@@ -38,6 +37,8 @@ pub struct Lake {
 }
 
 thread_local! {
+    /// The tables that are drained when no statement is running any more.
+    pub(super) static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };
     /// Each entry is valid until any relation changes.
     static KNOWN: RefCell<HashMap<pg_sys::Oid, (u64, Rc<Lake>)>> = RefCell::default();
 }
@@ -163,7 +164,7 @@ impl Lake {
         }
         self.has_timeline.set(true);
         if self.is_on_path_lake {
-            statement::drain_later(self);
+            drain_later(self);
         }
     }
 
@@ -187,4 +188,13 @@ fn missing(table: pg_sys::Oid) -> Error {
         "Restore a dump of the whole database with its data. To keep only the rows that were restored, run ALTER TABLE … \
          RESET (has_cold_rows).",
     )
+}
+
+/// Notes a write to a table that drains at COMMIT.
+fn drain_later(lake: &Rc<Lake>) {
+    DUE.with_borrow_mut(|due| {
+        if due.iter().all(|other| other.table != lake.table) {
+            due.push(lake.clone());
+        }
+    });
 }

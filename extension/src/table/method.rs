@@ -4,7 +4,10 @@ use std::ffi::c_void;
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::{fetches, index_routine, inserts, row_locks, sequential, serializable, validation::index_rows, writes};
+use super::{
+    fetches, index_routine, inserts, originals::heap, row_locks, sequential, serializable, validation::index_rows,
+    writes,
+};
 use crate::{
     catalog::{
         real_tables,
@@ -13,15 +16,6 @@ use crate::{
     error::OrRaise,
     pg::{catalog, internals},
 };
-
-/// Calls one of heap's callbacks. Its errors pass through by a long jump with all their fields, so the caller must not hold
-/// a value with a destructor.
-macro_rules! heap {
-    ($callback:ident($($argument:expr),* $(,)?)) => {
-        (*pgrx::pg_sys::GetHeapamTableAmRoutine()).$callback.expect("heap has every required callback")($($argument),*)
-    };
-}
-pub(super) use heap;
 
 pub fn routine() -> *const pg_sys::TableAmRoutine {
     real_tables::routine(|| pg_sys::TableAmRoutine {

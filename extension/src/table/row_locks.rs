@@ -16,8 +16,8 @@ use pgrx::{
 
 use super::{
     cold_row::{ColdRow, set_xmax},
-    method::heap,
     old_rows,
+    originals::heap,
     successors::{depart, end_key_locks, moved},
     tid,
 };

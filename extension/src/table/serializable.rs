@@ -10,12 +10,13 @@ use pgrx::{
     pg_sys::{self, Datum, IndexScanDesc, Relation, Snapshot, TupleTableSlot},
 };
 
-use super::{cold_row::in_temporary_context, lake::Lake, sequential};
+use super::{lake::Lake, sequential};
 use crate::{
     delta::{dependencies, row_identity, shmem},
     error::OrRaise,
     pg::{
         io,
+        memory::in_temporary_context,
         predicate::{self, Locks},
         xact,
     },

@@ -7,21 +7,23 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag, Relation},
+    pg_sys::{self, Relation},
 };
 
-use super::{ctids, current_of, custom_scan, lake::Lake, moves};
+use super::{
+    ctids,
+    lake::{DUE, Lake},
+};
 use crate::{
-    catalog::{real_tables, table_changes},
+    catalog::table_changes,
     convert::target::targets,
     delta::{
         self,
         bulk::{self, Collector, Storage, consumers},
-        drain,
     },
     error::{OrRaise, Result},
     gucs,
-    pg::{node, xact},
+    pg::xact,
     txn::row_sender::{ModifyKind, WritePlan},
 };
 
@@ -59,8 +61,6 @@ enum Route {
 thread_local! {
     /// The innermost statement comes last.
     static RUNNING: RefCell<Vec<Running>> = const { RefCell::new(Vec::new()) };
-    /// The tables that are drained when no statement is running any more.
-    static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };
 }
 
 pub fn is_running() -> bool {
@@ -90,69 +90,6 @@ pub fn forget_from(subxact: u32) {
     if subxact == 0 {
         DUE.take();
     }
-}
-
-/// Takes the locks of an executor that has started. If that waits, the caller restarts it with a new snapshot.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn lock_targets(top: *mut pg_sys::PlanState) {
-    // SAFETY: the executor has started, and the list holds open result relations.
-    unsafe {
-        moves::lock_destination(top).or_raise();
-        current_of::prepare(top);
-        for target in node::members::<pg_sys::ResultRelInfo>((*(*top).state).es_opened_result_relations) {
-            let table = (*target).ri_RelationDesc;
-            if real_tables::is_real(table)
-                && let Some(lake) = Lake::of(table).or_raise().filter(|lake| !lake.locks_late())
-            {
-                lake.lock_to_insert(table, true).or_raise();
-            }
-        }
-    }
-}
-
-/// Begins to track an executor that has started, if it can write to a real table.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the executor has started, so its lists hold open result relations and initialized ModifyTable nodes.
-    unsafe {
-        let estate = &*(*description).estate;
-        let may_be_real = |target: &*mut pg_sys::ResultRelInfo| {
-            let table = (**target).ri_RelationDesc;
-            real_tables::is_real(table) || (*(*table).rd_rel).relkind as u8 == b'p'
-        };
-        if !node::members(estate.es_opened_result_relations).iter().any(may_be_real) {
-            return;
-        }
-        let mut writers = node::members::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
-        // The top node is in that list too unless it sets the command tag, which the action of a rule may not.
-        writers
-            .extend(node::cast((*description).planstate, Tag::T_ModifyTableState).filter(|top| !writers.contains(top)));
-        let size = match writers.iter().all(|writer| has_one_row((*(**writer).ps.lefttree).plan)) {
-            _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
-            true => Size::OneRow,
-            false => Size::Any,
-        };
-        begin((*description).estate as usize, estate.es_output_cid, size);
-        let is_alone = writers.len() == 1;
-        writers.into_iter().for_each(|writer| custom_scan::prepare_source(writer, is_alone));
-    }
-}
-
-/// A row of a bulk write has neither a TID nor a tuple header.
-unsafe fn returns_system_column(writer: *mut pg_sys::ModifyTableState) -> bool {
-    // SAFETY: the node's plan is a ModifyTable, whose RETURNING lists hold expressions.
-    unsafe {
-        let lists = (*(*writer).ps.plan.cast::<pg_sys::ModifyTable>()).returningLists;
-        node::walk(lists.cast(), &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
-            Some(var) if (*var).varattno < 0 => node::Step::Found,
-            _ => node::Step::Into,
-        })
-    }
-}
-
-unsafe fn has_one_row(plan: *mut pg_sys::Plan) -> bool {
-    // SAFETY: the plan is valid.
-    unsafe { (*plan).type_ == Tag::T_Result && (*plan).lefttree.is_null() }
 }
 
 /// Whether no trigger, index or DDL needs the rows of a change to be in the heap part. [`consumers`] may need them too.
@@ -235,15 +172,6 @@ pub(super) unsafe fn collector(
     })
 }
 
-/// Notes a write to a table that drains at COMMIT.
-pub(super) fn drain_later(lake: &Rc<Lake>) {
-    DUE.with_borrow_mut(|due| {
-        if due.iter().all(|other| other.table != lake.table) {
-            due.push(lake.clone());
-        }
-    });
-}
-
 /// Completes the bulk writes of a statement. Returns false if it is not tracked.
 #[pg_guard]
 pub extern "C-unwind" fn end(key: usize) -> bool {
@@ -270,7 +198,7 @@ pub extern "C-unwind" fn drain_due() {
     for lake in DUE.take().into_iter().filter(|lake| is_idle(lake.table)) {
         xact::see_last_command();
         let drain = || match delta::of(lake.foreign_table).filter(|delta| delta::has_rows(*delta)) {
-            Some(delta) => drain::run_with_bulk_writes(lake.foreign_table, delta),
+            Some(delta) => delta::drain_with_bulk_writes(lake.foreign_table, delta),
             None => Ok(0),
         };
         xact::with_snapshot(drain).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();

@@ -7,14 +7,14 @@ use pgrx::{
     pg_sys::{self, ItemPointer, ItemPointerData, LockWaitPolicy, Relation, TupleTableSlot},
 };
 
-use super::{cold_row::in_temporary_context, lake::Lake, method::heap};
+use super::{lake::Lake, originals::heap};
 use crate::{
     delta::{
         row_identity,
         stubs::{Stub, Stubs},
     },
     error::OrRaise,
-    pg::{internals, xact},
+    pg::{internals, memory::in_temporary_context, xact},
 };
 
 /// The TID by which heap marks a row that has moved to another partition.

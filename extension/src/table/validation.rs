@@ -7,10 +7,9 @@ use std::ptr::null_mut;
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
-use super::cold_row::in_temporary_context;
 use crate::{
     error::{Error, Result},
-    pg::{catalog, interrupts, node, xact},
+    pg::{catalog, interrupts, memory::in_temporary_context, node, xact},
 };
 
 /// Raises PostgreSQL's error if the rows violate a foreign key from or to the table or one of its parents.

@@ -4,11 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::pg_sys::{self, LockTupleMode, LockWaitPolicy};
 
-use super::{
-    cold_row::{in_temporary_context, is_visible},
-    lake::Lake,
-    statement,
-};
+use super::{cold_row::is_visible, lake::Lake, statement};
 use crate::{
     delta::{
         bulk::{Collector, consumers},
@@ -16,7 +12,7 @@ use crate::{
     },
     engine::row_set::RowSet,
     error::Result,
-    pg::interrupts,
+    pg::{interrupts, memory::in_temporary_context},
     txn::row_sender::ModifyKind,
 };
 

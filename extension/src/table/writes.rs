@@ -17,8 +17,9 @@ use super::{
     inserts::before_write,
     keys,
     lake::Lake,
-    method::heap,
-    old_rows, statement,
+    old_rows,
+    originals::heap,
+    statement,
     successors::{depart, follow, moved},
     tid,
 };

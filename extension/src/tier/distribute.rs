@@ -8,10 +8,10 @@
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
 
 use super::{
-    computed_keys, key_order,
+    computed_keys, key_order, limit,
     partial::{self, Phases},
-    quals, reads,
-    view::Tiered,
+    quals,
+    view::{self, Tiered},
 };
 use crate::{
     catalog::vectors,
@@ -29,7 +29,7 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
         let is_grouped = (*query).hasAggs || !(*query).groupClause.is_null() || !(*query).havingQual.is_null();
-        let has_limit = reads::has_plain_limit(query);
+        let has_limit = limit::has_plain_limit(query);
         let reduces = is_grouped
             || !((*query).hasWindowFuncs || (*query).hasTargetSRFs)
                 && (has_limit || !(*query).distinctClause.is_null());
@@ -59,7 +59,7 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
             phases.make_lower(lower, is_grouped)?;
             if has_limit && (!is_grouped || is_sorted_by_groups(upper)) {
                 (*lower).sortClause = node::copy((*upper).sortClause);
-                (*lower).limitCount = reads::rows_needed(upper);
+                (*lower).limitCount = limit::rows_needed(upper);
             }
             view = read_only_tier(lower, tier)?;
             if tier == 0 {
@@ -176,7 +176,7 @@ unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
             }
             if (*entry).relkind as u8 == b'v'
                 && !(*inner).setOperations.is_null()
-                && !reads::is_split(inner)
+                && !view::is_split(inner)
                 && Tiered::of((*entry).relid).is_some()
             {
                 return Some((query, index));
@@ -202,7 +202,7 @@ unsafe fn read_only_tier(query: *mut Query, tier: usize) -> Option<*mut RangeTbl
     unsafe {
         let (reader, index) = find_view(query)?;
         let entry = quals::entry(reader, index);
-        let side = reads::sides((*entry).subquery)[tier];
+        let side = view::sides((*entry).subquery)[tier];
         (*entry).subquery = side;
         if tier == 1 {
             // Beside the user's conditions, the cutoff shows when the lake is not needed at all.

@@ -5,7 +5,7 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag, Query};
 
-use super::{reads, view::Tiered};
+use super::view::{self, Tiered};
 use crate::pg::node;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub unsafe fn read_in_turn(reader: *mut Query, union: *mut Query, first: Tier) {
         }
         // Only a parallel Append interleaves its children, and a subquery with a LIMIT never runs in a worker. The
         // planner would discard a LIMIT whose parameter is NULL.
-        let hot = reads::sides(union)[0];
+        let hot = view::sides(union)[0];
         let limit: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
         ((*limit).coalescetype, (*limit).location) = (pg_sys::INT8OID, -1);
         (*limit).args = node::list([(*hot).limitCount, node::bigint(i64::MAX)]);

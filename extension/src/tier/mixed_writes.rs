@@ -7,7 +7,7 @@ use super::{
     bounds::{self, Bound},
     quals,
     values::Values,
-    view::Tiered,
+    view::{self, Tiered},
 };
 use crate::{
     error::{Error, Result},
@@ -39,7 +39,7 @@ pub unsafe fn refuse(query: *mut pg_sys::Query, values: &Values) -> Result<()> {
         let assignments = node::members::<pg_sys::TargetEntry>((*query).targetList);
         let new_key =
             assignments.into_iter().find(|assigned| !(**assigned).resjunk && (**assigned).resno == tiered.key);
-        let is_mixed = match new_key.map(|key| values.fold_now(quals::condition_on(&tiered.cold, (*key).expr.cast()))) {
+        let is_mixed = match new_key.map(|key| values.fold_now(view::condition_on(&tiered.cold, (*key).expr.cast()))) {
             None => hot && cold,
             Some(is_cold) if !pgrx::is_a(is_cold, pg_sys::NodeTag::T_Const) => hot || cold,
             Some(is_cold) if bounds::is_not_true(is_cold) => cold,

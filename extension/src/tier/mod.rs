@@ -8,6 +8,7 @@ pub mod combine;
 mod computed_keys;
 mod distribute;
 mod key_order;
+pub mod limit;
 mod mixed_writes;
 mod moments;
 pub mod partial;
@@ -19,6 +20,6 @@ mod view;
 
 pub use key_order::may_read_in_turn;
 pub use quals::and_then;
-pub use reads::{is_split, reads_only_hot_rows, sides, table_of_cold_tier};
+pub use reads::{reads_only_hot_rows, table_of_cold_tier};
 pub use route::is_view;
-pub use view::{Side, Tiered, tables_beneath};
+pub use view::{Side, Tiered, is_split, sides, tables_beneath};

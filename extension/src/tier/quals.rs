@@ -2,7 +2,6 @@
 
 use pgrx::pg_sys;
 
-use super::view::Side;
 use crate::pg::node;
 
 /// Returns the range table entry with a one-based index.
@@ -22,17 +21,6 @@ pub unsafe fn restrict(query: *mut pg_sys::Query, condition: *mut pg_sys::Node) 
     // SAFETY: `query` is valid and has a join tree.
     unsafe {
         (*(*query).jointree).quals = pg_sys::make_and_qual((*(*query).jointree).quals, condition);
-    }
-}
-
-/// Returns the tier's cutoff condition applied to `key`, which is any expression of the key's type.
-pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the condition has two operands.
-    unsafe {
-        let out: *mut pg_sys::OpExpr = node::copy(side.condition);
-        let cutoff = node::members::<pg_sys::Node>((*out).args)[1];
-        (*out).args = node::list([key, cutoff]);
-        out.cast()
     }
 }
 

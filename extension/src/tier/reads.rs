@@ -6,9 +6,11 @@ use pgrx::{is_a, pg_guard, pg_sys};
 use super::{
     bounds::{self, Bound},
     distribute::distribute,
-    key_order, quals,
+    key_order,
+    limit::{has_plain_limit, rows_needed},
+    quals,
     values::Values,
-    view,
+    view::{self, sides},
 };
 use crate::{catalog::vectors, pg::node};
 
@@ -189,38 +191,6 @@ unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiere
     }
 }
 
-/// Returns the query of each tier that a view still reads, hot first.
-///
-/// # Safety
-/// `view` is the expanded query of a tiered table's view.
-pub unsafe fn sides(view: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
-    // SAFETY: the range table of a valid query holds entries.
-    unsafe {
-        if (*view).setOperations.is_null() {
-            return vec![view];
-        }
-        node::members::<pg_sys::RangeTblEntry>((*view).rtable)
-            .into_iter()
-            .filter(|entry| (**entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY)
-            .map(|entry| (*entry).subquery)
-            .collect()
-    }
-}
-
-/// Whether aggregation, DISTINCT or LIMIT has been pushed into the tiers.
-///
-/// # Safety
-/// `view` is the expanded query of a tiered table's view.
-pub unsafe fn is_split(view: *mut pg_sys::Query) -> bool {
-    // SAFETY: only fields of valid queries are read.
-    unsafe {
-        sides(view).into_iter().any(|side| {
-            (*side).hasAggs
-                || !((*side).groupClause.is_null() && (*side).distinctClause.is_null() && (*side).limitCount.is_null())
-        })
-    }
-}
-
 /// The number of query levels from a query that reads the table down to a tier's query.
 const IN_UNION: u32 = 2;
 
@@ -285,20 +255,6 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
     }
 }
 
-/// Whether a query has a LIMIT that [`rows_needed`] can repeat in a subquery.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn has_plain_limit(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: both expressions are null or valid.
-    unsafe {
-        !(*query).limitCount.is_null()
-            && (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
-            && is_plain_value((*query).limitCount)
-            && is_plain_value((*query).limitOffset)
-    }
-}
-
 /// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier.
 unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
@@ -338,61 +294,4 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
         *query = *copied;
         Some(())
     }
-}
-
-/// Whether an expression is absent, a non-null constant or an external parameter, possibly with a widening cast.
-unsafe fn is_plain_value(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-    unsafe {
-        let expression = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy(expression));
-        if let Some(cast) = node::cast::<pg_sys::FuncExpr, _>(expression, pg_sys::NodeTag::T_FuncExpr) {
-            let arguments = node::members::<pg_sys::Node>((*cast).args);
-            let widens = matches!((*cast).funcid.to_u32(), pg_sys::F_INT8_INT2 | pg_sys::F_INT8_INT4);
-            return widens && is_plain_value(arguments[0]);
-        }
-        if let Some(constant) = node::cast::<pg_sys::Const, _>(expression, pg_sys::NodeTag::T_Const) {
-            return !(*constant).constisnull;
-        }
-        expression.is_null()
-            || node::cast::<pg_sys::Param, _>(expression, pg_sys::NodeTag::T_Param)
-                .is_some_and(|param| (*param).paramkind == pg_sys::ParamKind::PARAM_EXTERN)
-    }
-}
-
-/// Builds `least(count, most - greatest(offset, 0)) + offset`, which adds LIMIT and OFFSET without overflow.
-///
-/// # Safety
-/// [`has_plain_limit`] holds for `query`.
-pub unsafe fn rows_needed(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
-    // SAFETY: both are of type bigint, as the parser makes them.
-    unsafe {
-        let (count, offset) = ((*query).limitCount, (*query).limitOffset);
-        if offset.is_null() {
-            return node::copy(count);
-        }
-        let skipped = either(pg_sys::MinMaxOp::IS_GREATEST, node::copy(offset), node::bigint(0));
-        let most = bigint_call(pg_sys::F_INT8MI, node::bigint(i64::MAX), skipped);
-        bigint_call(pg_sys::F_INT8PL, either(pg_sys::MinMaxOp::IS_LEAST, node::copy(count), most), node::copy(offset))
-    }
-}
-
-unsafe fn either(
-    which: pg_sys::MinMaxOp::Type,
-    left: *mut pg_sys::Node,
-    right: *mut pg_sys::Node,
-) -> *mut pg_sys::Node {
-    // SAFETY: the node is newly allocated, and both operands have type bigint.
-    unsafe {
-        let out: *mut pg_sys::MinMaxExpr = node::make(pg_sys::NodeTag::T_MinMaxExpr);
-        (*out).minmaxtype = pg_sys::INT8OID;
-        (*out).op = which;
-        (*out).args = node::list([left, right]);
-        (*out).location = -1;
-        out.cast()
-    }
-}
-
-unsafe fn bigint_call(function: u32, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: `function` is a built-in function that takes two bigints and returns one.
-    unsafe { node::call(function, pg_sys::INT8OID, &[left, right]) }
 }

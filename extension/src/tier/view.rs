@@ -4,7 +4,6 @@ use std::{cell::RefCell, collections::HashMap, ffi::CString};
 
 use pgrx::pg_sys;
 
-use super::quals;
 use crate::{
     catalog::{
         real_tables, table_changes,
@@ -109,7 +108,7 @@ impl Tiered {
 
     /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`.
     pub fn condition(&self, side: &Side, varno: i32) -> *mut pg_sys::Node {
-        quals::condition_on(side, node::column(varno, self.table, self.key).cast())
+        condition_on(side, node::column(varno, self.table, self.key).cast())
     }
 
     /// Whether the table is tiered by rows. It is then its own hot tier, which can have rows below the cutoff too.
@@ -175,5 +174,48 @@ unsafe fn select_rule(relation: pg_sys::Relation) -> Option<*mut pg_sys::Query> 
             .map(|i| *rules.rules.add(i))
             .find(|rule| (**rule).event == pg_sys::CmdType::CMD_SELECT)
             .and_then(|rule| node::members((*rule).actions).first().copied())
+    }
+}
+
+/// Returns the tier's cutoff condition applied to `key`, which is any expression of the key's type.
+pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: the condition has two operands.
+    unsafe {
+        let out: *mut pg_sys::OpExpr = node::copy(side.condition);
+        let cutoff = node::members::<pg_sys::Node>((*out).args)[1];
+        (*out).args = node::list([key, cutoff]);
+        out.cast()
+    }
+}
+
+/// Returns the query of each tier that a view still reads, hot first.
+///
+/// # Safety
+/// `view` is the expanded query of a tiered table's view.
+pub unsafe fn sides(view: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
+    // SAFETY: the range table of a valid query holds entries.
+    unsafe {
+        if (*view).setOperations.is_null() {
+            return vec![view];
+        }
+        node::members::<pg_sys::RangeTblEntry>((*view).rtable)
+            .into_iter()
+            .filter(|entry| (**entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY)
+            .map(|entry| (*entry).subquery)
+            .collect()
+    }
+}
+
+/// Whether aggregation, DISTINCT or LIMIT has been pushed into the tiers.
+///
+/// # Safety
+/// `view` is the expanded query of a tiered table's view.
+pub unsafe fn is_split(view: *mut pg_sys::Query) -> bool {
+    // SAFETY: only fields of valid queries are read.
+    unsafe {
+        sides(view).into_iter().any(|side| {
+            (*side).hasAggs
+                || !((*side).groupClause.is_null() && (*side).distinctClause.is_null() && (*side).limitCount.is_null())
+        })
     }
 }

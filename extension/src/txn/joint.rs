@@ -8,7 +8,7 @@ use pgrx::{IntoDatum, pg_sys};
 
 use crate::{
     catalog::{embedded, lake_state},
-    engine::{session, table_context, version::Version},
+    engine::{session, table_source, version::Version},
     error::{Error, Result},
     pg::catalog,
 };
@@ -72,7 +72,7 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
             return Ok(Version::Head);
         }
         session::ensure_connected()?;
-        let head = |snapshot| match table_context::source(table, snapshot)? {
+        let head = |snapshot| match table_source::source(table, snapshot)? {
             None => Ok(None),
             source => session::with(|s| s.stats_at(table, source, None)).map(|stats| stats.snapshot),
         };

@@ -13,10 +13,14 @@ use coldfront_core::{
 };
 use pgrx::{Spi, pg_sys};
 
-use super::{Deadline, peer::Peer, position};
+use super::{
+    deadline::{Deadline, too_late},
+    peer::Peer,
+    position,
+};
 use crate::{
     catalog::{embedded, lake, registry},
-    engine::{session, table_context},
+    engine::{session, table_source},
     error::{Error, Result},
     pg::{interrupts, privilege, xact},
     txn::publication,
@@ -46,7 +50,7 @@ fn probe(table: &TableRef, snapshot: Option<pg_sys::Snapshot>, is_fresh: bool, j
     session::ensure_connected()?;
     session::with(|s| s.send_latest_context(std::slice::from_ref(table)))?;
     // SAFETY: the only snapshot that is passed is the active one.
-    let source = unsafe { table_context::source(table, snapshot) }?;
+    let source = unsafe { table_source::source(table, snapshot) }?;
     publication::call(&Protocol::Progress(Box::new(Probe { table: table.clone(), source, is_fresh, joint })))
 }
 
@@ -135,7 +139,7 @@ pub fn reach_number(table: &TableRef, relation: &str, target: TableWatermark) ->
     }
     let has_read = session::with(|s| s.txn.head_of(table).is_some());
     if xact::has_transaction_snapshot() && (has_read || !is_in_snapshot(table, target)?) {
-        return Err(super::too_late());
+        return Err(too_late());
     }
     Ok(())
 }

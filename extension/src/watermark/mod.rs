@@ -3,16 +3,14 @@
 //! The server that issued a token and its standbys compare its WAL [`position`]. Any other server waits until the
 //! [`lake`] has the token's rows, and asks the [`peer`] that holds them for a drain. `delta::tokens` issues the tokens.
 
+mod deadline;
 pub mod lake;
 mod peer;
 pub mod position;
 
-use std::{
-    cell::{Cell, RefCell},
-    time::{Duration, Instant},
-};
+use std::cell::{Cell, RefCell};
 
-use coldfront_core::{ident::TableRef, sqlstate, watermark::Watermark};
+use coldfront_core::{ident::TableRef, watermark::Watermark};
 use pgrx::pg_sys;
 
 use crate::{
@@ -22,10 +20,13 @@ use crate::{
         table_context::refresh_heads,
         version::{Served, Version},
     },
-    error::{Error, Result},
+    error::Result,
     gucs,
     pg::xact,
 };
+use deadline::too_late;
+
+pub use deadline::Deadline;
 
 thread_local! {
     /// Whether the session is waiting. The wait runs SQL, whose statements must not wait again.
@@ -33,31 +34,6 @@ thread_local! {
     /// The last value of `coldfront.min_watermark` for which the lake was checked. The end of a transaction or a
     /// rollback often assigns it again.
     static COVERED: RefCell<String> = const { RefCell::new(String::new()) };
-}
-
-/// The end of a wait, according to `coldfront.watermark_timeout_ms`.
-pub struct Deadline {
-    began: Instant,
-    limit: Duration,
-}
-
-impl Deadline {
-    pub fn start() -> Self {
-        Self { began: Instant::now(), limit: gucs::watermark_timeout() }
-    }
-
-    pub fn has_passed(&self) -> bool {
-        self.began.elapsed() >= self.limit
-    }
-
-    pub fn error(&self, what: &str, detail: String, hint: &str) -> Error {
-        Error::Refused {
-            sqlstate: sqlstate::QUERY_CANCELED,
-            message: format!("coldfront: {what} within {} ms", self.limit.as_millis()),
-            detail: Some(detail),
-            hint: Some(hint.into()),
-        }
-    }
 }
 
 /// Returns this database's OID and this server's node number, which is zero if it has none.
@@ -101,14 +77,6 @@ pub fn await_minimum() -> Result<bool> {
     }
     COVERED.set(text);
     Ok(xact::is_on_standby() || (has_used_lake && !xact::uses_transaction_snapshot()))
-}
-
-pub fn too_late() -> Error {
-    Error::refused(
-        sqlstate::SERIALIZATION_FAILURE,
-        "coldfront: the transaction's snapshot may be older than the watermark",
-        "Retry the transaction. SET LOCAL coldfront.min_watermark must precede its first query.",
-    )
 }
 
 /// Whether a token's position refers to this server's WAL. Members of a mesh may have begun as copies of one server.

@@ -3,7 +3,7 @@
 use coldfront_core::{sqlstate, watermark::Watermark};
 use pgrx::{PgList, pg_sys};
 
-use super::Deadline;
+use super::deadline::Deadline;
 use crate::{
     error::{Error, Result},
     pg::{interrupts, xact},

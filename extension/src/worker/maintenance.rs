@@ -9,7 +9,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{program, start_worker, upkeep::try_transaction};
+use super::{attempt::try_transaction, program, start_worker};
 use crate::{
     catalog::relocation::{is_installed, is_running},
     gucs::maintenance::{is_enabled, naptime},

@@ -5,6 +5,7 @@
 //! It restarts a program that exits, with exponential backoff, and stops and reaps the programs when the server shuts
 //! down. It never connects to a database. If the supervisor is killed, the kernel signals its children to exit too.
 
+mod attempt;
 mod commands;
 mod drains;
 mod maintenance;

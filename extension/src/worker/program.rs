@@ -11,7 +11,7 @@ use std::{
 use coldfront_core::account;
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 
-use super::{commands, reload_config, upkeep::try_transaction};
+use super::{attempt::try_transaction, commands, reload_config};
 use crate::pg::{auth, locks};
 
 pub const ROLE: &str = "coldfront_auto_maintenance";

@@ -2,7 +2,7 @@
 
 use pgrx::{Spi, bgworkers::BackgroundWorker};
 
-use super::upkeep::attempt;
+use super::attempt::attempt;
 use crate::{catalog::embedded, delta::shmem, pg::catalog};
 
 /// A request that was in flight during a failure can still set a tag, so the tables are inspected again after this time.

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use pgrx::{
-    PgTryBuilder, Spi,
+    Spi,
     bgworkers::{BackgroundWorker, SignalWakeFlags},
-    pg_guard,
-    pg_sys::{self, panic::CaughtError},
+    pg_guard, pg_sys,
 };
 
+use super::attempt::attempt;
 use crate::catalog::relocation::{self, POLL_MS, is_installed, is_running, launch};
 
 /// Visits the databases one at a time, because few worker slots may be free. Returns false if the server is shutting down.
@@ -54,29 +54,4 @@ pub fn run(relocates: bool) {
                 .and_then(|()| Spi::run(&task))
         });
     }
-}
-
-pub(super) fn attempt<T: Default>(
-    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
-) -> T {
-    try_transaction(work).unwrap_or_else(|cause| {
-        pgrx::warning!("coldfront: upkeep of the lake failed: {cause}");
-        T::default()
-    })
-}
-
-/// Runs `work` in a transaction. After an error, rolls back and returns the message.
-pub fn try_transaction<T>(
-    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
-) -> Result<T, String> {
-    PgTryBuilder::new(|| Ok(BackgroundWorker::transaction(|| work().unwrap_or_else(|error| pgrx::error!("{error}")))))
-        .catch_others(|error| {
-            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
-            unsafe { pg_sys::AbortCurrentTransaction() };
-            let (CaughtError::PostgresError(report)
-            | CaughtError::ErrorReport(report)
-            | CaughtError::RustPanic { ereport: report, .. }) = error;
-            Err(report.message().to_owned())
-        })
-        .execute()
 }

@@ -10,7 +10,7 @@ use pgrx::pg_sys::{self, DefElem, NodeTag};
 
 use super::options::{Options, option};
 use crate::{
-    ddl::dispatch::Plan,
+    ddl::plan::Plan,
     engine::file_job::FileJob,
     error::{Error, OrRaise, Result},
     pg::{

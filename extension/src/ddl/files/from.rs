@@ -8,9 +8,9 @@ use std::{
 use coldfront_core::files::{Column, Columns, Format, Load, Shape, Step};
 use pgrx::{pg_guard, pg_sys};
 
-use super::Transfer;
+use super::transfer::{Transfer, current};
 use crate::{
-    convert::nested,
+    convert::{column_types, nested},
     ddl::copy_cold::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
@@ -116,7 +116,7 @@ unsafe fn columns(relation: pg_sys::Relation, target: Target, numbers: &[i32], a
 }
 
 fn shape(type_oid: pg_sys::Oid) -> Shape {
-    match nested::base_type(type_oid, -1).0 {
+    match column_types::base_type(type_oid, -1).0 {
         pg_sys::JSONOID | pg_sys::JSONBOID => Shape::Json,
         pg_sys::BYTEAOID => Shape::Bytea,
         pg_sys::UUIDOID => Shape::Uuid,
@@ -124,7 +124,7 @@ fn shape(type_oid: pg_sys::Oid) -> Shape {
         base if let Some(element) = nested::element_type(base) => Shape::Array(Box::new(shape(element))),
         // SAFETY: the type exists.
         base if unsafe { pg_sys::type_is_rowtype(base) } => Shape::Record(
-            nested::attributes(base).into_iter().map(|field| (field.name, shape(field.type_oid))).collect(),
+            column_types::attributes(base).into_iter().map(|field| (field.name, shape(field.type_oid))).collect(),
         ),
         _ => Shape::Other,
     }
@@ -135,7 +135,7 @@ fn shape(type_oid: pg_sys::Oid) -> Shape {
 unsafe extern "C-unwind" fn read(out: *mut c_void, _min_bytes: c_int, max_bytes: c_int) -> c_int {
     // SAFETY: the COPY of the current transfer is running, and `out` has room for `max_bytes`.
     unsafe {
-        let transfer = super::current();
+        let transfer = current();
         while transfer.consumed == transfer.chunk.bytes.len() {
             // The errors of the engine name their own row.
             let position = internals::copy_position(transfer.state);

@@ -17,7 +17,7 @@ use pgrx::{
 };
 use serde_json::Value;
 
-use super::Transfer;
+use super::transfer::{Transfer, current};
 use crate::{
     convert::{self, nested::Storage, target::Target},
     engine::file_job::FileJob,
@@ -135,7 +135,7 @@ unsafe extern "C-unwind" fn begin_csv(
 #[pg_guard]
 unsafe extern "C-unwind" fn write_line(line: *mut c_void, length: c_int) {
     // SAFETY: the COPY of the current transfer is running, and passes a row without its line ending.
-    let (job, line) = unsafe { (super::current().job(), std::slice::from_raw_parts(line.cast(), length as usize)) };
+    let (job, line) = unsafe { (current().job(), std::slice::from_raw_parts(line.cast(), length as usize)) };
     job.add_bytes(line).and_then(|()| job.add_bytes(b"\n")).or_raise();
 }
 

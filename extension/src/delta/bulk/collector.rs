@@ -6,9 +6,10 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    WRITES, consumers,
+    consumers,
     row_locks::RowLocks,
     write::{self, BulkWrite, Phase},
+    write_list::{self, WRITES},
 };
 use crate::{
     catalog::lake,
@@ -99,7 +100,7 @@ impl Collector {
 
     /// Locks a row for the write. If this returns false, the row must be changed through the delta.
     pub fn lock(&mut self, id: u64) -> Result<bool> {
-        let is_wanted = rowid::is_in_file(id) && self.is_open() && super::begin_change(id);
+        let is_wanted = rowid::is_in_file(id) && self.is_open() && write_list::begin_change(id);
         Ok(is_wanted && (self.needs_no_locks() || self.locks().map_or(Ok(false), |locks| locks.lock(id))?))
     }
 
@@ -138,7 +139,7 @@ impl Collector {
 
     /// Tries to delete the rows of whole files at once. Returns those that it has deleted.
     pub fn delete_files(&mut self, mut rows: RowSet) -> Result<RowSet> {
-        super::pending(self.write.delta).iter().for_each(|other| rows.remove_all(&other.replaced.borrow()));
+        write_list::pending(self.write.delta).iter().for_each(|other| rows.remove_all(&other.replaced.borrow()));
         if !self.is_open() || rows.len() < self.missing_rows {
             return Ok(RowSet::default());
         }
@@ -147,7 +148,7 @@ impl Collector {
         }
         if !rows.is_empty() {
             for file in rows.files() {
-                super::mark_referenced(file);
+                write_list::mark_referenced(file);
             }
             self.write.replaced.borrow_mut().add_all(&rows);
             self.count(rows.len(), rows.len())?;

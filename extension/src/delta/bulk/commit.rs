@@ -12,11 +12,11 @@ use std::{
 use pgrx::pg_sys;
 
 use super::{
-    pending, select,
     write::{self, BulkWrite, log_fallback},
+    write_list::{self, pending, select},
 };
 use crate::{
-    delta::{self, drain},
+    delta::{drain, search},
     engine::session,
     error::{OrRaise, Result},
     pg::{config, interrupts, locks, subxact, xact},
@@ -117,13 +117,13 @@ fn lock(table: &str, delta: pg_sys::Oid) -> Result<bool> {
     pending(delta).iter().try_for_each(|write| if write.seal()? { Ok(()) } else { write.materialize() })?;
     let writes = pending(delta);
     let Some(first) = writes.first() else { return Ok(false) };
-    let deadline = Instant::now() + WAIT_MIN + Duration::from_micros(super::rows(delta) * WAIT_MICROS_PER_ROW);
+    let deadline = Instant::now() + WAIT_MIN + Duration::from_micros(write_list::rows(delta) * WAIT_MICROS_PER_ROW);
     // Other engines must not see only a part of the transaction, so its rows in the delta are drained too.
     let must_drain =
-        super::has_changes(delta) || session::with(|s| s.txn.delta_writes().iter().any(|(own, _)| *own == delta));
+        write_list::has_changes(delta) || session::with(|s| s.txn.delta_writes().iter().any(|(own, _)| *own == delta));
     let drains = match must_drain {
         true => poll(deadline, || locks::try_rows_xact(table)),
-        false => delta::has_stored_rows(delta) && locks::try_rows_xact(table),
+        false => search::has_stored_rows(delta) && locks::try_rows_xact(table),
     };
     if (drains || !must_drain) && poll(deadline, || locks::try_advisory_xact(locks::key_of(table))) {
         return Ok(drains);

@@ -4,7 +4,10 @@ use std::rc::Rc;
 
 use pgrx::pg_sys;
 
-use super::write::{self, BulkWrite};
+use super::{
+    write::{self, BulkWrite},
+    write_list,
+};
 use crate::{
     engine::{row_set::RowSet, rowid},
     error::Result,
@@ -21,7 +24,7 @@ impl View {
     /// Returns the view of a snapshot with this command ID. Writes that the scan cannot use are materialized.
     pub fn new(delta: Option<pg_sys::Oid>, command: u32, changes_rows: bool) -> Result<Self> {
         let mut visible = Vec::new();
-        for write in super::select(|write| Some(write.delta) == delta && write.command < command) {
+        for write in write_list::select(|write| Some(write.delta) == delta && write.command < command) {
             match write.settled.get() {
                 Some(settled) => visible.extend(settled.applied_by.filter(|by| *by >= command).map(|_| write)),
                 None if !write.seal()? => write.materialize()?,

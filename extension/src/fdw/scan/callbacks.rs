@@ -2,16 +2,17 @@
 
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{ForeignScan, whole_files::WholeFiles};
+use super::{ForeignScan, join_keys::JoinSide, whole_files::WholeFiles};
 use crate::{
     delta,
     engine::{row_set::RowSet, session},
     error::{OrRaise, Result},
-    fdw::Nested,
-    pg::{expressions::comes_from_nodes, node},
+    fdw::nested::Nested,
+    pg::{catalog, expressions::comes_from_nodes, node},
     scan::{
         explain::Explain,
         node::{ScanNode, ScanTable},
+        output::Output,
         plan::{self, ScanPlan},
         rescan_cache::RescanCache,
         shared,
@@ -181,4 +182,19 @@ pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es:
             }
         }
     }
+}
+
+/// Returns a node as a side of a join if it is a base scan of the wrapper.
+///
+/// # Safety
+/// `plan` is null or an initialized node.
+pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
+    // SAFETY: the node is initialized.
+    let scan = unsafe { of_base_scan(plan) }?;
+    let is_plain = |attribute: i16| !catalog::is_nested(scan.plan.foreign_table.into(), attribute);
+    let column = |output: &Output| match output {
+        Output::Column { attribute, name, ty, .. } if is_plain(*attribute) => Some((*attribute, name.clone(), *ty)),
+        _ => None,
+    };
+    Some(JoinSide { columns: scan.plan.outputs.iter().filter_map(column).collect(), keys: &mut scan.join_keys })
 }

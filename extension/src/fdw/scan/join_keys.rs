@@ -12,12 +12,7 @@ use std::{
 use coldfront_core::{quote, types::ColumnType};
 use pgrx::{IntoDatum, PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{ForeignScan, callbacks};
-use crate::{
-    deparse::{literal, template::Piece},
-    pg::{catalog, io, node},
-    scan::plan::Output,
-};
+use crate::pg::{io, node};
 
 /// If the keys are larger than this, the scan is not restricted.
 const KEYS_MAX_BYTES: usize = 4 << 20;
@@ -38,36 +33,21 @@ pub struct JoinSide<'a> {
     pub keys: &'a mut Option<SharedKeys>,
 }
 
-/// Returns a node as a side of a join if it is a base scan of the wrapper.
-///
-/// # Safety
-/// `plan` is null or an initialized node.
-pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
-    // SAFETY: the node is initialized.
-    let scan = unsafe { callbacks::of_base_scan(plan) }?;
-    let is_plain = |attribute: i16| !catalog::is_nested(scan.plan.foreign_table.into(), attribute);
-    let column = |output: &Output| match output {
-        Output::Column { attribute, name, ty, .. } if is_plain(*attribute) => Some((*attribute, name.clone(), *ty)),
-        _ => None,
-    };
-    Some(JoinSide { columns: scan.plan.outputs.iter().filter_map(column).collect(), keys: &mut scan.join_keys })
-}
-
 pub struct JoinKeys {
     source: *mut pg_sys::PlanState,
     original: pg_sys::ExecProcNodeMtd,
-    keys: Vec<Key>,
+    pub(super) keys: Vec<Key>,
     bytes: usize,
-    is_complete: bool,
+    pub(super) is_complete: bool,
 }
 
-struct Key {
+pub(super) struct Key {
     /// The quoted name of the scan's column.
-    column: String,
+    pub(super) column: String,
     /// The zero-based position and the type of the value in a row of the source.
     position: usize,
-    ty: ColumnType,
-    values: Vec<Option<pg_sys::Datum>>,
+    pub(super) ty: ColumnType,
+    pub(super) values: Vec<Option<pg_sys::Datum>>,
 }
 
 /// Finds the eligible joins below `plan`. It visits only nodes that are never rescanned.
@@ -235,26 +215,5 @@ unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_
             pg_sys::ExecSetExecProcNode(source, *original);
         }
         !keys.is_empty()
-    }
-}
-
-impl ForeignScan {
-    pub(super) fn has_join_keys(&self) -> bool {
-        self.join_keys.as_ref().is_some_and(|keys| keys.borrow().is_complete)
-    }
-
-    /// Returns the conditions to append to the scan's query.
-    pub(super) fn join_conditions(&self) -> String {
-        let mut sql = String::new();
-        let Some(keys) = self.join_keys.as_ref().filter(|_| self.has_join_keys()) else { return sql };
-        for key in &keys.borrow().keys {
-            // SAFETY: the values have the key's type, and live as long as the executor.
-            if let Some(rows) = unsafe { literal::as_rows(key.ty, &key.values) } {
-                let is_first =
-                    sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
-                sql += &format!(" {} {} IN ({rows})", if is_first { "WHERE" } else { "AND" }, key.column);
-            }
-        }
-        sql
     }
 }

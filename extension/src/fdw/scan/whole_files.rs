@@ -5,12 +5,9 @@
 
 use pgrx::pg_sys;
 
-use super::ForeignScan;
 use crate::{
     delta::Tombstones,
     engine::{row_set::RowSet, rowid},
-    error::Result,
-    scan::open,
 };
 
 #[derive(Default)]
@@ -52,19 +49,5 @@ impl WholeFiles {
         // SAFETY: the slot is valid, and the plan reads none of its columns.
         unsafe { (*pg_sys::ExecStoreAllNullTuple(slot)).tts_tid = rowid::to_item_pointer(id) };
         true
-    }
-}
-
-impl ForeignScan {
-    pub(super) fn find_whole_files(&mut self) -> Result<()> {
-        self.whole_files.is_asking = true;
-        open::open(self, self.access())?;
-        self.whole_files.is_asking = false;
-        while let Some(batch) = self.node.stream.receive()? {
-            self.whole_files.rows.add_batch(&batch)?;
-        }
-        self.node.stream.stats = Default::default();
-        self.whole_files.skip(&RowSet::default());
-        Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     delta,
     error::OrRaise,
     pg::{executor::ExecScan, expressions, node},
-    pushdown::custom_path,
+    pushdown::placeholder,
     scan::{
         explain::Explain,
         materialize::Materialize,
@@ -67,7 +67,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
     // SAFETY: `create` made the node; the state is dropped with the executor's memory context.
     unsafe {
         let custom = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let plan = custom_path::plan_of(custom);
+        let plan = placeholder::plan_of(custom);
         let tables = plan.tables.iter().zip(&plan.foreign_tables).map(|(name, oid)| {
             let foreign_table = (*oid).into();
             let delta = delta::of(foreign_table).filter(|_| plan.sql.reads_present(name));
@@ -78,7 +78,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect(), None),
             plan,
             user: pg_sys::GetUserId(),
-            fallback_query: custom_path::fallback_of(custom),
+            fallback_query: placeholder::fallback_of(custom),
             fallback: None,
             has_begun: false,
             misses_own_changes: false,
@@ -168,7 +168,7 @@ unsafe extern "C-unwind" fn explain_node(
 ) {
     // SAFETY: `create` allocated the node, and `begin` has initialized it.
     unsafe {
-        let plan = custom_path::plan_of((*node).ss.ps.plan.cast());
+        let plan = placeholder::plan_of((*node).ss.ps.plan.cast());
         let out = Explain::new(es);
         out.text(c"Engine SQL", &plan.sql.display());
         if let Some(reason) = plan.unfinished.filter(|_| (*es).verbose) {

@@ -1,0 +1,32 @@
+//! Runs a step of a background worker in a transaction whose failure does not end the worker.
+
+use pgrx::{
+    PgTryBuilder,
+    bgworkers::BackgroundWorker,
+    pg_sys::{self, panic::CaughtError},
+};
+
+pub(super) fn attempt<T: Default>(
+    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
+) -> T {
+    try_transaction(work).unwrap_or_else(|cause| {
+        pgrx::warning!("coldfront: upkeep of the lake failed: {cause}");
+        T::default()
+    })
+}
+
+/// Runs `work` in a transaction. After an error, rolls back and returns the message.
+pub fn try_transaction<T>(
+    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
+) -> Result<T, String> {
+    PgTryBuilder::new(|| Ok(BackgroundWorker::transaction(|| work().unwrap_or_else(|error| pgrx::error!("{error}")))))
+        .catch_others(|error| {
+            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
+            unsafe { pg_sys::AbortCurrentTransaction() };
+            let (CaughtError::PostgresError(report)
+            | CaughtError::ErrorReport(report)
+            | CaughtError::RustPanic { ereport: report, .. }) = error;
+            Err(report.message().to_owned())
+        })
+        .execute()
+}
