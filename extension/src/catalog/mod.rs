@@ -13,5 +13,5 @@ pub mod relocation;
 pub mod server_identity;
 pub mod table_changes;
 pub mod table_uuid;
-pub mod tiers;
+pub mod tier_tree;
 pub mod vectors;

@@ -8,7 +8,7 @@ use super::{
     analyze, copy, dump, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
-    real_statements, rename, replication, tiers, triggers, types, using_iceberg, views,
+    real_statements, rename, replication, tiered_tables, triggers, types, using_iceberg, views,
 };
 use crate::{
     engine::session,
@@ -110,7 +110,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         }
         views::handle(&mut plan);
         former_names::redirect(&mut plan);
-        tiers::redirect(&mut plan);
+        tiered_tables::redirect(&mut plan);
         let node = (*plan.statement).utilityStmt;
         real_statements::handle(&mut plan);
         if plan.is_done {

@@ -5,7 +5,7 @@
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::tiers::Parts,
+    catalog::tier_tree::Parts,
     pg::{catalog, locks, node, xact},
     tier,
 };

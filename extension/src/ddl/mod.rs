@@ -32,7 +32,7 @@ mod rename;
 pub mod replication;
 pub mod restore;
 mod tier_roles;
-mod tiers;
+mod tiered_tables;
 mod triggers;
 pub mod types;
 mod using_iceberg;

@@ -81,7 +81,7 @@ pub unsafe fn change(table: pg_sys::Relation, foreign_table: Oid, identity: i64)
 ///
 /// # Safety
 /// `table` is the open real table.
-pub unsafe fn hand_on(table: pg_sys::Relation, at: pg_sys::ItemPointerData) {
+pub unsafe fn transfer_locks(table: pg_sys::Relation, at: pg_sys::ItemPointerData) {
     // SAFETY: the table is open.
     unsafe { Locks::of(table) }.copy(pgrx::itemptr::item_pointer_get_both(at).0, MOVED_PAGE);
 }

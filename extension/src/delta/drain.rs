@@ -18,7 +18,7 @@ use super::{
     shmem, stale_snapshot, tokens,
 };
 use crate::{
-    catalog::{lake, tiers::Cutoff},
+    catalog::{lake, tier_tree::Cutoff},
     convert::target::targets,
     engine::{row_batches::RowBatches, session, transaction::Write, write},
     error::{Error, Result},

@@ -45,7 +45,7 @@ pub(super) unsafe fn remove(table: pg_sys::Relation, mut at: pg_sys::ItemPointer
     match unsafe { internals::delete_moved(table, &raw mut at) } {
         true => {
             // SAFETY: the table is open.
-            unsafe { dependencies::hand_on(table, at) };
+            unsafe { dependencies::transfer_locks(table, at) };
             Ok(())
         }
         false => Err(joint::serialization_failure("A row changed while it was being drained.")),

@@ -13,7 +13,7 @@ use pgrx::{
 
 use super::{heap_drain, heap_part, row_versions::Moved};
 use crate::{
-    catalog::tiers::Cutoff,
+    catalog::tier_tree::Cutoff,
     convert::storable,
     error::Result,
     pg::{catalog, internals, interrupts, predicate::Locks, privilege},

@@ -3,7 +3,7 @@
 //! [`statement`] resolves names. [`translate`] dispatches expressions: [`function_table`] has those that need no code
 //! of their own, and [`compare`], [`functions`], [`aggregate`], [`window`] and [`grouping`] have the others. [`shape`]
 //! and [`correlation`] hold the whitelist of query shapes. [`sources`] and [`query`] write subqueries. [`local_rows`],
-//! [`heap`] and [`tiers`] handle rows that PostgreSQL sends along with a query. [`table_scan`] applies the same rules to
+//! [`heap`] and [`tier_union`] handle rows that PostgreSQL sends along with a query. [`table_scan`] applies the same rules to
 //! a foreign scan. The result is a [`template`], which the executor fills with values.
 //!
 //! An expression is *fallible* if the engine may raise an error instead of giving PostgreSQL's result. It is allowed only
@@ -43,7 +43,7 @@ pub mod table_rows;
 pub mod table_scan;
 pub mod template;
 mod text;
-mod tiers;
+mod tier_union;
 pub mod time_travel;
 mod to_char;
 mod translate;

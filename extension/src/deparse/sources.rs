@@ -115,7 +115,7 @@ impl Statement {
                 if !tier::is_split((*entry).subquery) {
                     return self.tiers(entry, index, tiered.clone(), alias, at);
                 }
-                if tier::may_read_in_turn(self.levels[at].query) {
+                if tier::may_read_sequentially(self.levels[at].query) {
                     return not_shippable("a LIMIT that one tier alone may satisfy");
                 }
             } else if let Some((table, attributes)) = plain_view((*entry).subquery).filter(|(of, _)| is_foreign(*of)) {

@@ -9,7 +9,7 @@ use super::{
     heap::Heap,
     shape::Shape,
     template::Template,
-    tiers::Tiers,
+    tier_union::Tiers,
 };
 use crate::{
     convert,

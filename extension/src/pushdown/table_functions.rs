@@ -8,7 +8,7 @@ use pgrx::{
 
 use super::{is_cold, may_recheck, reads};
 use crate::{
-    catalog::{real_tables, tiers::Parts},
+    catalog::{real_tables, tier_tree::Parts},
     pg::{
         catalog,
         node::{self, Step},

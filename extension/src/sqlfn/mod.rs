@@ -20,7 +20,7 @@ mod statistics;
 mod system_columns;
 mod table_size;
 mod tables;
-mod tiers;
+mod tier_changes;
 mod typed_rows;
 mod unguarded;
 mod upkeep;

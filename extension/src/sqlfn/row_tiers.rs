@@ -3,9 +3,9 @@
 use coldfront_core::sqlstate;
 use pgrx::{itemptr, iter::TableIterator, name, pg_extern, pg_sys};
 
-use super::tiers::require_ownership;
+use super::tier_changes::require_ownership;
 use crate::{
-    catalog::{real_tables, tiers::Cutoff},
+    catalog::{real_tables, tier_tree::Cutoff},
     delta::{self, drain, hot_rows},
     error::{Error, OrRaise},
     pg::{catalog, locks, xact},

@@ -10,7 +10,7 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{real_tables, table_changes, tiers::Cutoff},
+    catalog::{real_tables, table_changes, tier_tree::Cutoff},
     delta::{self, heap_part, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
@@ -124,8 +124,8 @@ impl Lake {
     }
 
     /// Waits for the other writers on the path `lake`, and makes COMMIT drain the table.
-    pub fn take_turn(&self) -> Result<()> {
-        txn::take_turn(&self.cold.table, &self.cold.relation)
+    pub fn lock_as_sole_writer(&self) -> Result<()> {
+        txn::lock_as_sole_writer(&self.cold.table, &self.cold.relation)
     }
 
     /// Takes the lock that new rows need, unless the statement may upload them first. The end of a tracked statement
@@ -137,7 +137,7 @@ impl Lake {
         // SAFETY: the table is open.
         let has_key = || unsafe { index::has_unique(table) };
         let may_wait = || ModifyKind::Insert.uploads_before_lock() && is_tracked && !has_key();
-        if self.is_on_path_lake && !may_wait() { self.take_turn() } else { Ok(()) }
+        if self.is_on_path_lake && !may_wait() { self.lock_as_sole_writer() } else { Ok(()) }
     }
 
     pub fn holds_rows(&self) -> bool {

@@ -41,7 +41,7 @@ mod shared_filter;
 pub mod statement;
 mod successors;
 mod tid;
-mod tiers;
+mod tier_expansion;
 pub mod validation;
 mod whole_files;
 mod writes;

@@ -5,7 +5,7 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::lake::Lake;
 use crate::{
-    catalog::tiers::Parts,
+    catalog::tier_tree::Parts,
     error::Result,
     pg::{catalog, expressions, node, partition, subxact},
 };
@@ -35,7 +35,7 @@ pub(super) unsafe fn lock_destination(top: *mut pg_sys::PlanState) -> Result<()>
         let context = pg_sys::CreateExprContext((*top).state);
         // An error is left to the executor, which raises it only if a row matches.
         match subxact::attempt(|| expressions::evaluate(is_cold, context)) {
-            Some((value, false)) if value.value() != 0 => lake.take_turn(),
+            Some((value, false)) if value.value() != 0 => lake.lock_as_sole_writer(),
             _ => Ok(()),
         }
     }

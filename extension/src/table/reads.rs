@@ -1,12 +1,13 @@
 //! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for a
-//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it. A tiered table becomes a union ([`tiers`]).
+//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it. A tiered table becomes a union
+//! ([`tier_expansion`]).
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{lake::Lake, lookups, tiers};
+use super::{lake::Lake, lookups, tier_expansion};
 use crate::{
     catalog::{real_tables, table_changes},
     deparse::{table_rows, whole_rows},
@@ -66,7 +67,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                                 table_rows::restrict_to_hot_rows(&mut *entry);
                                 return None;
                             }
-                            Some(tiers::union(&tiered))
+                            Some(tier_expansion::union(&tiered))
                         }),
                         lake => lake
                             .filter(|lake| {
@@ -81,7 +82,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                     let is_split = is_wanted() && !tier::reads_only_hot_rows(query, index, &tiered, params);
                     // ONLY had no effect when a tiered table was a view, and would now hide all rows.
                     (*entry).inh = true;
-                    is_split.then(|| tiers::union(&tiered))
+                    is_split.then(|| tier_expansion::union(&tiered))
                 } else {
                     None
                 };

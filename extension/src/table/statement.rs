@@ -185,7 +185,7 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
         }
     }
     // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.
-    DUE.with_borrow(Clone::clone).iter().try_for_each(|lake| lake.take_turn()).or_raise();
+    DUE.with_borrow(Clone::clone).iter().try_for_each(|lake| lake.lock_as_sole_writer()).or_raise();
     true
 }
 

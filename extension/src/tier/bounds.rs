@@ -7,7 +7,7 @@
 
 use pgrx::{is_a, pg_sys};
 
-use super::view::Side;
+use super::tiered_table::Side;
 use crate::pg::node;
 
 /// B-tree strategy numbers, as in `access/stratnum.h`.

@@ -11,7 +11,7 @@ use super::{
     computed_keys, key_order, limit,
     partial::{self, Phases},
     quals,
-    view::{self, Tiered},
+    tiered_table::{self, Tiered},
 };
 use crate::{
     catalog::vectors,
@@ -74,7 +74,7 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
         (*(*union).eref).aliasname = (*(*view).eref).aliasname;
         partial::make_upper(upper, union, [targets, std::ptr::null_mut(), having]);
         if let Some(first_tier) = first_tier {
-            key_order::read_in_turn(upper, (*union).subquery, first_tier);
+            key_order::read_sequentially(upper, (*union).subquery, first_tier);
         }
         *query = *upper;
         Some(())
@@ -176,7 +176,7 @@ unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
             }
             if (*entry).relkind as u8 == b'v'
                 && !(*inner).setOperations.is_null()
-                && !view::is_split(inner)
+                && !tiered_table::is_split(inner)
                 && Tiered::of((*entry).relid).is_some()
             {
                 return Some((query, index));
@@ -202,7 +202,7 @@ unsafe fn read_only_tier(query: *mut Query, tier: usize) -> Option<*mut RangeTbl
     unsafe {
         let (reader, index) = find_view(query)?;
         let entry = quals::entry(reader, index);
-        let side = view::sides((*entry).subquery)[tier];
+        let side = tiered_table::sides((*entry).subquery)[tier];
         (*entry).subquery = side;
         if tier == 1 {
             // Beside the user's conditions, the cutoff shows when the lake is not needed at all.

@@ -5,7 +5,7 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag, Query};
 
-use super::view::{self, Tiered};
+use super::tiered_table::{self, Tiered};
 use crate::pg::node;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub unsafe fn first_tier(query: *mut Query, varno: i32, tiered: &Tiered) -> Opti
 ///
 /// # Safety
 /// `reader` only projects and limits the rows of `union`, whose two branches have its ORDER BY and a LIMIT.
-pub unsafe fn read_in_turn(reader: *mut Query, union: *mut Query, first: Tier) {
+pub unsafe fn read_sequentially(reader: *mut Query, union: *mut Query, first: Tier) {
     // SAFETY: the union has one operation, and the new node has the type of a LIMIT.
     unsafe {
         (*reader).sortClause = std::ptr::null_mut();
@@ -55,7 +55,7 @@ pub unsafe fn read_in_turn(reader: *mut Query, union: *mut Query, first: Tier) {
         }
         // Only a parallel Append interleaves its children, and a subquery with a LIMIT never runs in a worker. The
         // planner would discard a LIMIT whose parameter is NULL.
-        let hot = view::sides(union)[0];
+        let hot = tiered_table::sides(union)[0];
         let limit: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
         ((*limit).coalescetype, (*limit).location) = (pg_sys::INT8OID, -1);
         (*limit).args = node::list([(*hot).limitCount, node::bigint(i64::MAX)]);
@@ -67,7 +67,7 @@ pub unsafe fn read_in_turn(reader: *mut Query, union: *mut Query, first: Tier) {
 ///
 /// # Safety
 /// `reader` is a valid query tree.
-pub unsafe fn may_read_in_turn(reader: *mut Query) -> bool {
+pub unsafe fn may_read_sequentially(reader: *mut Query) -> bool {
     // SAFETY: only fields of the valid query are read.
     unsafe {
         let clauses = [(*reader).sortClause, (*reader).groupClause, (*reader).distinctClause];

@@ -6,8 +6,8 @@ use pgrx::pg_sys::{self, CmdType};
 use super::{
     bounds::{self, Bound},
     quals,
+    tiered_table::{self, Tiered},
     values::Values,
-    view::{self, Tiered},
 };
 use crate::{
     error::{Error, Result},
@@ -39,12 +39,13 @@ pub unsafe fn refuse(query: *mut pg_sys::Query, values: &Values) -> Result<()> {
         let assignments = node::members::<pg_sys::TargetEntry>((*query).targetList);
         let new_key =
             assignments.into_iter().find(|assigned| !(**assigned).resjunk && (**assigned).resno == tiered.key);
-        let is_mixed = match new_key.map(|key| values.fold_now(view::condition_on(&tiered.cold, (*key).expr.cast()))) {
-            None => hot && cold,
-            Some(is_cold) if !pgrx::is_a(is_cold, pg_sys::NodeTag::T_Const) => hot || cold,
-            Some(is_cold) if bounds::is_not_true(is_cold) => cold,
-            Some(_) => hot,
-        };
+        let is_mixed =
+            match new_key.map(|key| values.fold_now(tiered_table::condition_on(&tiered.cold, (*key).expr.cast()))) {
+                None => hot && cold,
+                Some(is_cold) if !pgrx::is_a(is_cold, pg_sys::NodeTag::T_Const) => hot || cold,
+                Some(is_cold) if bounds::is_not_true(is_cold) => cold,
+                Some(_) => hot,
+            };
         if is_mixed && values.has_unbound_parameters(query) {
             values.undecided.set(true);
         } else if is_mixed {

@@ -11,7 +11,7 @@ use pgrx::{
 
 use super::{
     combine::{self, Kind},
-    moments::Moments,
+    statistical_aggregates::Moments,
 };
 use crate::pg::{expressions, node};
 

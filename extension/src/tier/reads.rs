@@ -9,8 +9,8 @@ use super::{
     key_order,
     limit::{has_plain_limit, rows_needed},
     quals,
+    tiered_table::{self, sides},
     values::Values,
-    view::{self, sides},
 };
 use crate::{catalog::vectors, pg::node};
 
@@ -29,7 +29,7 @@ pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
             && (0..(*range_table).length).any(|i| {
                 let entry = pg_sys::list_nth(range_table, i).cast::<pg_sys::RangeTblEntry>();
                 (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
-                    && (((*entry).relkind as u8 == b'v' && view::is_union((*entry).subquery))
+                    && (((*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery))
                         || may_read((*entry).subquery))
             })
     }
@@ -39,13 +39,13 @@ pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
 ///
 /// # Safety
 /// `root` is a valid PlannerInfo.
-pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> Option<view::Tiered> {
+pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> Option<tiered_table::Tiered> {
     // SAFETY: the planner's nodes are only read.
     unsafe {
         std::iter::successors(root.as_ref(), |root| root.parent_root.as_ref())
             .flat_map(|root| node::members::<pg_sys::RangeTblEntry>((*root.parse).rtable))
             .filter(|entry| (**entry).relkind as u8 == b'v')
-            .find_map(|entry| view::Tiered::of((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
+            .find_map(|entry| tiered_table::Tiered::of((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
     }
 }
 
@@ -60,8 +60,8 @@ pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
             if (*entry).rtekind != pg_sys::RTEKind::RTE_SUBQUERY {
                 continue;
             }
-            let is_view = (*entry).relkind as u8 == b'v' && view::is_union((*entry).subquery);
-            match is_view.then(|| view::Tiered::of((*entry).relid)).flatten() {
+            let is_view = (*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery);
+            match is_view.then(|| tiered_table::Tiered::of((*entry).relid)).flatten() {
                 Some(tiered) => {
                     let varno = i as i32 + 1;
                     if !prune_tier(query, varno, &tiered, values) {
@@ -118,7 +118,7 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
 }
 
 /// Optimizes a query whose only FROM item is the view. Returns `None` if it is unchanged.
-unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> Option<()> {
+unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
     // SAFETY: `query` is a valid query tree.
     unsafe {
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
@@ -145,7 +145,12 @@ unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &vi
 
 /// Returns whether the WHERE clause may match hot rows and cold rows of the table at `varno`. The answer also holds below an
 /// outer join, because a null-extended row has no key and fails a clause that excludes a tier.
-unsafe fn matching_tiers(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> [bool; 2] {
+unsafe fn matching_tiers(
+    query: *mut pg_sys::Query,
+    varno: i32,
+    tiered: &tiered_table::Tiered,
+    values: &Values,
+) -> [bool; 2] {
     // SAFETY: `query` is valid, and entry `varno` is the table that `tiered` describes.
     unsafe {
         let where_clause = values.try_fold((*(*query).jointree).quals);
@@ -169,7 +174,7 @@ unsafe fn matching_tiers(query: *mut pg_sys::Query, varno: i32, tiered: &view::T
 pub unsafe fn reads_only_hot_rows(
     query: *mut pg_sys::Query,
     varno: i32,
-    tiered: &view::Tiered,
+    tiered: &tiered_table::Tiered,
     params: pg_sys::ParamListInfo,
 ) -> bool {
     // SAFETY: the arguments are passed on unchanged.
@@ -177,7 +182,7 @@ pub unsafe fn reads_only_hot_rows(
 }
 
 /// If the WHERE clause excludes one tier, replaces the union with the other, which is then planned like a plain table.
-unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered, values: &Values) -> bool {
+unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered, values: &Values) -> bool {
     // SAFETY: `query` is valid, and entry `varno` is the expanded table that `tiered` describes.
     unsafe {
         let entry = quals::entry(query, varno);
@@ -256,7 +261,7 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
 }
 
 /// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier.
-unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tiered) -> Option<()> {
+unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
         has_plain_limit(query).then_some(())?;
@@ -289,7 +294,7 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &view::Tier
         }
         (*(*copied).jointree).quals = std::ptr::null_mut();
         if let Some(first_tier) = first_tier {
-            key_order::read_in_turn(copied, (*entry).subquery, first_tier);
+            key_order::read_sequentially(copied, (*entry).subquery, first_tier);
         }
         *query = *copied;
         Some(())

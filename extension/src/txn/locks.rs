@@ -67,8 +67,9 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
     record_row_lock(table)
 }
 
-/// Waits for the other writers of a table that all of them drain at COMMIT. They take turns, at any isolation level.
-pub fn take_turn(table: &TableRef, relation: &str) -> Result<()> {
+/// Waits for the other writers of a table that all of them drain at COMMIT. They run one at a time, at any
+/// isolation level.
+pub fn lock_as_sole_writer(table: &TableRef, relation: &str) -> Result<()> {
     if session::with(|s| s.txn.shared_tables().contains(table)) {
         return Ok(());
     }
@@ -78,7 +79,7 @@ pub fn take_turn(table: &TableRef, relation: &str) -> Result<()> {
 
 /// Like [`lock_rows`], for such a table.
 pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
-    take_turn(table, relation)?;
+    lock_as_sole_writer(table, relation)?;
     if session::with(|s| s.txn.row_locks().contains(table)) { Ok(()) } else { record_row_lock(table) }
 }
 

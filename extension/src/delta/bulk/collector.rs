@@ -211,7 +211,7 @@ impl Collector {
                 return Err(Error::value("55006", "the compactor is removing the table's unreferenced files"));
             }
             // The write lock protects the new files too.
-            txn::take_turn(table, &self.plan.relation)?;
+            txn::lock_as_sole_writer(table, &self.plan.relation)?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_extern, pg_guard, pg_sys};
 
 use crate::{
-    catalog::tiers::Parts,
+    catalog::tier_tree::Parts,
     ddl::guard,
     error::{Error, OrRaise},
     pg::{catalog, internals, locks, node, partition, privilege, xact},

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{
         real_tables, table_changes,
-        tiers::{Cutoff, Parts},
+        tier_tree::{Cutoff, Parts},
     },
     error::Result,
     pg::{catalog, compat, inval, node, partition, xact},
