@@ -9,3 +9,10 @@ DROP FUNCTION IF EXISTS coldfront._token_option, coldfront._new_table_options, c
 -- cannot be altered.
 SET CONSTRAINTS coldfront.publish_relation IMMEDIATE;
 SET CONSTRAINTS coldfront.publish_relation DEFERRED;
+
+-- These functions have new names. The triggers that fired above still needed the old ones.
+DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, coldfront._bring_back,
+    coldfront._create_what_lacks, coldfront._drop_spares, coldfront._give_way, coldfront._is_at_home,
+    coldfront._is_behind_news, coldfront._is_left_behind, coldfront._keep_places, coldfront._let_sequences_go,
+    coldfront._likeness, coldfront._local_tie, coldfront._lock_out, coldfront._news_of_relation,
+    coldfront._query_of_nothing, coldfront._refuse_place;

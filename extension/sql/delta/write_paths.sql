@@ -276,7 +276,7 @@ CREATE OR REPLACE FUNCTION coldfront._drain_before_claim(p_ref text) RETURNS voi
     SELECT coldfront._keep_rows_locked(p_ref) WHERE coldfront._wal_table(p_ref) IS NOT NULL;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._keep_places(p_ref text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._lock_row_positions(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._lock_changes(p_ref, coldfront._wal_table(p_ref)) THEN

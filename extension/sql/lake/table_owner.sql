@@ -167,7 +167,7 @@ $$;
 -- Returns true if a drop must keep the Iceberg table because it belongs to another relation or database, and raises an
 -- error if a purge was requested in that case. A drop is irreversible, so a copy may not drop the table even while its
 -- token is still current.
-CREATE OR REPLACE FUNCTION coldfront._drop_spares(p_ref text, p_purge boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._drop_keeps_lake_table(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other   boolean := coldfront._unbind(p_ref);

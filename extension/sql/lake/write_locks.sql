@@ -65,7 +65,7 @@ CREATE OR REPLACE FUNCTION coldfront._share_relation(p_relation regclass) RETURN
 -- Locks a relation exclusively, including its partitions and underlying tables. The wait for p_first is limited by the
 -- caller's lock_timeout. The remaining waits are short, because a holder of those locks may be waiting for p_first and
 -- would get a deadlock error after deadlock_timeout.
-CREATE OR REPLACE FUNCTION coldfront._lock_out(p_relation regclass, p_first regclass) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._lock_exclusively(p_relation regclass, p_first regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._lock_relation(p_first);
@@ -77,7 +77,7 @@ END
 $$;
 
 -- Makes autovacuum leave the partitions of a table. It yields only to a session that has waited for deadlock_timeout,
--- which _lock_out never does. This wait blocks neither readers nor writers.
+-- which _lock_exclusively never does. This wait blocks neither readers nor writers.
 CREATE OR REPLACE FUNCTION coldfront._interrupt_autovacuum(p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -99,7 +99,7 @@ CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_external(p_ref text) RETURNS
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    PERFORM coldfront._keep_places(p_ref);
+    PERFORM coldfront._lock_row_positions(p_ref);
     PERFORM coldfront._claim_iceberg_lock(p_ref);
     PERFORM coldfront._require_published(p_ref) FROM coldfront.lake_state WHERE iceberg_table = p_ref;
 END

@@ -97,7 +97,7 @@ END
 $$;
 
 -- Grants and revokes privileges on a relation or sequence to match p_grants. Returns the roles that do not exist here.
-CREATE OR REPLACE FUNCTION coldfront._agree_on_grants(p_relation text, p_grants jsonb) RETURNS text[]
+CREATE OR REPLACE FUNCTION coldfront._apply_grants(p_relation text, p_grants jsonb) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_now     jsonb := coldfront._grants(p_relation::regclass);
@@ -144,7 +144,7 @@ BEGIN
     ELSE
         v_missing := ARRAY[p_is ->> 'owner'];
     END IF;
-    v_missing := v_missing || coldfront._agree_on_grants(v_view, p_is -> 'grants')
+    v_missing := v_missing || coldfront._apply_grants(v_view, p_is -> 'grants')
                  || coldfront._own_described_sequences(p_is);
     RETURN 'there is no role ' || (SELECT string_agg(DISTINCT quote_ident(m), ', ') FROM unnest(v_missing) AS m);
 END

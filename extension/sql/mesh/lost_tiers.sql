@@ -2,15 +2,15 @@
 
 -- Whether the server that published a tiered table is still a peer and has not been rebuilt. One that does not respond
 -- may return.
-CREATE OR REPLACE FUNCTION coldfront._is_at_home(p_news coldfront.mesh_relations) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._is_publisher_present(p_known coldfront.mesh_relations) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN coalesce((SELECT coldfront._ask_peer(name, dsn,
                                                 format('SELECT EXISTS (SELECT FROM coldfront.tiered_views '
                                                        'WHERE iceberg_table = %L AND NOT is_iceberg_only)',
-                                                       p_news.iceberg_table), '2s')::boolean
+                                                       p_known.iceberg_table), '2s')::boolean
                        FROM coldfront._mesh_addresses()
-                      WHERE node = (p_news.description ->> 'home')::integer), false);
+                      WHERE node = (p_known.description ->> 'home')::integer), false);
 EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN
     RETURN true;
 END
@@ -24,16 +24,16 @@ DECLARE
     v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v
                                         WHERE (schema_name, table_name) = (p_schema, p_table) AND is_iceberg_only
                                           AND NOT is_writable);
-    v_news  coldfront.mesh_relations := (SELECT m FROM coldfront.mesh_relations AS m
+    v_known coldfront.mesh_relations := (SELECT m FROM coldfront.mesh_relations AS m
                                           WHERE iceberg_table = v_entry.iceberg_table
                                           ORDER BY version DESC LIMIT 1);
     v_view  text := format('%I.%I', p_schema, p_table);
 BEGIN
-    IF v_news.description ->> 'home' IS NULL THEN
+    IF v_known.description ->> 'home' IS NULL THEN
         RETURN;
-    ELSIF coldfront._is_at_home(v_news) THEN
+    ELSIF coldfront._is_publisher_present(v_known) THEN
         RAISE EXCEPTION 'coldfront: cannot take over % because it is a tiered table of server %',
-            v_view, v_news.description ->> 'home'
+            v_view, v_known.description ->> 'home'
             USING ERRCODE = '55000',
                   HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
     END IF;
@@ -53,7 +53,7 @@ BEGIN
     UPDATE coldfront.tiered_views SET is_writable = true WHERE iceberg_table = v_entry.iceberg_table;
     PERFORM coldfront._unguarded(format('SELECT coldfront._add_base_table(%L)', v_view));
     RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %',
-        v_view, v_news.description ->> 'home'
+        v_view, v_known.description ->> 'home'
         USING HINT = 'Add its defaults, constraints and write privileges again. '
                      'It also has the rows of any archive pass that was interrupted.';
 END

@@ -54,7 +54,7 @@ $$;
 
 -- Returns what keeps a table from being shared, or NULL.
 -- The other servers would enforce neither its foreign keys nor its bounds.
-CREATE OR REPLACE FUNCTION coldfront._local_tie(p_table regclass) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._sharing_obstacle(p_table regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('foreign key %I of table %s', conname, conrelid::regclass)
       FROM pg_constraint
@@ -76,7 +76,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_real_table(p_table regclass) RETU
                                                    ORDER BY kind, name), '[]')
                            FROM coldfront._table_parts(p_table)),
                'has_row_security', relrowsecurity, 'forces_row_security', relforcerowsecurity,
-               'local_tie', coldfront._local_tie(p_table))
+               'local_tie', coldfront._sharing_obstacle(p_table))
       FROM pg_class
      WHERE oid = p_table AND relkind <> 'v';
 $$;

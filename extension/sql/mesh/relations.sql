@@ -145,21 +145,21 @@ $$;
 
 -- Returns true if a relation's columns or constraints differ from the replicated definition, or another server dropped
 -- it.
-CREATE OR REPLACE FUNCTION coldfront._is_behind_news(p_ref text) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._is_definition_stale(p_ref text) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- These keys do not affect the rows.
     v_aside text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,maintenance,vectors}';
-    v_news  jsonb :=
+    v_known jsonb :=
         (SELECT description FROM coldfront.mesh_relations WHERE iceberg_table = p_ref ORDER BY version DESC LIMIT 1);
 BEGIN
-    RETURN v_news - v_aside IS DISTINCT FROM coldfront._describe_relation(p_ref) - v_aside;
+    RETURN v_known - v_aside IS DISTINCT FROM coldfront._describe_relation(p_ref) - v_aside;
 END
 $$;
 
 -- Returns the definition to publish, given the last replicated one, p_known. Differences that exist only because this
 -- server could not apply p_known (see p_trouble) are omitted, since publishing them would undo another server's change.
-CREATE OR REPLACE FUNCTION coldfront._news_of_relation(p_ref text, p_known jsonb, p_trouble text) RETURNS jsonb
+CREATE OR REPLACE FUNCTION coldfront._definition_to_publish(p_ref text, p_known jsonb, p_trouble text) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_is    jsonb := coldfront._describe_relation(p_ref);
@@ -167,7 +167,7 @@ DECLARE
 BEGIN
     IF v_is IS NULL OR p_trouble IS NULL THEN
         RETURN v_is;
-    ELSIF coldfront._is_behind_news(p_ref) THEN
+    ELSIF coldfront._is_definition_stale(p_ref) THEN
         RETURN p_known;
     END IF;
     v_roles := ARRAY(SELECT rolname FROM pg_roles);
@@ -206,7 +206,7 @@ BEGIN
     END IF;
     PERFORM coldfront._number_columns(t.foreign_table) FROM coldfront.tiered_views AS t
       WHERE t.iceberg_table = p_ref AND t.is_iceberg_only AND coldfront._delta(t.foreign_table) IS NOT NULL;
-    v_description := coldfront._news_of_relation(p_ref, v_known, v_trouble);
+    v_description := coldfront._definition_to_publish(p_ref, v_known, v_trouble);
     IF v_description -> 'real' ? 'local_tie' THEN
         RAISE EXCEPTION 'coldfront: cannot share table %.% with other servers because of the %',
             quote_ident(v_description ->> 'schema'), quote_ident(v_description ->> 'table'),
@@ -272,8 +272,8 @@ BEGIN
                         WHEN NOT t.is_iceberg_only
                              AND to_regclass(quote_ident(t.schema_name) || '.' || quote_ident(t.hot_table)) IS NULL
                             THEN false
-                        ELSE m.description
-                             IS DISTINCT FROM coldfront._news_of_relation(iceberg_table, m.description, m.trouble) END;
+                        ELSE m.description IS DISTINCT FROM coldfront._definition_to_publish(
+                            iceberg_table, m.description, m.trouble) END;
             -- Only the rollback of this block releases the locks that the comparison has taken on all relations.
             RAISE no_data_found;
         EXCEPTION WHEN no_data_found THEN

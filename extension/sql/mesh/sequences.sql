@@ -59,7 +59,7 @@ BEGIN
         IF v_is ? 'is_identity' THEN
             PERFORM coldfront._mark_identity(v_name::regclass);
         END IF;
-        v_missing := v_missing || coldfront._agree_on_grants(v_name, v_is -> 'grants');
+        v_missing := v_missing || coldfront._apply_grants(v_name, v_is -> 'grants');
         EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_name);
         EXECUTE format('ALTER SEQUENCE %s OWNER TO %I',
                        v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view));

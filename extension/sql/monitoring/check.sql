@@ -102,7 +102,7 @@ END
 $$;
 
 -- Returns the similarity of two names, from 0 to 1, as the fraction of letter pairs that they share.
-CREATE OR REPLACE FUNCTION coldfront._likeness(p_a text, p_b text) RETURNS numeric
+CREATE OR REPLACE FUNCTION coldfront._name_similarity(p_a text, p_b text) RETURNS numeric
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH a AS (SELECT DISTINCT substr(p_a, i, 2) FROM generate_series(1, length(p_a) - 1) AS i),
          b AS (SELECT DISTINCT substr(p_b, i, 2) FROM generate_series(1, length(p_b) - 1) AS i)
@@ -126,7 +126,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
                   replace(f.name, '.', '\.'), coalesce(k.name, '# &'),
                   coldfront._shell_quote(f.sourcefile), coldfront._shell_quote(current_setting('data_directory')))
       FROM pg_file_settings AS f
-      LEFT JOIN LATERAL (SELECT s.name, coldfront._likeness(lower(f.name), s.name) AS likeness
+      LEFT JOIN LATERAL (SELECT s.name, coldfront._name_similarity(lower(f.name), s.name) AS likeness
                            FROM pg_settings AS s
                           WHERE s.name LIKE 'coldfront.%'
                           ORDER BY 2 DESC LIMIT 1) AS k ON k.likeness > 0.7

@@ -18,20 +18,21 @@ BEGIN
                    FROM coldfront._link_troubles() AS t JOIN coldfront.mesh_servers AS m USING (node);
     RETURN QUERY
         SELECT 'warning', format('could not apply replicated definition of table %s: %s', m.iceberg_table, m.trouble),
-               coldfront._create_what_lacks(m)
+               coldfront._missing_object_statements(m)
           FROM coldfront.mesh_relations AS m
          WHERE m.trouble IS NOT NULL;
-    RETURN QUERY SELECT 'warning',
-                        format('%I.%I is a tiered table of a former server %s, '
-                               'so its hot rows are missing and no server can write to it',
-                               v.schema_name, v.table_name, home),
-                        format('Restore that server from a backup. To continue with the cold rows alone, run '
-                               'SELECT coldfront.take_over(%L, %L);',
-                               v.schema_name, v.table_name)
-                   FROM coldfront.tiered_views AS v
-                   JOIN coldfront.mesh_relations AS m USING (iceberg_table),
-                        CAST(m.description ->> 'home' AS integer) AS home
-                  WHERE CASE WHEN v.is_iceberg_only AND home IS NOT NULL THEN NOT coldfront._is_at_home(m) END;
+    RETURN QUERY
+        SELECT 'warning',
+               format('%I.%I is a tiered table of a former server %s, '
+                      'so its hot rows are missing and no server can write to it',
+                      v.schema_name, v.table_name, home),
+               format('Restore that server from a backup. To continue with the cold rows alone, run '
+                      'SELECT coldfront.take_over(%L, %L);',
+                      v.schema_name, v.table_name)
+          FROM coldfront.tiered_views AS v
+          JOIN coldfront.mesh_relations AS m USING (iceberg_table),
+               CAST(m.description ->> 'home' AS integer) AS home
+         WHERE CASE WHEN v.is_iceberg_only AND home IS NOT NULL THEN NOT coldfront._is_publisher_present(m) END;
     RETURN QUERY
         SELECT 'error',
                format('sequence %s will repeat values that %s already has, up to %s', s.sequence, s.relation, s.used),
@@ -41,18 +42,19 @@ END
 $$;
 
 -- Returns statements that create the roles and sequences that a relation needs but this server lacks.
-CREATE OR REPLACE FUNCTION coldfront._create_what_lacks(p_news coldfront.mesh_relations) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._missing_object_statements(p_known coldfront.mesh_relations) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT string_agg(statement, E'\n')
       FROM (SELECT format('CREATE ROLE %I;', name) AS statement
-              FROM (SELECT p_news.description ->> 'owner' AS name
+              FROM (SELECT p_known.description ->> 'owner' AS name
                     UNION
-                    SELECT g ->> 'role' FROM jsonb_array_elements(p_news.description -> 'grants') AS g
+                    SELECT g ->> 'role' FROM jsonb_array_elements(p_known.description -> 'grants') AS g
                      WHERE NOT (g ->> 'is_public')::boolean) AS r
              WHERE name NOT IN (SELECT rolname FROM pg_roles)
             UNION ALL
             SELECT format('CREATE SEQUENCE %s;', m[1])
-              FROM regexp_matches((p_news.description ->> 'columns') || coalesce(p_news.description ->> 'defaults', ''),
+              FROM regexp_matches((p_known.description ->> 'columns')
+                                  || coalesce(p_known.description ->> 'defaults', ''),
                                   $r$nextval\('((?:[^']|'')+)'::$r$, 'g') AS m
              WHERE to_regclass(replace(m[1], $q$''$q$, $q$'$q$)) IS NULL
              GROUP BY m[1]) AS s;

@@ -47,7 +47,7 @@ BEGIN
        FROM coldfront.tiered_views;
     FOR v_table IN SELECT t.* FROM coldfront_catalog.iceberg_tables AS t
                     WHERE t.iceberg_type IS DISTINCT FROM 'VIEW'
-                      AND coldfront._is_left_behind(t.metadata_location, v_from)
+                      AND coldfront._is_in_former_warehouse(t.metadata_location, v_from)
                       FOR UPDATE LOOP
         v_ref := coldfront._table_ref(v_table.table_namespace, v_table.table_name);
         BEGIN
@@ -80,7 +80,7 @@ COMMENT ON FUNCTION coldfront.relocate_warehouse IS
     'Makes the tables of a former warehouse use the copies of their files in the current one, and returns their number';
 
 -- Whether a file is in the former warehouse. If one of the warehouses contains the other, the longer path decides.
-CREATE OR REPLACE FUNCTION coldfront._is_left_behind(p_file text, p_from text) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._is_in_former_warehouse(p_file text, p_from text) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT starts_with(path, p_from || '/') AND NOT (starts_with(path, w || '/') AND length(w) > length(p_from))
       FROM coldfront._embedded_warehouse() AS w, regexp_replace(p_file, '^file:/+', '/') AS path;

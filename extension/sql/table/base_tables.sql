@@ -194,7 +194,7 @@ CREATE OR REPLACE FUNCTION coldfront._drop_view(p_entry coldfront.tiered_views, 
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._let_sequences_go(coldfront._view_source(p_entry.foreign_table));
+    PERFORM coldfront._drop_sequence_defaults(coldfront._view_source(p_entry.foreign_table));
     EXECUTE format('DROP VIEW %I.%I %s', p_entry.schema_name, p_entry.table_name, p_behavior);
     IF coldfront._base_table(p_entry.foreign_table) IS NOT NULL AND NOT p_keeps_table THEN
         EXECUTE format('DROP TABLE coldfront_base.%I %s', p_entry.foreign_table, p_behavior);

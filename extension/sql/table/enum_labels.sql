@@ -17,7 +17,7 @@ DECLARE
               UNION ALL SELECT format('strpos(concat(%I), %L) > 0', c, v_part) FROM unnest(p_nested) AS c), ' OR ');
     v_count bigint;
 BEGIN
-    PERFORM coldfront._attempts_void(v_entry.schema_name, v_entry.table_name);
+    PERFORM coldfront._invalidate_attempts(v_entry.schema_name, v_entry.table_name);
     PERFORM coldfront._drop_stubs(v_entry, p_drains => true, p_ends_snapshots => true);
     EXECUTE format('CREATE TABLE %1$s (LIKE %2$s) USING heap; ALTER TABLE %1$s OWNER TO %3$s', v_taken, v_cold,
                    (SELECT relowner::regrole FROM pg_class WHERE oid = p_table));

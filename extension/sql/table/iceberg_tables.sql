@@ -134,7 +134,7 @@ BEGIN
     IF octet_length(p_table) > 63 OR octet_length(p_schema) > 63 THEN
         RAISE EXCEPTION 'coldfront: name %.% is longer than 63 bytes', p_schema, p_table USING ERRCODE = '42622';
     END IF;
-    PERFORM coldfront._refuse_place(p_schema);
+    PERFORM coldfront._refuse_reserved_schema(p_schema);
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = p_schema) THEN
         RAISE EXCEPTION 'schema "%" does not exist', p_schema USING ERRCODE = '3F000';
     END IF;
@@ -373,7 +373,7 @@ BEGIN
                                   WHERE ftrelid = format('coldfront_cold.%I', v_entry.foreign_table)::regclass
                                     AND 'padded=true' = ANY (ftoptions));
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
-    v_spared := coldfront._drop_spares(v_entry.iceberg_table, p_purge IS NOT FALSE);
+    v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT (v_spared OR v_purge) THEN
         v_is_kept := coldfront._keep_relation(v_entry, p_expires => p_purge IS NULL);
         UPDATE coldfront.kept_table SET expires = v_expires

@@ -52,7 +52,7 @@ $$;
 
 -- Drops the defaults of a table that use sequences.
 -- Its view owns those, so the defaults would prevent it from being dropped.
-CREATE OR REPLACE FUNCTION coldfront._let_sequences_go(p_table regclass) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._drop_sequence_defaults(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._unguarded(format('ALTER TABLE %s ALTER %I DROP DEFAULT', p_table, a.attname))
       FROM pg_attrdef AS d JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum

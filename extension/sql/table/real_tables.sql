@@ -163,7 +163,7 @@ BEGIN
            LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
     v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
-    PERFORM coldfront._attempts_void(v_entry.schema_name, v_entry.table_name)
+    PERFORM coldfront._invalidate_attempts(v_entry.schema_name, v_entry.table_name)
       WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;

@@ -1,7 +1,7 @@
 -- Helpers for the statements that replace a relation or change its definition.
 
 -- Returns a query that has the columns of a relation but does not depend on any table.
-CREATE OR REPLACE FUNCTION coldfront._query_of_nothing(p_rel regclass) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._placeholder_query(p_rel regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT concat('SELECT ',
                   string_agg(format('NULL::%s%s AS %I', type, coalesce(' COLLATE ' || "collation", ''), name), ', '

@@ -1,5 +1,5 @@
 -- Raises an error for system schemas and ColdFront's own schemas, which cannot contain cold tables.
-CREATE OR REPLACE FUNCTION coldfront._refuse_place(p_schema text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._refuse_reserved_schema(p_schema text) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF p_schema LIKE 'pg\_%'

@@ -240,7 +240,7 @@ $$;
 -- Stops capturing after a statement has changed the table's columns or emptied its Iceberg table. The capture function
 -- names the old columns, so it would make writes fail. The archiver then finds the attempt stale and restarts it; the
 -- capture table is kept until then, because the archiver may be reading it.
-CREATE OR REPLACE FUNCTION coldfront._attempts_void(p_schema text, p_table text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._invalidate_attempts(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_trigger record;

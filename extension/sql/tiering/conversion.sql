@@ -101,13 +101,13 @@ BEGIN
             USING ERRCODE = '42P07', HINT = 'Rename that relation. The hot table needs this name.';
     END IF;
     v_key := coldfront._range_key(v_root);
-    v_columns := coldfront._query_of_nothing(v_root);
+    v_columns := coldfront._placeholder_query(v_root);
     PERFORM coldfront._create_cold_tier(p_schema, p_table, v_root, v_config.period, v_ref, v_foreign);
 
     PERFORM coldfront._interrupt_autovacuum(v_root);
-    PERFORM coldfront._lock_out(v_root, v_root);
+    PERFORM coldfront._lock_exclusively(v_root, v_root);
     PERFORM coldfront._check_tree(p_schema, p_table, v_root), coldfront._check_tierable(p_schema, p_table, v_root);
-    IF v_columns <> coldfront._query_of_nothing(v_root) THEN
+    IF v_columns <> coldfront._placeholder_query(v_root) THEN
         RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_name
             USING ERRCODE = '40001', HINT = 'The next archiver pass will convert the table.';
     END IF;
@@ -200,7 +200,7 @@ BEGIN
     PERFORM coldfront._convert_if_view(p_entry);
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
-    v_spared := coldfront._drop_spares(p_entry.iceberg_table, p_purge IS NOT FALSE);
+    v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name) WHERE v_spared AND NOT p_purge;
     IF NOT (v_purge OR v_spared OR coldfront._is_lost(p_entry.iceberg_table)) THEN
         PERFORM coldfront._refuse_to_lose_rows(p_entry) WHERE NOT p_purge;

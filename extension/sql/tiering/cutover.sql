@@ -13,7 +13,7 @@ DECLARE
     v_waiting bigint;
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(v_table);
-    PERFORM coldfront._lock_out(v.root, CASE WHEN p_hot_first THEN v.root ELSE v_table END);
+    PERFORM coldfront._lock_exclusively(v.root, CASE WHEN p_hot_first THEN v.root ELSE v_table END);
     PERFORM coldfront._lock_relation(v_table);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;

@@ -71,7 +71,7 @@ DECLARE
     v_found record;
     v_key   record;
 BEGIN
-    PERFORM coldfront._refuse_place(p_schema);
+    PERFORM coldfront._refuse_reserved_schema(p_schema);
     SELECT schema_name, table_name INTO v_found FROM (
         SELECT schema_name, table_name FROM coldfront.partition_config
         UNION ALL SELECT schema_name, table_name FROM coldfront.tiered_views) AS r

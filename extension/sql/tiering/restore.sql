@@ -61,8 +61,8 @@ BEGIN
         BEGIN
             -- After repeated conflicts, block readers too.
             SELECT * INTO partitions, row_count
-              FROM coldfront._bring_back(v_entry, v_config, v_begin,
-                                         CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
+              FROM coldfront._try_restore(v_entry, v_config, v_begin,
+                                          CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
             IF v_try = 60 THEN
@@ -79,9 +79,9 @@ $$;
 
 -- One attempt of _restore. Rolling back the enclosing block releases all its locks. That includes the write lock, which
 -- it takes in shared mode to keep the cold rows from changing.
-CREATE OR REPLACE FUNCTION coldfront._bring_back(p_entry coldfront.tiered_views, p_config coldfront.partition_config,
-                                                 p_begin timestamptz, p_lock text, OUT partitions text[],
-                                                 OUT row_count bigint)
+CREATE OR REPLACE FUNCTION coldfront._try_restore(p_entry coldfront.tiered_views, p_config coldfront.partition_config,
+                                                  p_begin timestamptz, p_lock text, OUT partitions text[],
+                                                  OUT row_count bigint)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
     SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
 DECLARE
@@ -144,7 +144,7 @@ BEGIN
                        'WHERE %4$I >= %5$L::%7$s AND %4$I < %6$L::%7$s AND %8$s',
                        v_new, v_columns, coldfront._heap_part(p_entry.foreign_table), v_key.key_column,
                        v_part.lo, v_part.hi, v_key.key_type, coalesce(v_list, 'true')));
-            PERFORM coldfront._give_way(v_name);
+            PERFORM coldfront._yield_to_writers(v_name);
         END LOOP;
         v_begin := v_begin + v_step;
         IF v_moved = 0 THEN
@@ -200,7 +200,7 @@ $$;
 
 -- Raises a deadlock error if this session blocks a write by a transaction that has already read the relation. Otherwise
 -- returns the result of _readers_that_may_write.
-CREATE OR REPLACE FUNCTION coldfront._give_way(p_relation text) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._yield_to_writers(p_relation text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_others text := coldfront._readers_that_may_write(p_relation::regclass);
@@ -225,7 +225,7 @@ BEGIN
         BEGIN
             -- Wait longer on a busy table, but stay below deadlock_timeout so that no other session fails.
             PERFORM set_config('lock_timeout', 100 * 2 ^ least(v_try / 3, 3) || 'ms', true);
-            v_others := CASE WHEN p_mode = 'ACCESS EXCLUSIVE' THEN coldfront._give_way(p_relation) END;
+            v_others := CASE WHEN p_mode = 'ACCESS EXCLUSIVE' THEN coldfront._yield_to_writers(p_relation) END;
             EXECUTE format('LOCK TABLE %s IN %s MODE %s',
                            p_relation, p_mode, CASE WHEN v_others = 'open' THEN 'NOWAIT' END);
             RETURN;

@@ -7,7 +7,7 @@ use std::{
 
 use coldfront_bakery::{FailureDetector, Node};
 use coldfront_core::{ident::TableRef, quote, sqlstate};
-use pgrx::Spi;
+use pgrx::{Spi, pg_sys};
 
 use super::{
     decisions::{ClaimState, ClaimStatus, Peer},
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::{Error, Result},
     gucs,
-    pg::{config, interrupts, privilege},
+    pg::{catalog, config, interrupts, privilege},
 };
 
 /// How often a waiting writer resends its claim. A peer may have missed it, and the reply is the peer's heartbeat.
@@ -155,7 +155,12 @@ pub fn assert_definition_applied(table: &TableRef, relation: &str) -> Result<()>
     });
     let Some(apply_error) = apply_error else { return Ok(()) };
     let is_behind = privilege::as_bootstrap_superuser(|| {
-        Spi::get_one_with_args::<bool>("SELECT coldfront._is_behind_news($1)", &[table.to_string().into()])
+        // Until the extension has been updated, the function has the name that release 0.3.0 gave it.
+        let query = match catalog::extension_function(c"_is_definition_stale", &[pg_sys::TEXTOID]) {
+            Some(_) => "SELECT coldfront._is_definition_stale($1)",
+            None => "SELECT coldfront._is_behind_news($1)",
+        };
+        Spi::get_one_with_args::<bool>(query, &[table.to_string().into()])
     });
     if !is_behind.map_err(|e| unreadable(&e))?.unwrap_or(false) {
         return Ok(());
