@@ -11,7 +11,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 from ddl_forms import FORMS, SETTINGS, assert_same, create, session, value
-from probe import fails
+from probe import Running, fails, waits_for
 
 pytestmark = pytest.mark.coldfront
 
@@ -107,3 +107,15 @@ def test_no_snapshot_shows_a_former_label(bare, db):
     fails(db, read(first), "0A000")
     fails(db, f"SELECT coldfront.rollback_table('t', {first})", "0A000")
     assert value(db, read(second)) == "fine"
+
+
+@pytest.mark.parametrize("change", [RENAME("ok", "fine"), "ALTER TYPE pair RENAME ATTRIBUTE note TO remark"])
+def test_a_change_of_a_type_waits_for_a_table_that_is_being_created(bare, db, change):
+    db.execute(TYPES)
+    with bare.connect(options=f"-c search_path={value(db, 'SELECT current_schema')}") as other, bare.connect() as watcher:
+        with db.transaction():
+            db.execute("CREATE TABLE t (p pair) USING iceberg; INSERT INTO t VALUES (('{ok}', 'x')); SELECT coldfront.drain('t')")
+            changing = Running(other, change)
+            waits_for(watcher, changing.pid, "Lock")
+        outcome = getattr(changing.join().error, "sqlstate", None), value(db, "SELECT p::text FROM t")
+    assert outcome == ((None, "({fine},x)") if "VALUE" in change else ("0A000", "({ok},x)"))

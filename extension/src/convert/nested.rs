@@ -7,7 +7,8 @@ use coldfront_core::{
 use pgrx::pg_sys;
 use serde_json::{Value, json};
 
-use super::column_types::{Attribute, attributes, base_type, column_type, is_composite};
+use super::column_types::{Attribute, attributes, base_type, column_type, enumeration, is_composite};
+use crate::pg::locks;
 
 /// The type that a new column has in the lake.
 pub enum Storage {
@@ -19,6 +20,9 @@ pub enum Storage {
 impl Storage {
     pub fn of(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Self, UnsupportedType> {
         let (base, modifier) = base_type(type_oid, typmod);
+        if is_composite(base) || enumeration(base).is_some() {
+            locks::type_xact(base, false);
+        }
         let ty = column_type(type_oid, typmod)?;
         Ok(match (element_type(base), is_composite(base)) {
             (Some(element), _) => Self::List(Box::new(Self::of(element, modifier)?)),

@@ -47,6 +47,9 @@ pub unsafe fn prepare(statement: &pg_sys::AlterEnumStmt) {
         }
         (enumeration, CStr::from_ptr(statement.oldVal), CStr::from_ptr(statement.newVal))
     };
+    // The known tables come first, as for ALTER TABLE. The lock on the type waits for those that are being created.
+    lock_tables(enumeration);
+    locks::type_xact(enumeration, true);
     let tables = lock_tables(enumeration);
     if tables.is_empty() {
         return;

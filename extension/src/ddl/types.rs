@@ -12,7 +12,7 @@ use crate::{
     },
     delta::stale_snapshot,
     error::{Error, OrRaise},
-    pg::{catalog, interrupts, node, privilege, xact},
+    pg::{catalog, interrupts, locks, node, privilege, xact},
     txn::joint,
 };
 
@@ -50,7 +50,9 @@ pub extern "C-unwind" fn column_changed(relation: pg_sys::Oid) {
         return;
     }
     // SAFETY: the catalog lookup accepts any OID.
-    if let Some(Column { entry, name, .. }) = columns_of(unsafe { pg_sys::get_rel_type_id(relation) }).first() {
+    let composite = unsafe { pg_sys::get_rel_type_id(relation) };
+    locks::type_xact(composite, true);
+    if let Some(Column { entry, name, .. }) = xact::with_snapshot(|| columns_of(composite)).first() {
         let (changed, table) = (catalog::qualified_name(relation), entry.relation());
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,

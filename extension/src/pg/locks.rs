@@ -185,6 +185,14 @@ pub fn relation_to_write(relation: pg_sys::Oid) {
     unsafe { pg_sys::LockRelationOid(relation, pg_sys::RowExclusiveLock as i32) };
 }
 
+/// Locks a type of which the transaction creates a cold column, or whose labels or attributes it changes. Neither of two
+/// such transactions would see the work of the other. The modes do not conflict with those of PostgreSQL's dependencies.
+pub fn type_xact(type_oid: pg_sys::Oid, is_changed: bool) {
+    let mode = if is_changed { pg_sys::ShareLock } else { pg_sys::RowExclusiveLock };
+    // SAFETY: any OID can be locked inside a transaction.
+    unsafe { pg_sys::LockDatabaseObject(pg_sys::TypeRelationId, type_oid, 0, mode as i32) };
+}
+
 /// Returns the key of a table's write lock, `hashtextextended('coldfront_iceberg:' || ref, 0)`. `pg_locks` shows it in
 /// two halves.
 pub fn key_of(table_ref: &str) -> i64 {
