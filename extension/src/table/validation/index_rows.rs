@@ -188,8 +188,8 @@ unsafe fn large_rows(table: Relation, columns: &[i16]) -> Option<Vec<*mut pg_sys
 pub unsafe fn check(table: Relation, index: Relation) -> Result<()> {
     // SAFETY: the relations are open, and the executor's state outlives everything that is allocated in it.
     unsafe {
-        // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows.
-        let is_copy = !(*(*index).rd_index).indisready && is_running(CMDTAG_REINDEX);
+        // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows as a valid original.
+        let is_copy = !(*(*index).rd_index).indisready && is_running(CMDTAG_REINDEX) && !has_failed_index(table);
         let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
         CHECKED.set(Some(((*index).rd_id, LakeState::of(&lake)?)));
         privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
@@ -255,6 +255,16 @@ unsafe fn scan(
         rows.close();
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         Ok(())
+    }
+}
+
+/// Whether an open table has an invalid index other than the copies that this transaction has created.
+unsafe fn has_failed_index(table: Relation) -> bool {
+    // SAFETY: each relation is open while it is read.
+    unsafe {
+        let has_failed = |index: Relation| !(*(*index).rd_index).indisvalid && (*index).rd_createSubid == 0;
+        let indexes = node::oids(pg_sys::RelationGetIndexList(table));
+        indexes.into_iter().any(|index| catalog::with_relation(index, pg_sys::AccessShareLock, has_failed))
     }
 }
 
