@@ -33,4 +33,6 @@ CREATE TABLE IF NOT EXISTS coldfront.row_version (
     versions    bytea STORAGE PLAIN NOT NULL
 ) USING heap;
 CREATE INDEX IF NOT EXISTS row_version_number ON coldfront.row_version (relation, number DESC);
+-- With the hashes, pg_read_all_data could confirm a guess of a row that a policy hides.
+ALTER TABLE coldfront.row_version ENABLE ROW LEVEL SECURITY;
 COMMENT ON TABLE coldfront.row_version IS 'The xmin of the rows that have moved to the lake most recently';
