@@ -95,6 +95,9 @@ def test_the_recorded_versions_are_bounded(make):
         t.drain()
     assert 65536 <= t.admin.execute(stored, [table]).fetchone()[0] < 66000
     assert t.value("SELECT count(DISTINCT xmin::text) FROM {t} WHERE v = 2") == 1
+    t.run("SET ROLE pg_read_all_data")
+    assert t.rows("TABLE coldfront.row_version") == []
+    t.run("SET ROLE app")
     t.admin.execute(f"DROP TABLE {t.name}")
     make("lake", has_key=True).run("INSERT INTO {t} VALUES (1)")
     assert t.admin.execute(stored, [table]).fetchone() == (None,)
@@ -180,7 +183,7 @@ def test_any_session_tells_the_occupants_of_a_place_apart(bare, make, form):
         other = replace(t, db=db)
         for row in 1, 2, 3:
             place = t.value("INSERT INTO {t} VALUES (%s, 0) RETURNING ctid::text", row)
-            for condition in "ctid = %s::tid", "ctid::text = %s", "ctid IN (%s::tid, NULL)", "ctid IN (SELECT %s::tid)":
+            for condition in "ctid = %s::tid", "ctid::text = %s", "ctid IN (%s::tid, NULL)", "ctid IN (SELECT %s::tid)", "ctid::text IN (%s, '')":
                 assert other.rows(f"SELECT id FROM {{t}} WHERE {condition}", place) == [(row,)]
             for session, stale in itertools.product((t, other), moved):
                 refused(session, STALE[0], stale)
@@ -193,12 +196,15 @@ def test_any_session_tells_the_occupants_of_a_place_apart(bare, make, form):
 
 
 @pytest.mark.parametrize("form", ["wal", "lake", "rows"])
-def test_triggers_and_inlined_functions_agree_on_a_ctid(make, form):
+def test_triggers_policies_and_inlined_functions_agree_on_a_ctid(make, form):
     t = make(form)
     t.run("INSERT INTO {t} VALUES (1, 0)")
     t.cool()
     t.admin.execute(f"""
-        CREATE FUNCTION {t.name}_mark() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN UPDATE {t.name} SET v = 1 WHERE ctid = NEW.ctid; RETURN NULL; END';
+        CREATE FUNCTION {t.name}_mark() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+            ASSERT ARRAY[NEW.ctid] = ARRAY(SELECT ctid FROM {t.name} WHERE id = NEW.id);
+            DELETE FROM {t.name} WHERE id = NEW.id AND ctid::text <> NEW.ctid::text;
+            UPDATE {t.name} SET v = 1 WHERE ctid = NEW.ctid; RETURN NULL; END';
         CREATE TRIGGER mark AFTER INSERT ON {t.name} FOR EACH ROW EXECUTE FUNCTION {t.name}_mark();
         CREATE FUNCTION {t.name}_at(tid) RETURNS TABLE (place tid, id int) STABLE LANGUAGE sql AS 'SELECT ctid, id FROM {t.name} WHERE ctid = $1';
         CREATE FUNCTION {t.name}_nested(tid) RETURNS SETOF int STABLE LANGUAGE sql AS 'SELECT id FROM {t.name}_at($1)'""")
@@ -207,6 +213,13 @@ def test_triggers_and_inlined_functions_agree_on_a_ctid(make, form):
     assert t.value("SELECT * FROM {t}_nested(%s::tid)", place) == 2
     t.run("UPDATE {t} SET v = v + 10 FROM {t}_at(%s::tid) WHERE ctid = place", place)
     assert t.rows(CONTENT) == [(1, 0), (2, 11)]
+    assert t.value("SELECT count(*) FROM {t} WHERE id < 0 OR ctid::text IN (SELECT ctid::text FROM {t})") == 2
+    for blocks in "(ctid::text::point)[0]::bigint IN (0, 1)", "split_part(trim(ctid::text, '('), ',', 1)::bigint < 9", "tidlt(ctid, '(9,0)')":
+        refused(t, f"SELECT FROM {{t}} WHERE {blocks}")
+    assert t.value("SELECT count(*) FROM {t} WHERE (ctid::text::point)[0]::bigint % 2 IN (0, 1)") == 2
+    place = t.value("SELECT ctid::text FROM {t} WHERE id = 2")
+    t.admin.execute(f"CREATE POLICY one ON {t.name} USING (ctid = '{place}'); ALTER TABLE {t.name} ENABLE ROW LEVEL SECURITY")
+    assert t.rows(CONTENT) == [(2, 11)]
 
 
 @pytest.mark.parametrize("form", ["wal", "lake"])
@@ -253,6 +266,7 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
 
 
 CURSORS = [
+    "SELECT id, r::text FROM {t} AS r",
     "SELECT id, r, r IS NOT NULL, (SELECT to_json(r)) FROM {t} AS r",
     "SELECT id, to_json(r) FROM (SELECT v AS other, id FROM {t}) AS r",
     "SELECT id FROM {t} ORDER BY id DESC LIMIT 3 OFFSET 1",
@@ -260,6 +274,11 @@ CURSORS = [
     "SELECT id FROM {t} WHERE id = 2 ORDER BY ts",
     "SELECT id FROM {t} ORDER BY -id",
     "SELECT id FROM (SELECT id FROM {t} ORDER BY ts DESC, id DESC LIMIT 4) AS r",
+]
+SORTED_CURSORS = [
+    "SELECT id FROM {t} ORDER BY (SELECT 1 FROM pg_class WHERE relhasrules LIMIT 1), id",
+    "SELECT id FROM (SELECT id, relhasrules FROM {t}, pg_class WHERE relname = 'pg_am') AS r ORDER BY relhasrules, id",
+    "SELECT tablename FROM pg_tables WHERE tablename = 'pg_am' ORDER BY hasindexes",
 ]
 
 
@@ -281,6 +300,24 @@ def test_current_of_with_whole_rows_orders_and_joins(make, form):
                 joined = "(SELECT FROM generate_series(1, 3) AS n WHERE n % 1 = 0 OFFSET 0) AS a, pg_sleep(0)"
                 assert t.value(f"UPDATE {{t}} SET v = 1 FROM {joined} WHERE CURRENT OF c RETURNING id") == found[0][0], query
         assert seen == expected if "ORDER" in query else sorted(seen) == sorted(expected), query
+    for query in SORTED_CURSORS:
+        with t.db.transaction():
+            t.run(f"DECLARE c CURSOR FOR {query}")
+            assert t.rows("FETCH ALL c") == t.rows(query) != []
+
+
+@pytest.mark.parametrize("form", ["heap", *FORMS])
+def test_current_of_with_a_rule_and_with_another_table(make, form):
+    t, log = make(form), make("wal")
+    t.run("INSERT INTO {t} VALUES (1, 0), (2, 0)")
+    if form != "heap":
+        t.cool()
+    t.admin.execute(f"CREATE RULE log AS ON UPDATE TO {t.name} DO ALSO INSERT INTO {log.name} VALUES (old.id, new.v)")
+    for locking in "", "FOR UPDATE":
+        t.run(f"DECLARE c CURSOR FOR SELECT FROM {{t}} WHERE id = 2 {locking}; FETCH c; UPDATE {{t}} SET v = v + 1 WHERE CURRENT OF c")
+    assert (t.rows(CONTENT), sorted(log.rows(CONTENT))) == ([(1, 0), (2, 2)], [(2, 1), (2, 2)])
+    query = f"SELECT FROM {log.name} WHERE id <= (SELECT max(id) FROM {{t}})"
+    refused(t, f"DECLARE c CURSOR FOR {query}; FETCH c; DELETE FROM {{t}} WHERE CURRENT OF c", state="24000")
 
 
 @pytest.mark.parametrize("is_cold", [False, True])

@@ -10,6 +10,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
+use super::table_rows;
 use crate::pg::{
     catalog, compat,
     node::{self, Step},
@@ -53,7 +54,12 @@ pub unsafe fn spell_out(query: *mut pg_sys::Query) {
             }
             let entry = &*(*context).callback_arg.cast::<pg_sys::RangeTblEntry>();
             let outputs = node::members::<pg_sys::TargetEntry>((*entry.subquery).targetList).into_iter();
-            let fields = outputs.filter(|it| !(**it).resjunk).map(|it| pg_sys::makeVarFromTargetEntry(1, it).cast());
+            // In the union of two tiers, the output for a dropped column has no name.
+            let field = |output: *mut pg_sys::TargetEntry| match (*output).resname.as_ref() {
+                Some(0) => table_rows::dropped_column().cast(),
+                _ => pg_sys::makeVarFromTargetEntry(1, output).cast(),
+            };
+            let fields = outputs.filter(|output| !(**output).resjunk).map(field);
             let row = node::row(fields.collect()).cast::<pg_sys::RowExpr>();
             ((*row).row_typeid, (*row).colnames) = ((*var).vartype, node::copy((*entry.eref).colnames));
             pg_sys::IncrementVarSublevelsUp(row.cast(), (*var).varlevelsup as i32, 0);

@@ -322,7 +322,10 @@ pub unsafe fn image(values: impl Iterator<Item = (pg_sys::Oid, Option<Datum>)>) 
     let mut image = Vec::new();
     for (ty, value) in values {
         image.push(u8::from(value.is_some()));
-        let mut add = |bytes: &[u8]| image.extend((bytes.len() as u32).to_le_bytes().iter().chain(bytes));
+        let mut add = |bytes: &[u8]| {
+            image.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+            image.extend_from_slice(bytes);
+        };
         let (mut length, mut is_by_value) = (0, false);
         // SAFETY: the type says how its values are represented.
         unsafe {

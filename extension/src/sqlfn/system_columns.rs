@@ -44,19 +44,35 @@ pub extern "C" fn pg_finfo_coldfront_untagged_ctid() -> &'static pg_sys::Pg_finf
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_untagged_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
-    // SAFETY: the planner passes a tid or an array of them, whose shape does not matter to a comparison. An array has the
-    // same header as a bytea.
+    let untag_text = |text: String| match parse(&text).map(|at| [at, ctids::without_tag(at)].map(spell)) {
+        Some([tagged, plain]) if tagged == text => plain,
+        _ => text,
+    };
+    // SAFETY: the planner passes a tid, a text, or an array of either. A text and an array have the header of a bytea.
     unsafe {
         if pg_sys::getBaseType(pg_sys::get_fn_expr_argtype((*info).flinfo, 0)) == pg_sys::TIDOID {
             return map_value(info, |_, at| to_datum(ctids::without_tag(*at.cast_mut_ptr())));
         }
-        let untag = |_, array, _| {
-            let all = Vec::<Option<ItemPointerData>>::from_datum(array, false).into_iter().flatten();
-            let untagged: Vec<_> = all.map(|at| at.map(ctids::without_tag)).collect();
-            io::with_varlena(to_datum(untagged), <[u8]>::to_vec)
+        let untag = |_, value, ty| {
+            let untagged = match ty {
+                pg_sys::TIDARRAYOID => map_elements(value, ctids::without_tag),
+                pg_sys::TEXTARRAYOID => map_elements(value, untag_text),
+                _ => to_datum(String::from_datum(value, false).map(untag_text)),
+            };
+            io::with_varlena(untagged, <[u8]>::to_vec)
         };
-        once_for_each_value(info, untag, |_, array| to_datum(array.as_slice()))
+        once_for_each_value(info, untag, |_, untagged| to_datum(untagged.as_slice()))
     }
+}
+
+/// The result has one dimension, which makes no difference to a comparison.
+unsafe fn map_elements<T: IntoDatum>(array: Datum, map: impl Fn(T) -> T) -> Datum
+where
+    Vec<Option<T>>: FromDatum,
+{
+    // SAFETY: the array has elements of this type.
+    let elements = unsafe { Vec::<Option<T>>::from_datum(array, false) }.into_iter().flatten();
+    to_datum(elements.map(|element| element.map(&map)).collect::<Vec<_>>())
 }
 
 /// Declares the function's calling convention, like `PG_FUNCTION_INFO_V1`.
@@ -136,8 +152,13 @@ unsafe fn places(value: Datum, ty: pg_sys::Oid) -> Vec<ItemPointerData> {
     }
 }
 
-fn parse(text: String) -> Option<ItemPointerData> {
-    let (block, offset) = text.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+fn spell(at: ItemPointerData) -> String {
+    let (block, offset) = itemptr::item_pointer_get_both(at);
+    format!("({block},{offset})")
+}
+
+fn parse(text: impl AsRef<str>) -> Option<ItemPointerData> {
+    let (block, offset) = text.as_ref().strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
     let mut at = ItemPointerData::default();
     itemptr::item_pointer_set_all(&mut at, block.parse().ok()?, offset.parse().ok()?);
     Some(at)

@@ -48,6 +48,13 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
                     tables.push((*info).relid);
                 }
             }
+            // Policies need no privileges.
+            for entry in node::members::<pg_sys::RangeTblEntry>((*query).rtable) {
+                let policies = (*entry).securityQuals;
+                if !policies.is_null() && !tables.contains(&(*entry).relid) && node::mentions_ctid(policies.cast()) {
+                    tables.push((*entry).relid);
+                }
+            }
         };
         let entries = node::members::<pg_sys::RangeTblEntry>((*statement).rtable);
         if (*statement).hasSubLinks
@@ -151,10 +158,10 @@ impl Rewriter {
             if !is_checked_first {
                 operands[value] = checked;
             }
-            // The column stays as it is where it can, so that heap partitions keep their TID scans.
-            match column.filter(|_| is_tid) {
-                Some(_) => operands[value] = call(self.untag, operands[value], table.cast()),
-                None => operands[1 - value] = self.node(operands[1 - value]),
+            // The column stays as it is, so that heap partitions keep their TID scans.
+            operands[value] = call(self.untag, operands[value], table.cast());
+            if column.is_none() {
+                operands[1 - value] = call(self.untag, self.node(operands[1 - value]), table.cast());
             }
             *parts(copy).1 = node::list(operands);
             // A condition of its own runs once, before the statement can show the same place. A list also stays hashable.
@@ -208,6 +215,8 @@ unsafe fn call(function: Oid, value: *mut Node, table: *mut Node) -> *mut Node {
     // SAFETY: the three functions take these arguments, and return the type of the first.
     unsafe {
         let internal = pg_sys::makeNullConst(pg_sys::INTERNALOID, -1, pg_sys::InvalidOid);
-        node::call(function.to_u32(), pg_sys::exprType(value), &[value, table, internal.cast()])
+        let call = node::call(function.to_u32(), pg_sys::exprType(value), &[value, table, internal.cast()]);
+        pg_sys::exprSetCollation(call, pg_sys::exprCollation(value));
+        call
     }
 }

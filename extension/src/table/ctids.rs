@@ -119,7 +119,8 @@ pub fn show(table: Oid, at: ItemPointerData) -> ItemPointerData {
         return at;
     }
     TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, is_cold)));
-    let Some(moves) = (!is_cold).then(|| moves(table)).flatten() else { return at };
+    // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag, and its queries must agree with those.
+    let Some(moves) = (!is_cold && !xact::is_in_trigger()).then(|| moves(table)).flatten() else { return at };
     let Some(Occupant { shown, .. }) = occupant(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else { return at };
     SHOWN.with_borrow_mut(|all| {
         let known = all.entry(table).or_insert_with(|| (moves, HashSet::new()));
@@ -201,7 +202,6 @@ fn is_plain(at: ItemPointerData) -> bool {
 fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> bool {
     let Some(moves) = moves(table) else { return is_plain(at) };
     let value = itemptr::item_pointer_get_both(at);
-    // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag.
     let is_meant = |row: &Occupant| row.shown == value || (is_plain(at) && xact::is_in_trigger());
     let find = |snapshot| occupant(table, without_tag(at), moves, snapshot).filter(is_meant);
     SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)))

@@ -70,14 +70,15 @@ unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
         let Some(first) = scans.first() else { return };
         let clause = node::members((*(**first).ss.ps.plan.cast::<pg_sys::TidScan>()).tidquals)[0];
         let Some(cursor) = cursor(&*clause, top) else { return };
-        let target = (*(*(*writer).rootResultRelInfo).ri_RelationDesc).rd_id;
-        let entries = node::members::<pg_sys::RangeTblEntry>((*(*cursor).plannedstmt).rtable);
-        let place = current_place((*cursor).planstate);
-        let Some((table, at)) =
-            place.filter(|(table, _)| *table == target || entries.iter().any(|it| (**it).relid == target))
-        else {
+        let Some((table, at)) = current_place((*cursor).planstate) else { return };
+        let targets: Vec<_> = scans.iter().map(|scan| (*(**scan).ss.ss_currentRelation).rd_id).collect();
+        // A statement on another partition of the cursor's table changes no row. PostgreSQL rejects any other.
+        let source = (*node::members::<pg_sys::RangeTblEntry>((*(*cursor).plannedstmt).rtable)[0]).relid;
+        let is_partition =
+            || source != pg_sys::InvalidOid && catalog::with_descendants(source, pg_sys::NoLock).contains(&targets[0]);
+        if !targets.contains(&table) && !is_partition() {
             return;
-        };
+        }
         for scan in scans {
             let opened = (*scan).ss.ss_currentRelation;
             if (*opened).rd_id == table

@@ -42,14 +42,14 @@ pub unsafe extern "C-unwind" fn add(cursor: *mut Query) {
     unsafe {
         let Some(entry) = only_entry(cursor).filter(|entry| (**entry).relkind as u8 != b'f') else { return };
         let mut sources = Vec::new();
-        if find_sources(entry, &mut sources) && sources.into_iter().any(is_real) {
+        if find_sources(entry, &mut sources) && sources.into_iter().any(is_real) && may_need_no_sort(cursor) {
             add_outputs(cursor, true);
             ARE_PLANNED.set(true);
         }
     }
 }
 
-/// Returns the source of a query, if each of its rows is one row of that source, and a heap table might need no sort.
+/// Returns the source of a query, if each of its rows is one row of that source.
 unsafe fn only_entry(query: *mut Query) -> Option<*mut RangeTblEntry> {
     // SAFETY: the query is valid, and the cast follows a check of the tag.
     unsafe {
@@ -59,15 +59,25 @@ unsafe fn only_entry(query: *mut Query) -> Option<*mut RangeTblEntry> {
         let is_scan = query.commandType == pg_sys::CmdType::CMD_SELECT
             && !(query.hasAggs || query.hasWindowFuncs || query.hasTargetSRFs)
             && lists.iter().all(|list| list.is_null())
-            && query.havingQual.is_null()
-            && node::members(query.sortClause)
-                .first()
-                .is_none_or(|key| is_indexed(pg_sys::get_sortgroupclause_expr(*key, query.targetList), entry));
+            && query.havingQual.is_null();
         is_scan.then_some(entry)
     }
 }
 
-/// Whether indexes have all columns of an entry that an expression uses. The engine sorts by other keys, without places.
+/// Whether indexes could order a query that [`find_sources`] has accepted. The engine sorts by other keys, without places.
+unsafe fn may_need_no_sort(query: *mut Query) -> bool {
+    // SAFETY: the query is valid, and its sort keys refer to its outputs.
+    unsafe {
+        let first = node::members((*query).sortClause).first().copied();
+        let key = first.map(|key| pg_sys::get_sortgroupclause_expr(key, (*query).targetList));
+        node::members::<RangeTblEntry>((*query).rtable).into_iter().all(|entry| {
+            key.is_none_or(|key| is_indexed(key, entry))
+                && ((*entry).subquery.is_null() || may_need_no_sort((*entry).subquery))
+        })
+    }
+}
+
+/// Whether indexes have all columns that an expression uses. The entry is the only source of the expression's query.
 unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -> bool {
     // SAFETY: the entry is valid and locked, and the cast follows a check of the tag.
     unsafe {
@@ -76,7 +86,7 @@ unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -
             Some(query) => pg_sys::get_tle_by_resno(query.targetList, column).as_ref().is_some_and(|output| {
                 node::members(query.rtable).into_iter().any(|inner| is_indexed(output.expr.cast(), inner))
             }),
-            None if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION || column <= 0 => false,
+            None if column <= 0 => false,
             None => {
                 let table = real_tables::of_foreign_table((*entry).relid).unwrap_or((*entry).relid);
                 let name = CString::new(catalog::column_name((*entry).relid, column)).unwrap_or_default();
@@ -90,6 +100,7 @@ unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -
         };
         !node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
             Some(var) if !has_index((*var).varattno) => Step::Found,
+            None if (*found).type_ == Tag::T_SubLink => Step::Found,
             _ => Step::Into,
         })
     }

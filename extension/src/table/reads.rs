@@ -114,11 +114,17 @@ unsafe fn cold_rows(table: pg_sys::Relation, lake: &Lake) -> Option<*mut pg_sys:
 unsafe fn is_plain_read(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry, index: i32) -> bool {
     // SAFETY: the query is valid.
     unsafe {
+        let is_current_of = |found: *mut pg_sys::Node| {
+            node::cast::<pg_sys::CurrentOfExpr, _>(found, Tag::T_CurrentOfExpr)
+                .is_some_and(|clause| (*clause).cvarno == index as pg_sys::Index)
+        };
         let uses_system_column = || {
             node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
                 Some(var) if (*var).varno == index && (*var).varlevelsup + 1 == depth && (*var).varattno < 0 => {
                     Step::Found
                 }
+                // The action of a rule has the WHERE CURRENT OF of its statement.
+                None if depth == 1 && is_current_of(found) => Step::Found,
                 _ => Step::Into,
             })
         };

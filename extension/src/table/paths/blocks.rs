@@ -77,25 +77,37 @@ unsafe fn compares(
 ) -> bool {
     // SAFETY: each cast follows a check of the tag, and the lists of a row comparison are parallel.
     unsafe {
-        let is_range = |operator: pg_sys::Oid, operands: &[*mut pg_sys::Node]| {
+        let is_range = |operator: &str, operands: &[*mut pg_sys::Node]| {
             let &[left, right] = operands else { return false };
-            is_ordering(operator)
-                && [(left, right), (right, left)].into_iter().any(|(position, bound)| {
-                    is_position(position, is_ctid) && !contains(bound, &|found| has_ctid(root, found))
-                })
+            let selects_blocks = |position: *mut pg_sys::Node| match operator {
+                "<" | "<=" | ">" | ">=" if pg_sys::exprType(position) == pg_sys::TIDOID => contains(position, is_ctid),
+                "<" | "<=" | ">" | ">=" | "=" => is_block_number(position, is_ctid),
+                _ => false,
+            };
+            [(left, right), (right, left)]
+                .into_iter()
+                .any(|(position, bound)| selects_blocks(position) && !contains(bound, &|found| has_ctid(root, found)))
         };
         contains(part, &|found| match (*found).type_ {
             Tag::T_OpExpr => {
                 let call = &*found.cast::<pg_sys::OpExpr>();
-                is_range(call.opno, &node::members(call.args))
+                is_range(&name_of(call.opno), &node::members(call.args))
+            }
+            Tag::T_FuncExpr => {
+                let call = &*found.cast::<pg_sys::FuncExpr>();
+                [pg_sys::F_TIDLT, pg_sys::F_TIDLE, pg_sys::F_TIDGT, pg_sys::F_TIDGE].contains(&call.funcid.to_u32())
+                    && is_range("<", &node::members(call.args))
             }
             Tag::T_ScalarArrayOpExpr => {
                 let call = &*found.cast::<pg_sys::ScalarArrayOpExpr>();
-                is_range(call.opno, &node::members(call.args))
+                is_range(&name_of(call.opno), &node::members(call.args))
             }
             Tag::T_RowCompareExpr => {
                 let row = &*found.cast::<pg_sys::RowCompareExpr>();
-                is_range(node::oids(row.opnos)[0], &[node::members(row.largs)[0], node::members(row.rargs)[0]])
+                is_range(
+                    &name_of(node::oids(row.opnos)[0]),
+                    &[node::members(row.largs)[0], node::members(row.rargs)[0]],
+                )
             }
             // A correlated subquery gets the ctid as a parameter.
             Tag::T_SubPlan => {
@@ -110,23 +122,26 @@ unsafe fn compares(
     }
 }
 
-/// Whether an expression is a `ctid`, or the block number that `(ctid::text::point)[0]` extracts.
-unsafe fn is_position(expression: *mut pg_sys::Node, is_ctid: &dyn Fn(*mut pg_sys::Node) -> bool) -> bool {
-    // SAFETY: the expression is valid.
+/// Whether an expression takes a number from the text of a `ctid`, as `(ctid::text::point)[0]` does. A remainder does not
+/// count, because all its values together select every row.
+unsafe fn is_block_number(expression: *mut pg_sys::Node, is_ctid: &dyn Fn(*mut pg_sys::Node) -> bool) -> bool {
+    let numbers = [pg_sys::POINTOID, pg_sys::INT4OID, pg_sys::INT8OID, pg_sys::NUMERICOID, pg_sys::FLOAT8OID];
+    // SAFETY: the expression is valid, and the cast follows a check of the tag.
     unsafe {
-        let is_point = |found: *mut pg_sys::Node| {
+        let is_number = |found: *mut pg_sys::Node| {
             (*found).type_ == Tag::T_CoerceViaIO
-                && pg_sys::exprType(found) == pg_sys::POINTOID
+                && numbers.contains(&pg_sys::exprType(found))
                 && contains(found, is_ctid)
         };
-        (pg_sys::exprType(expression) == pg_sys::TIDOID && contains(expression, is_ctid))
-            || contains(expression, &is_point)
+        contains(expression, &is_number)
+            && node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr)
+                .is_none_or(|call| name_of((*call).opno) != "%")
     }
 }
 
-fn is_ordering(operator: pg_sys::Oid) -> bool {
+fn name_of(operator: pg_sys::Oid) -> String {
     // SAFETY: the operator exists.
-    matches!(unsafe { catalog::text(pg_sys::get_opname(operator)) }.as_str(), "<" | "<=" | ">" | ">=")
+    unsafe { catalog::text(pg_sys::get_opname(operator)) }
 }
 
 /// Whether a node is the `ctid` of any table, or may have been computed from one.
