@@ -16,3 +16,4 @@ DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, co
     coldfront._is_behind_news, coldfront._is_left_behind, coldfront._keep_places, coldfront._let_sequences_go,
     coldfront._likeness, coldfront._local_tie, coldfront._lock_out, coldfront._news_of_relation,
     coldfront._query_of_nothing, coldfront._refuse_place;
+DROP FUNCTION IF EXISTS coldfront._cold_option;

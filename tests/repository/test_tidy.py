@@ -69,6 +69,23 @@ def test_the_extension_sends_itself_no_raw_sql():
     assert sql_folders_with(call) <= {"legacy"}
 
 
+def test_only_the_description_of_a_table_reads_what_marks_its_kind():
+    # These write the flags, name a key of the mesh's JSON, or ask a peer that may have an older release.
+    not_read = r"--.*|INSERT INTO coldfront.tiered_views \([^)]*\)|\bSET (is_writable|\(hot_table).*|'is_writable'|'WHERE .*'"
+    marks = r"\b(is_iceberg_only|is_writable)\b|'(padded|write_path|cutoff)=|\"(padded|write_path|cutoff)\""
+    names = [name for name in tracked("extension/sql/*.sql", "extension/src/*.rs") if not re.search("/(legacy|schema)/", name)]
+    found = {name.removeprefix("extension/") for name in names if re.search(marks, re.sub(not_read, "", code(name)))}
+    # The last one validates the names of options.
+    assert found == {"sql/table/description.sql", "src/catalog/registry.rs", "src/catalog/table.rs", "src/fdw/mod.rs"}
+
+
+def test_sql_compares_only_with_kinds_that_exist():
+    kinds = re.findall(r'Kind::\w+ => "(\w+)"', code("extension/src/sqlfn/table_description.rs"))
+    script = "".join(code(name) for name in tracked("extension/sql/*.sql"))
+    compared = re.findall(r"\._kind\(\S+\) (?:=|<>|IN|IS DISTINCT FROM) \(?((?:'\w+'(?:, )?)+)", script)
+    assert set() < set(re.findall(r"\w+", " ".join(compared))) <= set(kinds)
+
+
 def test_unsafe_code_stays_where_c_is_spoken():
     found = [name for name in tracked("*.rs") if not name.startswith(UNSAFE) and re.search(r"\bunsafe\s*(\{|fn|impl|extern)", code(name))]
     assert found == []

@@ -38,11 +38,7 @@ DECLARE
     v_table     regclass;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT v.* INTO v_entry
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name
-      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
-     WHERE c.oid = p_relation;
+    SELECT * INTO v_entry FROM coldfront._entry_of(p_relation) AS v WHERE coldfront._view_of(v) = p_relation;
     v_foreign := coldfront._wal_table(v_entry.iceberg_table);
     v_delta := coldfront._delta(v_entry.foreign_table);
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN

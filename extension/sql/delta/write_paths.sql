@@ -55,23 +55,6 @@ CREATE OR REPLACE FUNCTION coldfront._forget_drains(p_ref text) RETURNS void
 CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';
 
--- Returns the delta of a foreign table, or NULL if it has no real table.
-CREATE OR REPLACE FUNCTION coldfront._delta(p_foreign_table name) RETURNS regclass
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT to_regclass(format('coldfront_delta.%I', p_foreign_table));
-$$;
-
--- A real table has a delta on both write paths, so an option of its foreign table marks the path "lake".
-CREATE OR REPLACE FUNCTION coldfront._write_path(p_foreign_table name) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN coldfront._delta(p_foreign_table) IS NULL
-                     OR EXISTS (SELECT FROM pg_foreign_table JOIN pg_class AS c ON c.oid = ftrelid
-                                 WHERE (c.relnamespace, c.relname) = ('coldfront_cold'::regnamespace, p_foreign_table)
-                                   AND 'write_path=lake' = ANY (ftoptions))
-                THEN 'lake'
-                ELSE 'wal' END;
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -164,7 +147,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._switch_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_foreign regclass := format('coldfront_cold.%I', p_foreign_table);
+    v_foreign regclass := coldfront._foreign_table(p_foreign_table);
 BEGIN
     IF p_path = 'lake' THEN
         PERFORM coldfront._drain(v_foreign);
@@ -186,15 +169,11 @@ BEGIN
         RAISE EXCEPTION 'coldfront: invalid write path "%"', p_path
             USING ERRCODE = '22023', HINT = 'Valid write paths are "lake" and "wal".';
     END IF;
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
-    END IF;
+    v_entry := coldfront._registered(p_schema, p_table);
     PERFORM coldfront._refuse_adopted(v_entry);
     PERFORM coldfront._refuse_row_tiers(v_entry, 'use the write path lake') WHERE p_path = 'lake';
     PERFORM coldfront._use_view(v_entry), coldfront._convert_if_view(v_entry);
-    v_foreign := format('coldfront_cold.%I', v_entry.foreign_table)::regclass;
+    v_foreign := coldfront._foreign_table(v_entry.foreign_table);
     -- The writers of a real table need not lock its foreign table.
     PERFORM coldfront._lock_relation(coldfront._heap_part(v_entry.foreign_table)), coldfront._lock_relation(v_foreign);
     IF p_path = coldfront._write_path(v_entry.foreign_table) THEN
@@ -216,11 +195,7 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT v.* INTO v_entry
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name
-      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
-     WHERE c.oid = p_relation;
+    SELECT * INTO v_entry FROM coldfront._entry_of(p_relation) AS v WHERE coldfront._view_of(v) = p_relation;
     PERFORM coldfront._use_view(v_entry);
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation
@@ -238,7 +213,7 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
-    RETURN coldfront._drain(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+    RETURN coldfront._drain(coldfront._foreign_table(v_entry.foreign_table));
 END
 $$;
 COMMENT ON FUNCTION coldfront.drain IS
@@ -251,7 +226,7 @@ CREATE OR REPLACE FUNCTION coldfront._lock_changes(p_ref text, p_foreign_table o
 
 CREATE OR REPLACE FUNCTION coldfront._wal_table(p_ref text) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('coldfront_cold.%I', foreign_table)::regclass FROM coldfront.tiered_views
+    SELECT coldfront._foreign_table(foreign_table) FROM coldfront.tiered_views
      WHERE iceberg_table = p_ref AND coldfront._delta(foreign_table) IS NOT NULL;
 $$;
 

@@ -42,7 +42,7 @@ CREATE OR REPLACE FUNCTION coldfront._tables_to_recover(p_has_failed boolean, p_
                 OR (p_has_started
                     AND (pg_last_wal_replay_lsn() IS NOT NULL
                          OR EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')))) AS a (inspects)
-     WHERE (s.request IS NOT NULL OR v.iceberg_table IS NULL OR (a.inspects AND v.is_writable))
+     WHERE (s.request IS NOT NULL OR v.iceberg_table IS NULL OR (a.inspects AND coldfront._kind(v) <> 'read_only'))
        -- A restore can load this row before the registry, or replace it later.
        AND NOT coldfront._is_being_restored(coalesce(s.iceberg_table, v.iceberg_table), 'lake_state')
      ORDER BY s.request IS NULL, s.committed_at DESC;

@@ -120,6 +120,5 @@ $$;
 
 -- Releases before 0.3.0 did not record which database adopted a table.
 INSERT INTO coldfront.lake_token (iceberg_table, tokens)
-SELECT iceberg_table, '{}' FROM coldfront.tiered_views
- WHERE is_iceberg_only
+SELECT iceberg_table, '{}' FROM coldfront.tiered_views AS v WHERE coldfront._kind(v) <> 'by_partitions'
     ON CONFLICT DO NOTHING;

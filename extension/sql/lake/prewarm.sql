@@ -8,11 +8,7 @@ CREATE OR REPLACE FUNCTION coldfront.prewarm(p_relation regclass) RETURNS bigint
 DECLARE
     v_ref text;
 BEGIN
-    SELECT v.iceberg_table INTO v_ref
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name
-      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
-     WHERE c.oid = p_relation;
+    SELECT iceberg_table INTO v_ref FROM coldfront._entry_of(p_relation) AS v WHERE coldfront._view_of(v) = p_relation;
     IF v_ref IS NULL THEN
         RAISE EXCEPTION 'coldfront: relation % is not an Iceberg table or a tiered table', p_relation
             USING ERRCODE = 'wrong_object_type', HINT = 'Use the pg_prewarm extension for heap tables.';

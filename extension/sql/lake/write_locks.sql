@@ -119,5 +119,5 @@ $$;
 -- before its other locks, so that those statements wait for it instead of deadlocking.
 CREATE OR REPLACE FUNCTION coldfront._use_view(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._share_relation(coldfront._view_of(p_entry)) WHERE p_entry.is_iceberg_only;
+    SELECT coldfront._share_relation(coldfront._view_of(p_entry)) WHERE coldfront._kind(p_entry) <> 'by_partitions';
 $$;

@@ -27,13 +27,11 @@ $$;
 -- option "padded", or no token if release 0.1.0 adopted it.
 CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p_entry.is_writable
+    SELECT coldfront._kind(p_entry) <> 'read_only'
        AND EXISTS (SELECT FROM coldfront.lake_token
                     WHERE iceberg_table = p_entry.iceberg_table AND tokens <> '{}'
                       AND coldfront._is_this_database(noted_by))
-       AND EXISTS (SELECT FROM pg_foreign_table
-                    WHERE ftrelid = to_regclass(format('coldfront_cold.%I', p_entry.foreign_table))
-                      AND 'padded=true' <> ALL (ftoptions))
+       AND (coldfront._table(p_entry)).is_adopted IS FALSE
        AND NOT EXISTS (SELECT FROM coldfront.maintenance_config
                         WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name) AND NOT enabled);
 $$;
@@ -165,7 +163,7 @@ DECLARE
                      FROM coldfront.tiered_views AS v
                      JOIN pg_namespace AS n ON n.nspname = v.schema_name
                      JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, v.table_name)
-                    WHERE c.oid = p_relation AND v.is_writable);
+                    WHERE c.oid = p_relation AND coldfront._kind(v) <> 'read_only');
 BEGIN
     IF v_ref IS NULL THEN
         RAISE EXCEPTION 'coldfront: % is not a writable cold table', p_relation

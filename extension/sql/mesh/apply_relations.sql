@@ -18,7 +18,8 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     -- The DDL guard allows the view to be dropped once its registry row is gone.
-    DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND is_iceberg_only RETURNING * INTO v_entry;
+    DELETE FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref AND coldfront._kind(t) <> 'by_partitions'
+    RETURNING * INTO v_entry;
     IF FOUND THEN
         IF NOT coldfront._is_real(coldfront._view_of(v_entry)) THEN
             PERFORM coldfront._drop_view(v_entry, 'RESTRICT', p_keeps_table);
@@ -165,7 +166,7 @@ BEGIN
             RETURN 'rows written on this server must be drained first';
         END IF;
         PERFORM coldfront._lock_relation(coldfront._heap_part(v_table)),
-                coldfront._lock_relation(format('coldfront_cold.%I', v_table)::regclass);
+                coldfront._lock_relation(coldfront._foreign_table(v_table));
     END IF;
     PERFORM coldfront._switch_write_path(v_table, p_is ->> 'write_path');
     RETURN NULL;
@@ -199,7 +200,8 @@ BEGIN
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        IF EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = p_ref AND NOT is_iceberg_only) THEN
+        IF EXISTS (SELECT FROM coldfront.tiered_views AS t
+                    WHERE iceberg_table = p_ref AND coldfront._kind(t) = 'by_partitions') THEN
             -- No definition may replace a tiered table, not even one of this server that a failover has lost.
             IF v_is IS NOT NULL AND (v_is ->> 'home')::integer IS DISTINCT FROM coldfront._node() THEN
                 RAISE EXCEPTION 'it is a tiered table on this server, but another server has taken it over';
@@ -223,7 +225,7 @@ BEGIN
             -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
             DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
              WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name)
-               AND (v_is IS NULL OR NOT v.is_writable);
+               AND (v_is IS NULL OR coldfront._kind(v) = 'read_only');
             IF v_was ->> 'write_path' = 'wal' AND NOT v_was ? 'real' THEN
                 PERFORM coldfront._convert_if_view(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
             END IF;

@@ -22,8 +22,8 @@ CREATE OR REPLACE FUNCTION coldfront._inherit_cold_rows(p_schema text, p_table t
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v
-                                        WHERE (schema_name, table_name) = (p_schema, p_table) AND is_iceberg_only
-                                          AND NOT is_writable);
+                                        WHERE (schema_name, table_name) = (p_schema, p_table)
+                                          AND coldfront._kind(v) = 'read_only');
     v_known coldfront.mesh_relations := (SELECT m FROM coldfront.mesh_relations AS m
                                           WHERE iceberg_table = v_entry.iceberg_table
                                           ORDER BY version DESC LIMIT 1);

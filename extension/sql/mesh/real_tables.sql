@@ -296,7 +296,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._follow_base_table(p_is jsonb, p_was jsonb, p_columns jsonb) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_cold    regclass := format('coldfront_cold.%I', p_is ->> 'foreign_table');
+    v_cold    regclass := coldfront._foreign_table(p_is ->> 'foreign_table');
     v_table   regclass := coldfront._base_table(p_was ->> 'foreign_table');
     v_real    jsonb := coldfront._describe_real_table(v_cold);
     v_trouble text;

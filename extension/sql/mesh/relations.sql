@@ -26,7 +26,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_cold_rows(p_entry coldfront.tiere
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view   regclass := to_regclass(format('%I.%I', p_entry.schema_name, p_entry.table_name));
-    v_cold   regclass := to_regclass(format('coldfront_cold.%I', p_entry.foreign_table));
+    v_cold   regclass := (coldfront._table(p_entry)).foreign_table;
     v_key    record := coldfront._range_key(coldfront._hot_table(p_entry.schema_name, p_entry.table_name));
     v_cutoff text := (SELECT w.cutoff FROM coldfront.archive_watermark AS w
                        WHERE (w.schema_name, w.table_name) = (p_entry.schema_name, p_entry.table_name));
@@ -69,7 +69,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
      WHERE iceberg_table = p_ref;
     SELECT jsonb_build_object(
                'schema', t.schema_name, 'table', t.table_name,
-               'foreign_table', t.foreign_table, 'is_writable', t.is_writable,
+               'foreign_table', t.foreign_table, 'is_writable', coldfront._kind(t) <> 'read_only',
                'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
                'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid),
@@ -109,13 +109,13 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
            || jsonb_strip_nulls(jsonb_build_object('vectors', coldfront._describe_vectors(t),
                                                    'real', coldfront._describe_real_table(v.oid)))
       FROM coldfront.tiered_views AS t
-      JOIN pg_foreign_table AS f ON f.ftrelid = to_regclass(format('coldfront_cold.%I', t.foreign_table))
+      JOIN pg_foreign_table AS f ON f.ftrelid = (coldfront._table(t)).foreign_table
       JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name)),
            coldfront._view_source(t.foreign_table) AS source
-     WHERE t.iceberg_table = p_ref AND t.is_iceberg_only
+     WHERE t.iceberg_table = p_ref AND coldfront._kind(t) <> 'by_partitions'
     UNION ALL
     SELECT coldfront._describe_cold_rows(t) FROM coldfront.tiered_views AS t
-     WHERE t.iceberg_table = p_ref AND NOT t.is_iceberg_only;
+     WHERE t.iceberg_table = p_ref AND coldfront._kind(t) = 'by_partitions';
 $$;
 
 -- Gives each column a stable ID, so that undrained rows can be matched to columns that another server has renamed.
@@ -200,12 +200,14 @@ BEGIN
     -- A rebuilt server has the number of the table's home, but only the cold rows.
     IF (v_known ->> 'home')::integer <> coldfront._node()
        OR (v_known ? 'home'
-           AND EXISTS (SELECT FROM coldfront.tiered_views
-                        WHERE iceberg_table = p_ref AND is_iceberg_only AND NOT is_writable)) THEN
+           AND EXISTS (SELECT FROM coldfront.tiered_views AS t
+                        WHERE iceberg_table = p_ref AND coldfront._kind(t) = 'read_only')) THEN
         RETURN;
     END IF;
-    PERFORM coldfront._number_columns(t.foreign_table) FROM coldfront.tiered_views AS t
-      WHERE t.iceberg_table = p_ref AND t.is_iceberg_only AND coldfront._delta(t.foreign_table) IS NOT NULL;
+    PERFORM coldfront._number_columns(t.foreign_table)
+       FROM coldfront.tiered_views AS t
+      WHERE t.iceberg_table = p_ref AND coldfront._kind(t) <> 'by_partitions'
+        AND coldfront._delta(t.foreign_table) IS NOT NULL;
     v_description := coldfront._definition_to_publish(p_ref, v_known, v_trouble);
     IF v_description -> 'real' ? 'local_tie' THEN
         RAISE EXCEPTION 'coldfront: cannot share table %.% with other servers because of the %',
@@ -269,7 +271,7 @@ BEGIN
                              OR to_regclass(format('%I.%I', t.schema_name, t.table_name)) = ANY (v_busy)
                             THEN false
                         -- The end of tiering renames and drops the hot table.
-                        WHEN NOT t.is_iceberg_only
+                        WHEN coldfront._kind(t) = 'by_partitions'
                              AND to_regclass(quote_ident(t.schema_name) || '.' || quote_ident(t.hot_table)) IS NULL
                             THEN false
                         ELSE m.description IS DISTINCT FROM coldfront._definition_to_publish(

@@ -88,7 +88,8 @@ BEGIN
                              SELECT pg_get_serial_sequence(r::text, attname)::regclass, attname
                                FROM pg_attribute
                               WHERE attrelid = r AND attidentity <> '' AND NOT attisdropped) AS s
-              WHERE e.iceberg_table = p_ref AND e.is_iceberg_only AND q.seqrelid = s.sequence AND q.seqincrement > 0
+              WHERE e.iceberg_table = p_ref AND coldfront._kind(e) <> 'by_partitions'
+                AND q.seqrelid = s.sequence AND q.seqincrement > 0
                 -- A relation of another kind could run a user's code.
                 AND EXISTS (SELECT FROM pg_class
                              WHERE (relnamespace, relname, relkind)

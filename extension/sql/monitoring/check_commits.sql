@@ -8,7 +8,8 @@ DECLARE
     v_call  text := format('SELECT coldfront.take_over(%L, %L', p_entry.schema_name, p_entry.table_name);
     v_found jsonb := CASE WHEN NOT pg_is_in_recovery() THEN coldfront._compare_with_catalog(p_entry.iceberg_table) END;
 BEGIN
-    RETURN QUERY SELECT * FROM coldfront._check_conflicts(v_name, v_found -> 'lake') WHERE p_entry.is_writable;
+    RETURN QUERY SELECT * FROM coldfront._check_conflicts(v_name, v_found -> 'lake')
+                  WHERE coldfront._kind(p_entry) <> 'read_only';
     IF v_found ->> 'standing' = 'pending' THEN
         -- Another attempt yields the cause.
         RETURN QUERY

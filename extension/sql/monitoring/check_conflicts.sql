@@ -32,15 +32,11 @@ DECLARE
     v_keys  text[];
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT v.* INTO v_entry
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.relname = v.table_name
-      JOIN pg_namespace AS n ON n.oid = c.relnamespace AND n.nspname = v.schema_name
-     WHERE c.oid = p_relation;
+    SELECT * INTO v_entry FROM coldfront._entry_of(p_relation) AS v WHERE coldfront._view_of(v) = p_relation;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: relation % is not registered', p_relation
             USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
-    ELSIF NOT v_entry.is_writable THEN
+    ELSIF coldfront._kind(v_entry) = 'read_only' THEN
         RAISE EXCEPTION 'coldfront: relation % is read-only', p_relation
             USING ERRCODE = '55000', HINT = 'Dismiss the report in a database that writes to the table.';
     END IF;

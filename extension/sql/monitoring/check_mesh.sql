@@ -21,18 +21,18 @@ BEGIN
                coldfront._missing_object_statements(m)
           FROM coldfront.mesh_relations AS m
          WHERE m.trouble IS NOT NULL;
-    RETURN QUERY
-        SELECT 'warning',
-               format('%I.%I is a tiered table of a former server %s, '
-                      'so its hot rows are missing and no server can write to it',
-                      v.schema_name, v.table_name, home),
-               format('Restore that server from a backup. To continue with the cold rows alone, run '
-                      'SELECT coldfront.take_over(%L, %L);',
-                      v.schema_name, v.table_name)
-          FROM coldfront.tiered_views AS v
-          JOIN coldfront.mesh_relations AS m USING (iceberg_table),
-               CAST(m.description ->> 'home' AS integer) AS home
-         WHERE CASE WHEN v.is_iceberg_only AND home IS NOT NULL THEN NOT coldfront._is_publisher_present(m) END;
+    RETURN QUERY SELECT 'warning',
+                        format('%I.%I is a tiered table of a former server %s, '
+                               'so its hot rows are missing and no server can write to it',
+                               v.schema_name, v.table_name, home),
+                        format('Restore that server from a backup. To continue with the cold rows alone, run '
+                               'SELECT coldfront.take_over(%L, %L);',
+                               v.schema_name, v.table_name)
+                   FROM coldfront.tiered_views AS v
+                   JOIN coldfront.mesh_relations AS m USING (iceberg_table),
+                        CAST(m.description ->> 'home' AS integer) AS home
+                  WHERE CASE WHEN coldfront._kind(v) <> 'by_partitions' AND home IS NOT NULL
+                             THEN NOT coldfront._is_publisher_present(m) END;
     RETURN QUERY
         SELECT 'error',
                format('sequence %s will repeat values that %s already has, up to %s', s.sequence, s.relation, s.used),

@@ -49,7 +49,7 @@ BEGIN
         ELSE
             v_seen := v_seen + 1;
             RETURN QUERY SELECT * FROM coldfront._check_commits(v_entry, p_wait);
-            IF v_entry.is_writable THEN
+            IF coldfront._kind(v_entry) <> 'read_only' THEN
                 v_error := coldfront._error_of(
                     format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()',
                            v_entry.iceberg_table), p_wait);
@@ -107,8 +107,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
                   e.schema_name, e.table_name, coldfront._view_query(e.schema_name, e.table_name))
       FROM coldfront.tiered_views AS e
      WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL
-       AND to_regclass(format('coldfront_cold.%I', e.foreign_table)) IS NOT NULL
-       AND NOT coldfront._is_real(coldfront._view_of(e)) AND e.is_iceberg_only
+       AND (coldfront._table(e)).foreign_table IS NOT NULL
+       AND NOT coldfront._is_real(coldfront._view_of(e)) AND coldfront._kind(e) <> 'by_partitions'
        AND NOT EXISTS (SELECT FROM pg_rewrite AS r
                          JOIN pg_depend AS d
                            ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)

@@ -75,7 +75,8 @@ BEGIN
         problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, or go back to the newest '
                           'intact state with coldfront.salvage_table(%2$L, %3$L); or discard the cold rows',
                           v_file, p.schema_name, p.table_name);
-        remedy := format(CASE WHEN p.is_writable THEN 'SELECT coldfront.drop_iceberg_table(%L, %L, true);'
+        remedy := format(CASE WHEN coldfront._kind(p) <> 'read_only'
+                              THEN 'SELECT coldfront.drop_iceberg_table(%L, %L, true);'
                               ELSE 'SELECT coldfront.release_iceberg_table(%L, %L);' END,
                          p.schema_name, p.table_name);
     END IF;

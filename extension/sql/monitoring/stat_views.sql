@@ -4,11 +4,11 @@
 -- run.
 CREATE OR REPLACE VIEW coldfront._stat_relations AS
     SELECT coalesce(v.schema_name, a.schema_name) AS schema_name, coalesce(v.table_name, a.table_name) AS table_name,
-           CASE WHEN v.is_iceberg_only AND NOT coldfront._keeps_hot_rows(v.foreign_table) THEN 'decoupled'
-                WHEN v.table_name IS NOT NULL THEN 'tiered'
+           CASE WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions') THEN 'tiered'
+                WHEN v.table_name IS NOT NULL THEN 'decoupled'
                 ELSE 'heap' END AS kind,
            a.cutoff, a.partitions AS hot_partitions,
-           CASE WHEN NOT coalesce(v.is_iceberg_only, false) OR coldfront._keeps_hot_rows(v.foreign_table)
+           CASE WHEN v.table_name IS NULL OR coldfront._kind(v) IN ('by_rows', 'by_partitions')
                 THEN (SELECT sum(pg_catalog.pg_total_relation_size(t))
                         FROM coldfront._leaf_tables(pg_catalog.to_regclass(pg_catalog.format(
                                  '%I.%I', coalesce(v.schema_name, a.schema_name),

@@ -144,8 +144,9 @@ DECLARE
     v_other record;
     v_aside text;
 BEGIN
-    SELECT * INTO v_entry FROM coldfront.tiered_views
-     WHERE (schema_name, table_name) = (p_schema, p_table) AND is_writable AND table_uuid IS NOT NULL;
+    SELECT * INTO v_entry FROM coldfront.tiered_views AS t
+     WHERE (schema_name, table_name) = (p_schema, p_table) AND coldfront._kind(t) <> 'read_only'
+       AND table_uuid IS NOT NULL;
     IF NOT FOUND THEN
         RETURN;
     ELSIF coldfront._lake_is_embedded() THEN

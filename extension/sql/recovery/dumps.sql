@@ -267,7 +267,8 @@ CREATE OR REPLACE FUNCTION coldfront._restore_dropped_table(p coldfront.tiered_v
 DECLARE
     v_kept coldfront.kept_table;
 BEGIN
-    SELECT * INTO v_kept FROM coldfront.kept_table WHERE table_uuid = p.table_uuid AND p.is_writable FOR UPDATE;
+    SELECT * INTO v_kept FROM coldfront.kept_table
+     WHERE table_uuid = p.table_uuid AND coldfront._kind(p) <> 'read_only' FOR UPDATE;
     -- A layout announces cold rows, which get a new Iceberg table.
     IF NOT FOUND OR coldfront._is_being_restored(p.iceberg_table, 'layout') THEN
         RETURN;
@@ -291,7 +292,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._restores_entry(p coldfront.tiered_views) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_restored jsonb := coldfront._restored_rows(to_regclass(format('coldfront_cold.%I', p.foreign_table)));
+    v_restored jsonb := coldfront._restored_rows((coldfront._table(p)).foreign_table);
     v_other    coldfront.tiered_views;
 BEGIN
     SELECT * INTO v_other FROM coldfront.tiered_views
@@ -357,7 +358,8 @@ CREATE OR REPLACE FUNCTION coldfront._restores_dropped_table(p_uuid text) RETURN
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN NOT EXISTS (SELECT FROM coldfront.kept_table WHERE table_uuid = p_uuid)
-       AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p_uuid AND is_writable);
+       AND NOT EXISTS (SELECT FROM coldfront.tiered_views AS v
+                        WHERE table_uuid = p_uuid AND coldfront._kind(v) <> 'read_only');
 END
 $$;
 

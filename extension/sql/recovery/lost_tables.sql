@@ -9,13 +9,9 @@ DECLARE
     v_found jsonb;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation % is not registered', v_name
-            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
-    END IF;
+    v_entry := coldfront._registered(p_schema, p_table);
     PERFORM coldfront._refuse_adopted(v_entry), coldfront._await_relocation();
-    PERFORM coldfront._lock_relation(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+    PERFORM coldfront._lock_relation(coldfront._foreign_table(v_entry.foreign_table));
     IF NOT coldfront._is_lost(v_entry.iceberg_table) THEN
         RAISE EXCEPTION 'coldfront: cannot salvage %, because it has not lost a metadata file of the embedded lake',
             v_name

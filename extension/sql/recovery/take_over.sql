@@ -183,12 +183,9 @@ BEGIN
     END IF;
     PERFORM coldfront._reinstate_lake_table(p_schema, p_table);
     PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
+    v_entry := coldfront._registered(p_schema, p_table);
     v_ref := v_entry.iceberg_table;
-    IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
-    ELSIF NOT v_entry.is_writable THEN
+    IF coldfront._kind(v_entry) = 'read_only' THEN
         -- Another program writes this table, so its token is left unchanged.
         PERFORM coldfront._unbind(v_ref);
         PERFORM coldfront._accept_catalog(v_ref);

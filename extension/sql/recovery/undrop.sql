@@ -113,7 +113,7 @@ DECLARE
                                                JOIN coldfront.kept_table AS k USING (iceberg_table)
                                               WHERE k.table_uuid = p_uuid AND k.definition IS NULL);
     v_view        regclass := format('%I.%I', v_entry.schema_name, v_entry.table_name);
-    v_cold        regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_cold        regclass := coldfront._foreign_table(v_entry.foreign_table);
     v_base        regclass := coldfront._base_table(v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
@@ -152,7 +152,7 @@ CREATE OR REPLACE FUNCTION coldfront._keep_relation(p coldfront.tiered_views, p_
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view     regclass := format('%I.%I', p.schema_name, p.table_name);
-    v_cold     regclass := format('coldfront_cold.%I', p.foreign_table);
+    v_cold     regclass := coldfront._foreign_table(p.foreign_table);
     v_delta    regclass := coldfront._delta(p.foreign_table);
     v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
     v_has_left boolean := (SELECT relkind = 'r' FROM pg_class WHERE oid = v_view) AND NOT coldfront._is_real(v_view);

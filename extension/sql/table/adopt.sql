@@ -65,7 +65,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._refuse_adopted(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT p_entry.is_writable THEN
+    IF coldfront._kind(p_entry) = 'read_only' THEN
         RAISE EXCEPTION 'coldfront: "%.%" is adopted read-only', p_entry.schema_name, p_entry.table_name
             USING ERRCODE = '25006',
                   HINT = 'Release it with coldfront.release_iceberg_table() and adopt again with p_writable => true. '
@@ -209,12 +209,8 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
-    END IF;
-    IF NOT v_entry.is_iceberg_only THEN
+    v_entry := coldfront._registered(p_schema, p_table);
+    IF coldfront._kind(v_entry) = 'by_partitions' THEN
         RAISE EXCEPTION
             'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows',
             quote_ident(p_schema), quote_ident(p_table)

@@ -42,7 +42,7 @@ CREATE OR REPLACE FUNCTION coldfront._view_query(p_schema text, p_table text) RE
               FROM coldfront._columns(source) AS c
               LEFT JOIN coldfront._columns(coldfront._view_of(e)) AS v USING ("position"))
       FROM coldfront.tiered_views AS e, coldfront._view_source(e.foreign_table) AS source
-     WHERE e.schema_name = p_schema AND e.table_name = p_table AND e.is_iceberg_only;
+     WHERE e.schema_name = p_schema AND e.table_name = p_table AND coldfront._kind(e) <> 'by_partitions';
 $$;
 
 -- A view without columns is not automatically updatable, so INSERT needs a rule.

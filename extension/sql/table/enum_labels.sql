@@ -7,7 +7,7 @@ CREATE OR REPLACE FUNCTION coldfront._take_labeled_rows(p_table regclass, p_plai
     RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_cold  regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_cold  regclass := coldfront._foreign_table(v_entry.foreign_table);
     v_taken text := format('pg_temp.coldfront_%s', p_table::oid);
     -- The text of a nested value escapes quotes and backslashes, but has the other parts of a label unchanged.
     v_part  text := (SELECT p FROM regexp_split_to_table(p_label, '["\\]') AS p ORDER BY length(p) DESC LIMIT 1);
@@ -36,7 +36,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._return_labeled_rows(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
-    v_cold  regclass := format('coldfront_cold.%I', (coldfront._entry_of(p_table)).foreign_table);
+    v_cold  regclass := coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table);
     v_taken regclass := format('pg_temp.coldfront_%s', p_table::oid);
 BEGIN
     PERFORM coldfront._as_owner(p_table, format('INSERT INTO %s TABLE %s', v_cold, v_taken))

@@ -11,9 +11,9 @@ BEGIN
     IF p_partition_by IS NOT NULL THEN
         -- This rejects the terms that CREATE TABLE rejects.
         PERFORM coldfront._table_definition(array_agg(name::text), array_agg(type::text), p_partition_by, '{}')
-           FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass);
+           FROM coldfront._columns(coldfront._foreign_table(v_entry.foreign_table));
         IF (SELECT coldfront._partition_checks(p_partition_by, array_agg(name::text), array_agg(type::text)) <> '{}'
-              FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) THEN
+              FROM coldfront._columns(coldfront._foreign_table(v_entry.foreign_table))) THEN
             RAISE EXCEPTION 'coldfront: cannot partition existing table %.% by truncate of an integer',
                 p_schema, p_table
                 USING ERRCODE = '0A000', HINT = 'Use bucket(n, column), or give the term to CREATE TABLE.';

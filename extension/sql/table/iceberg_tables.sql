@@ -114,7 +114,7 @@ DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
     FOR v_entry IN SELECT v.* FROM coldfront.tiered_views AS v
-                     JOIN pg_foreign_table AS f ON f.ftrelid = format('coldfront_cold.%I', v.foreign_table)::regclass
+                     JOIN pg_foreign_table AS f ON f.ftrelid = coldfront._foreign_table(v.foreign_table)
                     WHERE v.schema_name = p_schema
                       AND NOT format('relation=%s.%s', v.schema_name, v.table_name) = ANY (f.ftoptions) LOOP
         EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET relation %L)',
@@ -349,7 +349,7 @@ BEGIN
                          'Use DROP TABLE for an ordinary table.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
-    IF NOT v_entry.is_iceberg_only THEN
+    IF coldfront._kind(v_entry) = 'by_partitions' THEN
         PERFORM coldfront._untier(v_entry, p_purge);
         RETURN;
     END IF;
@@ -368,10 +368,7 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
-    v_expires := p_purge IS NULL
-                 AND NOT EXISTS (SELECT FROM pg_foreign_table
-                                  WHERE ftrelid = format('coldfront_cold.%I', v_entry.foreign_table)::regclass
-                                    AND 'padded=true' = ANY (ftoptions));
+    v_expires := p_purge IS NULL AND (coldfront._table(v_entry)).is_adopted IS NOT TRUE;
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT (v_spared OR v_purge) THEN

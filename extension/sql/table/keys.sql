@@ -62,7 +62,8 @@ DECLARE
     v_what    text;
 BEGIN
     v_what := CASE
-        WHEN v_index.indisexclusion AND (coldfront._entry_of(v_index.indrelid)).is_iceberg_only IS NOT FALSE
+        WHEN v_index.indisexclusion
+             AND coldfront._kind(coldfront._entry_of(v_index.indrelid)) IS DISTINCT FROM 'by_partitions'
             THEN 'an exclusion constraint'
         WHEN v_index.indisexclusion
             THEN CASE WHEN v_has_row THEN 'an exclusion constraint that refers to the whole row' END

@@ -32,7 +32,7 @@ CREATE OR REPLACE FUNCTION coldfront._rename_cold_column(p_entry coldfront.tiere
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_cold regclass := format('coldfront_cold.%I', p_entry.foreign_table)::regclass;
+    v_cold regclass := coldfront._foreign_table(p_entry.foreign_table);
 BEGIN
     PERFORM coldfront._refuse_reserved_column(p_new);
     IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(p_new) AND c.name <> p_old) THEN
@@ -55,7 +55,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drop_stubs(p coldfront.tiered_views, p_drains boolean, p_ends_snapshots boolean)
     RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_cold regclass := format('coldfront_cold.%I', p.foreign_table);
+    v_cold regclass := coldfront._foreign_table(p.foreign_table);
 BEGIN
     PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(p.iceberg_table, v_cold),
             coldfront._claim_iceberg_lock(p.iceberg_table);

@@ -25,40 +25,6 @@ CREATE OR REPLACE FUNCTION coldfront._is_real(p_relation regclass) RETURNS boole
                     WHERE c.oid = p_relation AND c.relkind = 'r' AND m.amname = 'iceberg');
 $$;
 
--- Returns the real table behind the view of a relation, or NULL if there is none. See table/base_tables.sql.
-CREATE OR REPLACE FUNCTION coldfront._base_table(p_foreign_table name) RETURNS regclass
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT to_regclass(format('coldfront_base.%I', p_foreign_table));
-$$;
-
--- Returns the real table whose cold rows a foreign table reads, or NULL.
-CREATE OR REPLACE FUNCTION coldfront._heap_part(p_foreign_table name) RETURNS regclass
-    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN coalesce(coldfront._base_table(p_foreign_table),
-                    (SELECT part
-                       FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS t,
-                            LATERAL (SELECT t
-                                     UNION ALL
-                                     SELECT inhrelid::regclass FROM pg_inherits
-                                      WHERE inhparent = t AND NOT v.is_iceberg_only) AS p (part)
-                      WHERE v.foreign_table = p_foreign_table AND coldfront._is_real(part)));
-END
-$$;
-
--- Returns the registry entry of a relation, which for a cold partition is that of its tiered table, and for a base
--- table that of its view.
-CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
-     WHERE c.oid IN (
-               p_relation,
-               (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
-       AND n.oid = c.relnamespace
-       AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
-       AND (c.oid = p_relation OR NOT v.is_iceberg_only);
-$$;
-
 -- Returns the columns that the lake has for a real table.
 CREATE OR REPLACE FUNCTION coldfront._stored_columns(p_table regclass)
     RETURNS TABLE (name name, type text, declared text, "collation" text, "position" smallint)
@@ -110,7 +76,7 @@ BEGIN
         p_partition_by, p_sort_by) FROM coldfront._stored_columns(p_table);
     -- A value that the partitioning cannot represent would make every drain fail.
     FOR v_check IN SELECT pg_get_constraintdef(oid) FROM pg_constraint
-                    WHERE conrelid = format('coldfront_cold.%I', v_foreign)::regclass AND contype = 'c' LOOP
+                    WHERE conrelid = coldfront._foreign_table(v_foreign) AND contype = 'c' LOOP
         PERFORM coldfront._unguarded(format('ALTER TABLE %s ADD %s', p_table, v_check));
     END LOOP;
     PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
@@ -139,7 +105,7 @@ CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames j
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_table);
     v_ref      text := v_entry.iceberg_table;
-    v_cold     regclass := format('coldfront_cold.%I', v_entry.foreign_table);
+    v_cold     regclass := coldfront._foreign_table(v_entry.foreign_table);
     v_shape    text := format('pg_temp.%I', 'coldfront_' || p_table::oid);
     v_replaced name[];
     v_retyped  text[];

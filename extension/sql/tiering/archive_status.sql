@@ -35,7 +35,7 @@ BEGIN
                       FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
         IF v_config.time_column IS NOT NULL THEN
-            SELECT min(coldfront._cold_option(e.foreign_table, 'cutoff')),
+            SELECT min((coldfront._table(e)).cutoff),
                    string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
               INTO cutoff, phase, partitions
               FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t

@@ -39,7 +39,7 @@ CREATE OR REPLACE FUNCTION coldfront._begin_row_pass(p_table regclass) RETURNS t
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_cutoff text := coldfront._cold_option(v_entry.foreign_table, 'cutoff');
+    v_cutoff text := (coldfront._table(v_entry)).cutoff;
 BEGIN
     PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
     -- A restored copy of this database needs the cutoff to take the table over.

@@ -2,17 +2,6 @@
 -- hot tier. The options time_column and cutoff of its foreign table bound the cold rows. See
 -- docs/internals/row-tiers.md.
 
-CREATE OR REPLACE FUNCTION coldfront._cold_option(p_foreign_table name, p_option text) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT option_value FROM pg_foreign_table JOIN pg_class AS c ON c.oid = ftrelid, pg_options_to_table(ftoptions)
-     WHERE (c.relnamespace, c.relname, option_name) = ('coldfront_cold'::regnamespace, p_foreign_table, p_option);
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._keeps_hot_rows(p_foreign_table name) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._cold_option(p_foreign_table, 'cutoff') IS NOT NULL;
-$$;
-
 -- Rejects an operation that assumes that all rows reach the lake.
 CREATE OR REPLACE FUNCTION coldfront._refuse_row_tiers(p_entry coldfront.tiered_views, p_action text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -168,13 +157,12 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._set_row_cutoff(p_table regclass, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_foreign name := (coldfront._entry_of(p_table)).foreign_table;
+    v record := coldfront._table(coldfront._entry_of(p_table));
 BEGIN
-    IF coldfront._is_below(coldfront._cold_option(v_foreign, 'cutoff'), p_cutoff,
-                           coldfront._time_type(p_table, coldfront._cold_option(v_foreign, 'time_column'))) THEN
+    IF coldfront._is_below(v.cutoff, p_cutoff, coldfront._time_type(p_table, v.time_column)) THEN
         PERFORM coldfront._lock_for_cutoff(p_table);
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET cutoff %L)',
-                                            v_foreign, p_cutoff)),
+        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)',
+                                            v.foreign_table, p_cutoff)),
                 coldfront._forget_plans(p_table);
     END IF;
 END
@@ -200,7 +188,7 @@ BEGIN
     EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (ADD time_column %L, ADD cutoff %L)',
                    v_foreign, p_column, p_cutoff);
     PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
-    PERFORM coldfront._copy_statistics_settings(p_table, format('coldfront_cold.%I', v_foreign)::regclass);
+    PERFORM coldfront._copy_statistics_settings(p_table, coldfront._foreign_table(v_foreign));
 END
 $$;
 
@@ -225,9 +213,9 @@ BEGIN
         PERFORM coldfront._switch_access_method(p_table);
     END IF;
     v_entry := coldfront._entry_of(p_table);
-    IF coldfront._cold_option(v_entry.foreign_table, 'time_column') <> v_config.time_column THEN
+    IF (coldfront._table(v_entry)).time_column <> v_config.time_column THEN
         RAISE EXCEPTION 'coldfront: % is already tiered by column %',
-            p_table, quote_ident(coldfront._cold_option(v_entry.foreign_table, 'time_column'))
+            p_table, quote_ident((coldfront._table(v_entry)).time_column)
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
     PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
@@ -240,7 +228,7 @@ CREATE OR REPLACE FUNCTION coldfront._follow_time_column(p_table regclass, p_ren
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_column name := coldfront._cold_option(v_entry.foreign_table, 'time_column');
+    v_column name := (coldfront._table(v_entry)).time_column;
     v_config coldfront.partition_config;
 BEGIN
     IF p_renames ? v_column THEN
@@ -252,7 +240,7 @@ BEGIN
     ELSIF v_column = ANY (p_dropped)
           OR (SELECT count(DISTINCT atttypid) FROM pg_attribute
                WHERE attname = v_column
-                 AND attrelid IN (p_table, format('coldfront_cold.%I', v_entry.foreign_table)::regclass)) > 1 THEN
+                 AND attrelid IN (p_table, coldfront._foreign_table(v_entry.foreign_table))) > 1 THEN
         PERFORM coldfront._refuse_row_tiers(v_entry, format('drop column %I or change its type', v_column));
     END IF;
 END

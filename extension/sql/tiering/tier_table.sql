@@ -149,7 +149,7 @@ DECLARE
     v_table regclass := coldfront._configured_table(p);
 BEGIN
     p.time_column := coalesce(p.time_column,
-                              coldfront._cold_option((coldfront._entry_of(v_table)).foreign_table, 'time_column'));
+                              (coldfront._table(coldfront._entry_of(v_table))).time_column);
     IF p.time_column IS NULL AND EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = v_table) THEN
         p.time_column := (coldfront._range_key(coldfront._hot_table(p.schema_name, p.table_name))).key_column;
     END IF;
@@ -182,7 +182,7 @@ CREATE OR REPLACE PROCEDURE coldfront.tier_table(
 DECLARE
     v_config    coldfront.partition_config := coldfront._own_lifecycle(relation);
     -- The method is fixed once the table has a cold tier.
-    v_former    text := CASE WHEN (coldfront._entry_of(relation)).hot_table IS NOT NULL THEN 'partitions'
+    v_former    text := CASE WHEN coldfront._kind(coldfront._entry_of(relation)) = 'by_partitions' THEN 'partitions'
                              WHEN EXISTS (SELECT FROM coldfront._row_tiered_parts(relation)) THEN 'rows' END;
     v_method    text := coalesce(
         lower(method), v_former,
@@ -283,7 +283,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %',
             relation, coldfront._configured_table(coldfront._row_lifecycle(relation))
             USING ERRCODE = '55000', HINT = 'Pass that table, or detach the partition first.';
-    ELSIF v_entry.hot_table IS NOT NULL THEN
+    ELSIF coldfront._kind(v_entry) = 'by_partitions' THEN
         UPDATE coldfront.partition_config SET enabled = false
          WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
         PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);

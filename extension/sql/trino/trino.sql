@@ -83,9 +83,9 @@ CREATE OR REPLACE FUNCTION coldfront._cold_range(p_entry coldfront.tiered_views,
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 BEGIN
     IF coldfront._keeps_hot_rows(p_entry.foreign_table) THEN
-        key_column := coldfront._cold_option(p_entry.foreign_table, 'time_column');
+        key_column := (coldfront._table(p_entry)).time_column;
         bound := coalesce(coldfront._oldest_hot_time(coldfront._view_of(p_entry)),
-                          coldfront._cold_option(p_entry.foreign_table, 'cutoff'));
+                          (coldfront._table(p_entry)).cutoff);
     ELSE
         SELECT partition_column, cutoff INTO key_column, bound FROM coldfront.archive_watermark
          WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name);
@@ -241,7 +241,7 @@ CREATE OR REPLACE FUNCTION coldfront._trino_view(p_entry coldfront.tiered_views,
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table     regclass := coldfront._view_of(p_entry);
-    v_is_tiered boolean := p_entry.hot_table IS NOT NULL OR coldfront._keeps_hot_rows(p_entry.foreign_table);
+    v_is_tiered boolean := coldfront._kind(p_entry) IN ('by_rows', 'by_partitions');
     v_lake      text[] := parse_ident(p_entry.iceberg_table);
     v_schema    text := array_to_string(v_lake[2:cardinality(v_lake) - 1], '.');
     v_name      text := v_lake[cardinality(v_lake)];

@@ -16,7 +16,7 @@ BEGIN
                   HINT = 'Cold tables are listed in coldfront.tiered_views. '
                          'A tiered table appears there after its first archive pass.';
     END IF;
-    SELECT type INTO v_type FROM coldfront._columns(format('coldfront_cold.%I', v_entry.foreign_table)::regclass)
+    SELECT type INTO v_type FROM coldfront._columns(coldfront._foreign_table(v_entry.foreign_table))
      WHERE name = p_column;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: column "%" of % does not exist', p_column, v_name USING ERRCODE = '42703';

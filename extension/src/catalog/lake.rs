@@ -155,6 +155,7 @@ fn unreadable(what: &str) -> Error {
 /// Registers the invalidation callback. Runs once, at load.
 pub fn init() {
     crate::pg::inval::on_relation_change(|relation: pg_sys::Oid| {
+        super::registry::invalidate(relation);
         let relation = relation.to_u32();
         if relation == 0 || relation == SECRETS.get() {
             GENERATION.set(GENERATION.get().wrapping_add(1));

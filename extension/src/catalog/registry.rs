@@ -1,27 +1,60 @@
-//! Lookups in the registry, `coldfront.tiered_views`.
+//! Reads the registry, `coldfront.tiered_views`, of which each process keeps a copy. See [`super::table`] for its use.
+
+use std::{
+    cell::Cell,
+    ffi::{CStr, c_char},
+    rc::Rc,
+};
 
 use coldfront_core::{ident::TableRef, sqlstate};
-use pgrx::{Spi, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, privilege},
+    pg::{catalog, node},
 };
 
-/// A registered relation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+thread_local! {
+    static COPY: Cell<Option<Rc<[Rc<Entry>]>>> = const { Cell::new(None) };
+    /// The relation from which the copy was read, until that is invalidated.
+    static SOURCE: Cell<Option<pg_sys::Oid>> = const { Cell::new(None) };
+}
+
+/// A row of the registry. Its methods look the names up on each call, because DDL can give them to other relations.
 pub struct Entry {
     pub schema: String,
     pub table: String,
-    /// Name of its foreign table in `coldfront_cold`.
-    pub foreign_table: String,
-    /// Name of the table with its hot rows, if it is tiered.
-    pub hot_table: Option<String>,
     /// Reference of its Iceberg table.
     pub iceberg_table: String,
+    /// Name of its foreign table, its delta and its base table.
+    pub foreign_name: String,
+    pub(super) hot_table: Option<String>,
+    pub(super) is_writable: bool,
 }
 
 impl Entry {
+    /// # Safety
+    /// `column` returns the attributes of a row of the registry. The first seven are the same in all releases.
+    pub unsafe fn read(column: impl Fn(i16) -> Option<pg_sys::Datum>) -> Option<Rc<Self>> {
+        // SAFETY: each attribute is read as its type.
+        unsafe {
+            let name = |number| column(number).map(|name| catalog::text(name.cast_mut_ptr()));
+            let (schema, table, foreign_name, hot_table) = (name(1)?, name(2)?, name(4)?, name(5));
+            let iceberg_table = catalog::text(pg_sys::text_to_cstring(column(3)?.cast_mut_ptr()));
+            let is_writable = column(7)?.value() != 0;
+            Some(Rc::new(Self { schema, table, iceberg_table, foreign_name, hot_table, is_writable }))
+        }
+    }
+
+    /// Whether this is the name of the relation or of its hot table.
+    pub fn has_name(&self, schema: &str, name: &str) -> bool {
+        (self.table == name || self.hot_table.as_deref() == Some(name)) && self.schema == schema
+    }
+
+    pub fn iceberg(&self) -> TableRef {
+        parse_table_ref(&self.iceberg_table)
+    }
+
     /// Returns the relation that users query.
     pub fn view(&self) -> pg_sys::Oid {
         catalog::relation_oid(&self.schema, &self.table).into()
@@ -34,7 +67,7 @@ impl Entry {
 
     /// The foreign table.
     pub fn cold(&self) -> pg_sys::Oid {
-        catalog::relation_oid("coldfront_cold", &self.foreign_table).into()
+        catalog::relation_oid("coldfront_cold", &self.foreign_name).into()
     }
 
     /// Returns the qualified name for use in messages.
@@ -52,33 +85,62 @@ pub fn exists() -> bool {
     oid().is_some()
 }
 
-/// Finds the entry for a view, a cold foreign table, a tiered table or its hot table. Other kinds of relation return `None` without a
-/// query.
-pub fn find(relation: pg_sys::Oid) -> Option<Entry> {
-    let kind = catalog::relation_kind(relation);
-    if !matches!(kind, b'v' | b'f' | b'p') || !exists() {
-        return None;
+/// Returns the first matching entry, whatever the transaction's snapshot is.
+pub fn entry(matches: impl Fn(&Entry) -> bool) -> Option<Rc<Entry>> {
+    let entries = COPY.take().filter(|_| SOURCE.get().is_some()).or_else(|| oid().map(read))?;
+    COPY.set(Some(entries.clone()));
+    entries.iter().find(|entry| matches(entry)).cloned()
+}
+
+/// Uses no index, because pg_upgrade creates those last.
+fn read(registry: pg_sys::Oid) -> Rc<[Rc<Entry>]> {
+    // SAFETY: the registry is open during the scan.
+    unsafe {
+        let opened = pg_sys::table_open(registry, pg_sys::AccessShareLock as i32);
+        // An invalidation that arrives during the scan must count.
+        SOURCE.set(Some(registry));
+        let (no_index, latest) = (pg_sys::InvalidOid, std::ptr::null_mut());
+        let scan = pg_sys::systable_beginscan(opened, no_index, false, latest, 0, std::ptr::null_mut());
+        let rows = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()));
+        let column = |row, number: i16| {
+            let mut is_null = false;
+            let value = pg_sys::heap_getattr(row, number.into(), (*opened).rd_att, &mut is_null);
+            (!is_null).then_some(value)
+        };
+        let entries = rows.filter_map(|row| Entry::read(|number| column(row, number))).collect();
+        pg_sys::systable_endscan(scan);
+        pg_sys::table_close(opened, pg_sys::AccessShareLock as i32);
+        entries
     }
-    let (schema, name) = catalog::schema_and_name(relation);
-    if kind == b'f' && schema != "coldfront_cold" {
-        return None;
+}
+
+/// Discards the copy if `relation` is the registry, or the invalid OID that stands for all relations.
+pub(super) fn invalidate(relation: pg_sys::Oid) {
+    SOURCE.set(SOURCE.get().filter(|source| ![*source, pg_sys::InvalidOid].contains(&relation)));
+}
+
+/// Invalidates all copies if a statement writes to a table with the registry's name. A trigger could not do this:
+/// restores can disable it, and the SQL of older releases would lack it.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn note_write(table: *const c_char) {
+    // SAFETY: the name is a C string, and the invalidation is only queued.
+    unsafe {
+        if CStr::from_ptr(table) == c"tiered_views" {
+            oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
+        }
     }
-    privilege::as_bootstrap_superuser(|| {
-        Spi::connect(|client| {
-            let query = include_str!("../../sql/query/registry_entry.sql");
-            let rows = client.select(query, Some(1), &[schema.into(), name.into()])?;
-            let row = rows.first();
-            let hot_table = row.get(4)?;
-            Ok::<_, pgrx::spi::Error>(match (row.get(1)?, row.get(2)?, row.get(3)?, row.get(5)?) {
-                (Some(schema), Some(table), Some(foreign_table), Some(iceberg_table)) => {
-                    Some(Entry { schema, table, foreign_table, hot_table, iceberg_table })
-                }
-                _ => None,
-            })
-        })
-    })
-    .ok()
-    .flatten()
+}
+
+/// Calls [`note_write`] for the targets of an executor. This is needed after it has run, and also before, because a
+/// statement can fail after one of its triggers has read the new rows.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn note_targets(state: *mut pg_sys::EState) {
+    // SAFETY: the executor has opened these relations.
+    unsafe {
+        for target in node::members::<pg_sys::ResultRelInfo>((*state).es_opened_result_relations) {
+            note_write((*(*(*target).ri_RelationDesc).rd_rel).relname.data.as_ptr());
+        }
+    }
 }
 
 /// Parses an Iceberg table reference in the form that the registry stores.

@@ -9,35 +9,23 @@
 
 use pgrx::pg_sys;
 
-use super::real_tables;
+use super::{real_tables, table::Table};
 use crate::pg::{catalog, io, node, partition};
 
 const KEY_TYPES: [pg_sys::Oid; 6] =
     [pg_sys::TIMESTAMPTZOID, pg_sys::TIMESTAMPOID, pg_sys::DATEOID, pg_sys::INT4OID, pg_sys::INT8OID, pg_sys::UUIDOID];
 
-#[derive(Clone, Copy)]
-pub struct Parts {
-    pub hot: pg_sys::Oid,
-    pub cold: pg_sys::Oid,
-}
-
-impl Parts {
-    /// Returns the two partitions of a tiered table, which the caller has locked.
-    pub fn of(table: pg_sys::Oid) -> Option<Self> {
-        Self::of_shape(table).filter(|parts| real_tables::is_cold_partition(parts.cold))
-    }
-
-    /// Like [`Self::of`], without asking the registry whether the table is tiered.
-    pub fn of_shape(table: pg_sys::Oid) -> Option<Self> {
-        (catalog::relation_kind(table) == b'p').then_some(())?;
-        // SAFETY: the descriptor has `nparts` entries in the order of their bounds, and is read while the table is open.
-        let parts = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-            let partitions = &*pg_sys::RelationGetPartitionDesc(opened, false);
-            (partitions.nparts == 2 && *partitions.is_leaf && !*partitions.is_leaf.add(1))
-                .then(|| Self { cold: *partitions.oids, hot: *partitions.oids.add(1) })
-        });
-        parts.filter(|parts| real_tables::is_real_table(parts.cold))
-    }
+/// Returns the cold and the hot partition of a locked table that has the shape of a tiered table. Statements on other
+/// partitioned tables thus never wait for the registry.
+pub fn tiers(table: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
+    (catalog::relation_kind(table) == b'p').then_some(())?;
+    // SAFETY: the descriptor has `nparts` entries in the order of their bounds, and is read while the table is open.
+    let tiers = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+        let partitions = &*pg_sys::RelationGetPartitionDesc(opened, false);
+        (partitions.nparts == 2 && *partitions.is_leaf && !*partitions.is_leaf.add(1))
+            .then(|| (*partitions.oids, *partitions.oids.add(1)))
+    });
+    tiers.filter(|(cold, _)| real_tables::is_real_table(*cold))
 }
 
 /// All cold rows have a key below the cutoff. Unless a table is tiered by rows, no hot row does.
@@ -53,7 +41,7 @@ pub struct Cutoff {
 impl Cutoff {
     /// Returns the upper bound of a real table if it is the cold partition of a tiered table.
     pub fn of(cold: pg_sys::Oid) -> Option<Self> {
-        let table = real_tables::is_cold_partition(cold).then(|| partition::parent(cold))??;
+        let table = Table::is_cold_partition(cold).then(|| partition::parent(cold))??;
         let name = std::ffi::CString::new(catalog::column_name(table, partition::key_column(table)?)).ok()?;
         // SAFETY: the bound is a constant of the key's type, of which only uuid is passed by reference.
         unsafe {
@@ -64,14 +52,14 @@ impl Cutoff {
 
     /// Returns the cutoff of a table that is tiered by rows, unless a statement is changing its time column.
     pub fn of_rows(table: pg_sys::Oid) -> Option<Self> {
-        let foreign_table = real_tables::is_real_table(table).then(|| real_tables::foreign_table(table))??;
-        let name = std::ffi::CString::new(catalog::option(foreign_table, "time_column")?).ok()?;
+        let described = Table::of(table).filter(|described| described.real_table == Some(table))?;
+        let (foreign_table, (name, literal)) = described.foreign_table.zip(described.row_cutoff())?;
+        let name = std::ffi::CString::new(name).ok()?;
         let (key, stored) = (catalog::column_number(table, &name)?, catalog::column_number(foreign_table, &name)?);
         // SAFETY: both columns exist, and the value has their type.
         unsafe {
             let ty = Some(pg_sys::get_atttype(table, key))
                 .filter(|ty| KEY_TYPES.contains(ty) && *ty == pg_sys::get_atttype(foreign_table, stored))?;
-            let literal = catalog::option(foreign_table, "cutoff")?;
             Some(Self::new(key, ty, io::input_stored([Some(literal.as_str())].into_iter(), ty)[0]))
         }
     }

@@ -7,7 +7,7 @@ use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{plan::Plan, views::registered};
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::table::Table,
     pg::{catalog, compat, locks, node, privilege, xact},
 };
 
@@ -24,11 +24,11 @@ pub unsafe fn handle(plan: &mut Plan) {
         }
         let (mut cold, mut others) = (Vec::new(), Vec::new());
         for item in node::members::<pg_sys::VacuumRelation>(node::copy((*original).rels)) {
-            let real = real_tables::entry(catalog::resolve((*item).relation)).filter(|entry| entry.hot_table.is_none());
+            let real = Table::find_as(catalog::resolve((*item).relation), b"r").filter(|entry| !entry.has_hot_table());
             // The heap part has statistics of its own.
             others.extend(real.as_ref().filter(|entry| may_analyze(entry.view())).map(|_| node::copy(item)));
             match registered((*item).relation).or(real) {
-                Some(entry) if entry.hot_table.is_none() && may_analyze(entry.view()) => {
+                Some(entry) if !entry.has_hot_table() && may_analyze(entry.view()) => {
                     // The name stays only for the warning about a view that is skipped.
                     (*item).oid = entry.view();
                     if catalog::relation_kind(entry.view()) != b'v' {
@@ -127,8 +127,7 @@ fn lock(relation: pg_sys::Oid, skips_locked: bool) -> Result<String, (PgSqlError
     };
     // DROP TABLE and ALTER TABLE lock this relation first too.
     lock(relation)?;
-    let entry = xact::with_snapshot(|| registry::find(relation).or_else(|| real_tables::entry(relation)))
-        .ok_or((PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE, "relation no longer exists"))?;
-    real_tables::of_foreign_table(entry.cold()).into_iter().chain([entry.cold()]).try_for_each(lock)?;
-    Ok(entry.foreign_table)
+    let entry = Table::find(relation).ok_or((PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE, "relation no longer exists"))?;
+    Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]).try_for_each(lock)?;
+    Ok(entry.foreign_name.clone())
 }

@@ -5,7 +5,7 @@ use std::ffi::{c_char, c_int, c_void};
 use pgrx::{PgMemoryContexts, PgSqlErrorCode, pg_guard, pg_sys};
 
 use crate::{
-    catalog::real_tables::{self, BASE_SCHEMA},
+    catalog::{real_tables::BASE_SCHEMA, table::Table},
     pg::{catalog, config, node},
 };
 
@@ -63,12 +63,13 @@ unsafe extern "C-unwind" fn in_terms_of_view(texts: *mut [*const c_char; 3]) -> 
             let name = catalog::text(error.table_name);
             let is_base = catalog::text(error.schema_name) == BASE_SCHEMA;
             let table = is_base.then(|| catalog::relation_oid(BASE_SCHEMA, &name).into());
-            table.and_then(real_tables::view_name).is_some_and(|(schema, view)| {
+            table.and_then(Table::of).is_some_and(|table| {
+                let (schema, view) = (&table.schema, &table.table);
                 let message = catalog::text(error.message).replacen(&format!("\"{name}\""), &format!("\"{view}\""), 1);
                 (*texts)[0] = node::c_string(&message);
                 // A server with assertions does not let a field be set twice.
                 if !config::has_assertions() {
-                    ((*texts)[1], (*texts)[2]) = (node::c_string(&schema), node::c_string(&view));
+                    ((*texts)[1], (*texts)[2]) = (node::c_string(schema), node::c_string(view));
                 }
                 true
             })

@@ -10,7 +10,7 @@ use pgrx::{PgList, pg_sys};
 
 use super::{copy_cold::Target, older_views, plan::Plan};
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::table::Table,
     error::Error,
     pg::{
         catalog,
@@ -48,11 +48,11 @@ pub unsafe fn handle(plan: &mut Plan) {
     }
 }
 
-fn registered(view: pg_sys::Oid) -> Option<registry::Entry> {
-    registry::find(view).filter(|entry| entry.view() == view)
+fn registered(view: pg_sys::Oid) -> Option<Table> {
+    Table::find_as(view, b"vfp").filter(|entry| entry.view() == view)
 }
 
-fn registered_view(relation: pg_sys::Oid) -> Option<registry::Entry> {
+fn registered_view(relation: pg_sys::Oid) -> Option<Table> {
     (catalog::relation_kind(relation) == b'v').then(|| registered(relation)).flatten()
 }
 
@@ -106,7 +106,7 @@ pub unsafe fn select_from_relation(copy: *mut pg_sys::CopyStmt) {
 fn default_columns(named: pg_sys::Oid) -> Vec<String> {
     let shown = catalog::column_names(named);
     let relation = match registered_view(named) {
-        Some(entry) => real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold()),
+        Some(entry) => Table::real_table_of(entry.cold()).unwrap_or_else(|| entry.cold()),
         None => named,
     };
     // Dropped columns leave gaps in the numbers.

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     catalog::{
         real_tables, registry,
+        table::Table,
         table_changes::{self, Change},
     },
     error::{Error, OrRaise},
@@ -40,7 +41,7 @@ pub unsafe fn prepare(statement: *mut pg_sys::Node) {
     }
     let relations: Vec<_> = objects.into_iter().filter_map(Object::as_relation).collect();
     // The guard also refuses the drop of a base table, and that of a cold partition without its tiered table.
-    let is_whole = |table| match real_tables::is_cold_partition(table) {
+    let is_whole = |table| match Table::is_cold_partition(table) {
         true => partition::parent(table).is_some_and(|parent| relations.contains(&parent)),
         false => !real_tables::is_base_table(table),
     };
@@ -171,8 +172,7 @@ fn lock_dropped(roots: &[Object], cascades: bool) -> Vec<Object> {
 }
 
 fn view_of(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    let (schema, name) = real_tables::is_base_table(table).then(|| real_tables::view_name(table))??;
-    Some(catalog::relation_oid(&schema, &name).into())
+    real_tables::is_base_table(table).then(|| Some(Table::find(table)?.view()))?
 }
 
 /// PostgreSQL would drop a view together with a column of its base table, so such columns are dropped beforehand.
@@ -201,8 +201,7 @@ fn unbind(table: pg_sys::Oid) {
     // SAFETY: the lookup accepts any OID, and only the backend's single thread accesses the two variables.
     unsafe {
         // The parts of a table that an extension's script has created are members too, which only such a script may drop.
-        match real_tables::foreign_table(table)
-            .map(|cold| pg_sys::getExtensionOfObject(pg_sys::RelationRelationId, cold))
+        match Table::foreign_table_of(table).map(|cold| pg_sys::getExtensionOfObject(pg_sys::RelationRelationId, cold))
         {
             None | Some(pg_sys::InvalidOid) => run(),
             Some(extension) => config::with_value(&raw mut pg_sys::CurrentExtensionObject, extension, || {

@@ -17,7 +17,7 @@ use super::{
     restore::{CLEANED, is_restoring},
 };
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::{real_tables, registry, table::Table},
     delta::heap_part,
     error::{Error, OrRaise},
     gucs,
@@ -227,13 +227,13 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
                 }
                 if catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation) {
                     // Its real table does not depend on it, and stays if it was renamed after the dump.
-                    if real_tables::of_foreign_table(relation).is_some_and(|table| !real_tables::is_base_table(table)) {
+                    if Table::real_table_of(relation).is_some_and(|table| !real_tables::is_base_table(table)) {
                         SPARED.with_borrow_mut(|spared| spared.push(relation));
                         (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
                         return true;
                     }
                     call("_unregister_for_restore", relation);
-                } else if let Some(entry) = real_tables::entry(relation).filter(|entry| is_spared(entry.cold())) {
+                } else if let Some(entry) = Table::find_as(relation, b"r").filter(|entry| is_spared(entry.cold())) {
                     guard::while_suspended(|| call("_drop_for_restore", entry.cold()));
                 }
                 CLEANED.set(relation);
@@ -256,12 +256,12 @@ unsafe fn refuse_renamed(statement: *mut pg_sys::CreateStmt) {
         format!("{}.{}", catalog::text(table.schemaname), catalog::text(table.relname))
     };
     let foreign_table = catalog::relation_oid("coldfront_cold", &name).into();
-    if let Some(entry) = is_spared(foreign_table).then(|| registry::find(foreign_table)).flatten() {
+    if let Some(entry) = is_spared(foreign_table).then(|| Table::find(foreign_table)).flatten() {
         refuse_taken_storage(&name, &entry);
     }
 }
 
-fn refuse_taken_storage(name: &str, entry: &registry::Entry) -> ! {
+fn refuse_taken_storage(name: &str, entry: &Table) -> ! {
     Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         format!("coldfront: cannot restore {name}, because its storage now belongs to {}", entry.relation()),
@@ -277,7 +277,7 @@ fn is_registered_part(relation: pg_sys::Oid) -> bool {
     }
     let (schema, name) = catalog::schema_and_name(relation);
     ["coldfront_delta", real_tables::BASE_SCHEMA].contains(&schema.as_str())
-        && registry::find(catalog::relation_oid("coldfront_cold", &name).into()).is_some()
+        && Table::find(catalog::relation_oid("coldfront_cold", &name).into()).is_some()
 }
 
 /// Rejects a view that would show the rows of a relation that was renamed after the dump.
@@ -289,7 +289,7 @@ unsafe fn refuse_alias(statement: *mut pg_sys::ViewStmt) {
         for range in node::range_vars((*statement).query) {
             if ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
                 && let Some(entry) =
-                    registry::find(catalog::relation_oid("coldfront_cold", &catalog::text((*range).relname)).into())
+                    Table::find(catalog::relation_oid("coldfront_cold", &catalog::text((*range).relname)).into())
                 && entry.relation() != name
             {
                 refuse_taken_storage(&name, &entry);
@@ -305,8 +305,7 @@ unsafe fn warn_of_partial_clean(statement: *mut pg_sys::ViewStmt) {
         let view = &*(*statement).view;
         ((*statement).replace, [catalog::text(view.schemaname), catalog::text(view.relname)])
     };
-    let (query, names) = (include_str!("../../sql/query/registry_entry.sql"), [(&*schema).into(), (&*name).into()]);
-    if !replaces && matches!(Spi::get_one_with_args::<String>(query, &names), Ok(Some(_))) {
+    if !replaces && registry::entry(|entry| entry.has_name(&schema, &name)).is_some() {
         pgrx::warning!("coldfront: only the view of {schema}.{name} is restored; its cold rows stay as they are");
     }
 }

@@ -11,7 +11,7 @@ use pgrx::pg_sys;
 use super::{call::call, new_tables::is_new, real_tables::count_heap_part, types};
 use crate::{
     catalog::{
-        extension_version, real_tables, registry,
+        extension_version, registry, table,
         table_changes::{self, Change},
     },
     delta::stale_snapshot,
@@ -25,7 +25,7 @@ use crate::{
 /// A real table, and its columns that hold the enum.
 struct Table {
     oid: pg_sys::Oid,
-    entry: registry::Entry,
+    entry: table::Table,
     plain_columns: Vec<String>,
     nested_columns: Vec<String>,
 }
@@ -77,7 +77,7 @@ fn lock_tables(enumeration: pg_sys::Oid) -> Vec<Table> {
     loop {
         let tables = xact::with_snapshot(|| tables_using(enumeration));
         let Some(table) = tables.iter().find(|table| !locked.contains(&table.oid)) else { return tables };
-        let (entry, lake_table) = (&table.entry, registry::parse_table_ref(&table.entry.iceberg_table));
+        let (entry, lake_table) = (&table.entry, table.entry.iceberg());
         [entry.view(), table.oid, entry.cold()].into_iter().for_each(locks::relation_xact);
         locks::rows_xact(&entry.iceberg_table, true);
         txn::lock_to_change(&lake_table, &entry.relation()).or_raise();
@@ -90,7 +90,7 @@ fn tables_using(enumeration: pg_sys::Oid) -> Vec<Table> {
     for types::Column { entry, name, is_nested } in types::current_columns_of(enumeration) {
         extension_version::check().or_raise();
         // The other servers of a mesh have types of their own, which would keep the old label.
-        let Some(oid) = real_tables::of_foreign_table(entry.cold()).filter(|_| !mesh::is_member()) else {
+        let Some(oid) = table::Table::real_table_of(entry.cold()).filter(|_| !mesh::is_member()) else {
             Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(
@@ -133,7 +133,7 @@ impl Table {
         call::<()>(self.oid, "SELECT coldfront._return_labeled_rows($1::pg_catalog.regclass)", &[]);
         count_heap_part(self.oid);
         if !is_new(self.oid) {
-            let lake_table = registry::parse_table_ref(&self.entry.iceberg_table);
+            let lake_table = self.entry.iceberg();
             let has_changed = session::with(|s| s.txn.changes_of(&lake_table) > 0);
             call::<()>(
                 self.oid,

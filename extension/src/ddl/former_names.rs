@@ -11,7 +11,7 @@ use pgrx::{
 
 use super::{plan::Plan, tier_roles, views};
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, table::Table},
     delta,
     deparse::whole_rows,
     engine::session,
@@ -24,7 +24,7 @@ fn behind(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let is_bypassed = || {
         delta::of(relation).is_none() || session::with(|s| s.txn.bypasses_delta(&catalog::cold_table(relation).table))
     };
-    (is_cold && !is_bypassed()).then(|| real_tables::of_foreign_table(relation))?
+    (is_cold && !is_bypassed()).then(|| Table::real_table_of(relation))?
 }
 
 unsafe fn name_behind(range: *mut RangeVar) -> Option<*mut RangeVar> {

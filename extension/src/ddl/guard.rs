@@ -10,7 +10,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::{real_tables, registry, table::Table},
     delta,
     error::{Error, OrRaise},
     pg::{catalog, node, privilege, xact},
@@ -65,7 +65,7 @@ fn is_internal(argument: *mut std::ffi::c_void) -> bool {
 }
 
 fn refuse_drop(relation: pg_sys::Oid) {
-    if let Some(entry) = real_tables::entry(relation).or_else(|| tier_roles::role(relation).map(|(entry, _)| entry)) {
+    if let Some(entry) = Table::find_as(relation, b"rp") {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {} implicitly, because its rows are stored in Iceberg", entry.relation()),
@@ -73,7 +73,7 @@ fn refuse_drop(relation: pg_sys::Oid) {
         )
         .raise();
     }
-    if let Some(entry) = registry::find(relation) {
+    if let Some(entry) = Table::find(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {}, because its rows are stored in Iceberg", entry.relation()),
@@ -144,7 +144,7 @@ pub unsafe fn refuse_alter(statement: *mut pg_sys::AlterTableStmt) {
                     | pg_sys::AlterTableType::AT_SetAccessMethod
             )
         });
-        if changes_columns && let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) {
+        if changes_columns && let Some(entry) = Table::find(relation) {
             refuse_columns(&entry);
         }
     }
@@ -159,7 +159,7 @@ pub unsafe fn refuse_replace(statement: *mut pg_sys::ViewStmt) {
     // SAFETY: `view` is a RangeVar, and `query` is a raw SELECT.
     unsafe {
         if (*statement).replace
-            && let Some(entry) = registry::find(catalog::resolve((*statement).view))
+            && let Some(entry) = Table::find_as(catalog::resolve((*statement).view), b"vfp")
             && !is_expected_definition((*statement).query, &entry)
         {
             refuse_columns(&entry);
@@ -168,12 +168,12 @@ pub unsafe fn refuse_replace(statement: *mut pg_sys::ViewStmt) {
 }
 
 /// Whether a raw query is equivalent to the expected definition of the table's view.
-unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &registry::Entry) -> bool {
+unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &Table) -> bool {
     // SAFETY: `query` is a raw parse tree. It is copied because parse analysis modifies its input.
     unsafe {
         let reads_own_table = node::range_vars(query).into_iter().any(|range| {
             ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
-                && catalog::text((*range).relname) == entry.foreign_table
+                && catalog::text((*range).relname) == entry.foreign_name
         });
         if !reads_own_table {
             return false;
@@ -224,7 +224,7 @@ pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
 }
 
 /// Raises the error for a column change that bypasses the Iceberg table.
-pub fn refuse_columns(entry: &registry::Entry) -> ! {
+pub fn refuse_columns(entry: &Table) -> ! {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!(

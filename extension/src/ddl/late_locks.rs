@@ -5,7 +5,7 @@
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::tier_tree::Parts,
+    catalog::tier_tree,
     pg::{catalog, locks, node, xact},
     tier,
 };
@@ -22,7 +22,7 @@ pub unsafe fn lock_first(statement: *mut pg_sys::Node) -> bool {
     // SAFETY: `statement` is a valid utility statement.
     let tables: Vec<_> = unsafe { read_by(statement) }.into_iter().flat_map(tier::tables_beneath).collect();
     tables.iter().copied().for_each(locks::relation_to_read);
-    let has_tiers = tables.into_iter().any(|table| Parts::of_shape(table).is_some());
+    let has_tiers = tables.into_iter().any(|table| tier_tree::tiers(table).is_some());
     if has_tiers {
         // SAFETY: a transaction is in progress, and `PushActiveSnapshot` copies a static snapshot.
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };

@@ -7,7 +7,7 @@ use pgrx::{Spi, pg_sys, spi};
 
 use super::{guard, plan::Plan, views::registered};
 use crate::{
-    catalog::{extension_version, real_tables, registry::Entry},
+    catalog::{extension_version, real_tables, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, locks, node, privilege},
 };
@@ -40,17 +40,17 @@ pub unsafe fn handle(plan: &mut Plan) {
 }
 
 /// Returns the entry of a relation whose own definition is not the one to copy.
-unsafe fn source(range: *mut pg_sys::RangeVar) -> Option<Entry> {
+unsafe fn source(range: *mut pg_sys::RangeVar) -> Option<Table> {
     // SAFETY: `range` is a RangeVar.
     let (view, relation) = unsafe { (registered(range), catalog::resolve(range)) };
     let has_unchecked_keys =
         || Spi::get_one_with_args(include_str!("../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
     view.or_else(|| {
-        real_tables::entry(relation).filter(|entry| entry.hot_table.is_none() && has_unchecked_keys() == Ok(Some(true)))
+        Table::find_as(relation, b"r").filter(|entry| !entry.has_hot_table() && has_unchecked_keys() == Ok(Some(true)))
     })
 }
 
-fn create_source(entry: &Entry, name: &str, options: u32) -> spi::Result<()> {
+fn create_source(entry: &Table, name: &str, options: u32) -> spi::Result<()> {
     use pg_sys::TableLikeOption::{CREATE_TABLE_LIKE_INDEXES, CREATE_TABLE_LIKE_STATISTICS};
     if real_tables::is_real_table(entry.view()) {
         let table = format!("{}.{}", quote::ident(&entry.schema), quote::ident(&entry.table));

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{real_tables, table_changes::Options},
+    catalog::{table::Table, table_changes::Options},
     engine::session,
     pg::catalog,
 };
@@ -25,6 +25,6 @@ pub fn is_creating() -> bool {
 }
 
 pub(super) fn is_new(table: pg_sys::Oid) -> bool {
-    let cold = real_tables::foreign_table(table).map(catalog::cold_table);
+    let cold = Table::foreign_table_of(table).map(catalog::cold_table);
     cold.is_none_or(|cold| session::with(|s| s.txn.has_created(&cold.table)))
 }

@@ -9,7 +9,10 @@ use pgrx::{
 
 use super::call::call;
 use crate::{
-    catalog::{extension_version, real_tables, registry},
+    catalog::{
+        extension_version,
+        table::{Kind, Table},
+    },
     delta::{self, bulk},
     engine::session,
     error::{Error, OrRaise},
@@ -22,7 +25,7 @@ pub const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a
                                    or convert the table with ALTER TABLE … SET ACCESS METHOD iceberg.";
 
 /// Raises the error for a tiered table that is still a view.
-pub fn refuse_tiered(entry: &registry::Entry) -> ! {
+pub fn refuse_tiered(entry: &Table) -> ! {
     Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         format!("coldfront: cannot change tiered table {} while it is still a view", entry.relation()),
@@ -42,7 +45,7 @@ pub unsafe extern "C-unwind" fn refuse_tiered_target(query: *mut pg_sys::Query) 
             })
         };
         if let Some(view) = target(query, b'v').filter(|view| xact::can_use_engine() && is_union(*view))
-            && let Some(entry) = registry::find(view)
+            && let Some(entry) = Table::find(view)
         {
             refuse_tiered(&entry);
         }
@@ -63,25 +66,26 @@ pub unsafe fn target(query: *mut pg_sys::Query, kind: u8) -> Option<pg_sys::Oid>
 }
 
 /// Returns the base table of a view, which is created if necessary. A read-only view has none.
-pub fn base_table(entry: &registry::Entry) -> Option<pg_sys::Oid> {
-    if entry.hot_table.is_some() {
-        refuse_tiered(entry);
-    }
-    real_tables::of_foreign_table(entry.cold()).or_else(|| {
+pub fn base_table(entry: &Table) -> Option<pg_sys::Oid> {
+    let is_convertible = match entry.kind {
+        Kind::TieredByPartitions => refuse_tiered(entry),
+        Kind::ReadOnly => false,
+        Kind::Decoupled | Kind::TieredByRows | Kind::Legacy => !xact::is_on_standby(),
+    };
+    Table::real_table_of(entry.cold()).or_else(|| {
         extension_version::check().or_raise();
-        let query = "SELECT (coldfront._entry_of($1::pg_catalog.regclass)).is_writable";
-        (!xact::is_on_standby() && call(entry.view(), query, &[])?).then_some(())?;
+        is_convertible.then_some(())?;
         prepare_conversion(entry);
         call::<()>(entry.view(), "SELECT coldfront._add_base_table($1::pg_catalog.regclass)", &[]);
         xact::see_last_command();
-        real_tables::of_foreign_table(entry.cold()).inspect(|table| _ = super::real_tables::count_heap_part(*table))
+        Table::real_table_of(entry.cold()).inspect(|table| _ = super::real_tables::count_heap_part(*table))
     })
 }
 
 /// Locks a view and its tables, which no running statement of this session may use.
-pub fn prepare_conversion(entry: &registry::Entry) {
+pub fn prepare_conversion(entry: &Table) {
     locks::relation_xact(entry.view());
-    for table in real_tables::of_foreign_table(entry.cold()).into_iter().chain([entry.cold()]) {
+    for table in Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]) {
         // SAFETY: the table is open.
         let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
         catalog::with_relation(table, pg_sys::AccessExclusiveLock, check);
@@ -115,7 +119,7 @@ pub unsafe extern "C-unwind" fn convert_targets(statement: *mut pg_sys::Query) {
         });
         for entry in entries.iter().filter(|entry| (***entry).rellockmode > pg_sys::AccessShareLock as i32) {
             if is_older((**entry).relid)
-                && let Some(found) = registry::find((**entry).relid)
+                && let Some(found) = Table::find((**entry).relid)
             {
                 xact::with_snapshot(|| base_table(&found));
             }
@@ -128,7 +132,7 @@ pub unsafe extern "C-unwind" fn convert_targets(statement: *mut pg_sys::Query) {
 fn is_older(table: pg_sys::Oid) -> bool {
     catalog::relation_kind(table) == b'f'
         && catalog::is_cold_schema(table)
-        && real_tables::of_foreign_table(table).is_none()
+        && Table::real_table_of(table).is_none()
         && !session::with(|s| s.txn.bypasses_delta(&catalog::cold_table(table).table))
 }
 

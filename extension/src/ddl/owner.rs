@@ -4,13 +4,13 @@ use pgrx::pg_sys;
 
 use super::call::call;
 use crate::{
-    catalog::registry,
+    catalog::table::Table,
     pg::{catalog, node},
 };
 
 /// A part of a registered relation that is getting a new owner.
 pub struct NewOwner {
-    entry: registry::Entry,
+    entry: Table,
     relation: pg_sys::Oid,
 }
 
@@ -25,7 +25,7 @@ impl NewOwner {
                 .find(|command| (**command).subtype == pg_sys::AlterTableType::AT_ChangeOwner)?;
             catalog::resolve((*statement).relation)
         };
-        registry::find(relation).map(|entry| Self { entry, relation })
+        Table::find_as(relation, b"vfp").map(|entry| Self { entry, relation })
     }
 
     /// Gives the other parts the same owner.

@@ -9,7 +9,7 @@ use pgrx::{
 
 use super::{call::call, guard, restore};
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, table::Table},
     delta::heap_part,
     pg::{catalog, config, node, partition, privilege, xact},
     table,
@@ -55,8 +55,8 @@ pub unsafe fn is_dumped_flag(statement: *mut pg_sys::Node) -> bool {
 pub fn is_empty_in_dump(part: Oid) -> bool {
     let is_closed = || match catalog::schema_and_name(part).0.as_str() {
         "coldfront_archive" => privilege::has_row_security(part, privilege::current_user()),
-        "coldfront_delta" => heap_part::of_delta(part).is_some_and(real_tables::is_cold_partition),
-        _ => privilege::has_row_security(part, privilege::current_user()) && real_tables::is_cold_partition(part),
+        "coldfront_delta" => heap_part::of_delta(part).is_some_and(Table::is_cold_partition),
+        _ => privilege::has_row_security(part, privilege::current_user()) && Table::is_cold_partition(part),
     };
     heap_part::is_dumping()
         && catalog::relation_kind(part) == b'r'

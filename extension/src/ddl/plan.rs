@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use super::{copy_cold::Target, files::transfer::Transfer, owner::NewOwner, rename, replication, types, view_changes};
-use crate::{catalog::registry, pg::node};
+use crate::{catalog::table::Table, pg::node};
 
 /// The actions that the handlers have chosen for a statement.
 pub struct Plan {
@@ -46,7 +46,7 @@ pub struct Plan {
 /// Relations that a statement drops.
 #[derive(Default)]
 pub struct Drops {
-    pub entries: Vec<registry::Entry>,
+    pub entries: Vec<Table>,
     /// Whether to drop dependent objects too.
     pub(super) cascade: bool,
 }

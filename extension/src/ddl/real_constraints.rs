@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use super::{call::call, new_tables::is_new, restore};
 use crate::{
-    catalog::{real_tables, table_changes::Change},
+    catalog::{table::Table, table_changes::Change},
     delta,
     engine::session,
     error::{Error, OrRaise},
@@ -37,7 +37,7 @@ pub fn has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
 /// The build of an index has seen the heap part only.
 pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str) {
     let query = call::<String>(index, CHECK_INDEX, &[]);
-    let Some(foreign_table) = real_tables::foreign_table(table).filter(|_| !is_being_restored(table)) else {
+    let Some(foreign_table) = Table::foreign_table_of(table).filter(|_| !is_being_restored(table)) else {
         return;
     };
     let cold = catalog::cold_table(foreign_table).table;
@@ -108,6 +108,6 @@ fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
 /// lake, and the original has enforced the table's keys.
 pub fn is_being_restored(table: pg_sys::Oid) -> bool {
     restore::is_restoring()
-        && (real_tables::foreign_table(table).is_none()
+        && (Table::foreign_table_of(table).is_none()
             || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
 }

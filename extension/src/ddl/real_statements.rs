@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     catalog::{
-        extension_version, real_tables, registry,
+        extension_version, real_tables,
+        table::Table,
         table_changes::{self, Change, Options},
     },
     delta::{self, bulk},
@@ -116,10 +117,10 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
         let is_wanted = (*command).subtype == At::AT_SetAccessMethod && catalog::text((*command).name) == "iceberg";
         if is_wanted { catalog::resolve(alter.relation) } else { return false }
     };
-    let Some(entry) = registry::find(view).filter(|_| catalog::relation_kind(view) == b'v') else { return false };
+    let Some(entry) = Table::find_as(view, b"v") else { return false };
     extension_version::check().or_raise();
     privilege::require_owner(view);
-    if entry.hot_table.is_none() && older_views::has_older_members() {
+    if !entry.has_hot_table() && older_views::has_older_members() {
         let message = format!(
             "coldfront: cannot convert {}, because a member of the mesh has an older release",
             entry.relation()
@@ -134,7 +135,7 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
     }
     older_views::prepare_conversion(&entry);
     call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
-    real_tables::of_foreign_table(entry.cold()).and_then(count_heap_part);
+    Table::real_table_of(entry.cold()).and_then(count_heap_part);
     true
 }
 
@@ -148,7 +149,7 @@ unsafe fn settle_bulk_writes(range: *mut pg_sys::RangeVar) {
     // SAFETY: `range` is a RangeVar.
     let table = if bulk::has_pending() { unsafe { catalog::resolve(range) } } else { return };
     if matches!(catalog::relation_kind(table), b'r' | b'p') {
-        for delta in real_parts(table, pg_sys::NoLock).filter_map(real_tables::foreign_table).filter_map(delta::of) {
+        for delta in real_parts(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of) {
             xact::with_snapshot(|| bulk::settle(delta)).or_raise();
         }
     }
@@ -168,7 +169,7 @@ unsafe fn before_alter(plan: &mut Plan) {
         let alter = edit::<pg_sys::AlterTableStmt>(plan);
         let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
         pg_sys::LockRelationOid(table, pg_sys::AlterTableGetLockLevel(alter.cmds));
-        let foreign_table = real_tables::foreign_table(table);
+        let foreign_table = Table::foreign_table_of(table);
         // An index build would reject duplicates in the heap part before its key could become unchecked.
         if gucs::tables::unchecked_keys() && commands.iter().any(|command| (**command).subtype == At::AT_AddConstraint)
         {
@@ -178,7 +179,7 @@ unsafe fn before_alter(plan: &mut Plan) {
         layout.take_from_alter(alter);
         // The former terms must not stand in the way of the statement's changes of columns.
         if commands.iter().any(|command| [At::AT_AlterColumnType, At::AT_DropColumn].contains(&(**command).subtype))
-            && let Some(entry) = real_tables::entry(table)
+            && let Some(entry) = Table::find_as(table, b"r")
         {
             let [partition_by, sort_by] =
                 [&layout.partition_by, &layout.sort_by].map(|new| new.as_ref().map(|_| Vec::new()));
@@ -338,7 +339,7 @@ unsafe fn refuse_repack(trigger: &pg_sys::CreateTrigStmt) {
 unsafe fn refuse_partial_restore(copy: &pg_sys::CopyStmt) {
     // SAFETY: the relation of a COPY is null or a RangeVar.
     let table = unsafe { catalog::resolve(copy.relation) };
-    let is_unbound = copy.is_from && real_tables::is_real_table(table) && real_tables::foreign_table(table).is_none();
+    let is_unbound = copy.is_from && real_tables::is_real_table(table) && Table::foreign_table_of(table).is_none();
     if is_unbound && call(table, "SELECT coldfront._awaits_registry($1::pg_catalog.regclass)", &[]) != Some(true) {
         Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     catalog::{
         extension_version, real_tables,
+        table::Table,
         table_changes::{self, Change, Options},
     },
     delta::{self, stale_snapshot},
@@ -112,7 +113,7 @@ pub extern "C-unwind" fn settle(position: usize) {
                     require_shared_rows(table, index);
                     check_index(table, index, "could not create");
                     // A restore may have no access to the lake.
-                    if !restore::is_restoring() && real_tables::foreign_table(table).is_some() {
+                    if !restore::is_restoring() && Table::foreign_table_of(table).is_some() {
                         call::<()>(
                             table,
                             "SELECT coldfront._note_indexed_columns($1::pg_catalog.regclass, $2)",
@@ -140,7 +141,7 @@ fn settle_table(table: pg_sys::Oid) {
         Change::Created(options) => Some(options),
         _ => None,
     });
-    let is_bound = !config::is_binary_upgrade() && real_tables::foreign_table(table).is_some();
+    let is_bound = !config::is_binary_upgrade() && Table::foreign_table_of(table).is_some();
     match created {
         _ if !is_real => call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]),
         Some(options) if !options.has_cold_rows => bind(table, options),
@@ -178,14 +179,14 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
 
 /// Schedules the drain of rows that were written while the table had no delta, or another one.
 pub(super) fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
-    let delta = delta::of(real_tables::foreign_table(table)?).filter(|delta| delta::has_rows(*delta))?;
+    let delta = delta::of(Table::foreign_table_of(table)?).filter(|delta| delta::has_rows(*delta))?;
     let rows = delta::rows(delta).max(1.0) as u64;
     session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
     Some(())
 }
 
 fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
-    let foreign_table = real_tables::foreign_table(table)?;
+    let foreign_table = Table::foreign_table_of(table)?;
     let (mut renames, mut added, mut dropped, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
     // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
     let is_obsolete = unsafe {
@@ -238,7 +239,7 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     }
     for change in changes {
         if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
-            let entry = real_tables::entry(table)?;
+            let entry = Table::find_as(table, b"r")?;
             Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
         }
     }

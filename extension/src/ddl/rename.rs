@@ -9,7 +9,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{extension_version, real_tables, registry},
+    catalog::{extension_version, real_tables, registry, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -17,9 +17,9 @@ use crate::{
 /// The object that a statement is renaming.
 pub enum Pending {
     /// A registered relation, with its registry entry from before the rename.
-    Relation { relation: pg_sys::Oid, entry: registry::Entry },
+    Relation { relation: pg_sys::Oid, entry: Table },
     /// The hot table or the cold partition of a tiered table.
-    Tier { relation: pg_sys::Oid, entry: registry::Entry, role: Role },
+    Tier { relation: pg_sys::Oid, entry: Table, role: Role },
     /// A partitioned table that is not tiered, but may have a lifecycle.
     Partitioned { relation: pg_sys::Oid, schema: String, table: String },
     /// A column of such a table.
@@ -67,7 +67,7 @@ unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
     if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
         return Some(Pending::Tier { relation, entry, role });
     }
-    let Some(entry) = registry::find(relation).or_else(|| real_tables::entry(relation)) else {
+    let Some(entry) = Table::find(relation) else {
         if catalog::relation_kind(relation) != b'p' || !registry::exists() {
             return None;
         }
@@ -89,8 +89,7 @@ pub fn propagate(pending: &Pending) {
                 return;
             }
             if let Some(hot) = entry.hot().filter(|_| schema != entry.schema) {
-                let cold = real_tables::of_foreign_table(entry.cold());
-                [hot].into_iter().chain(cold).for_each(|tier| move_tier(tier, &schema));
+                [hot].into_iter().chain(entry.real_table).for_each(|tier| move_tier(tier, &schema));
             }
             let names = vec![entry.schema.clone(), entry.table.clone(), schema.clone(), name];
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
@@ -130,7 +129,7 @@ pub fn propagate(pending: &Pending) {
 }
 
 /// Records the new name of a hot table. Both tiers must stay in the schema of their table.
-fn record_tier(relation: pg_sys::Oid, entry: &registry::Entry, role: Role) {
+fn record_tier(relation: pg_sys::Oid, entry: &Table, role: Role) {
     let (schema, name) = catalog::schema_and_name(relation);
     if schema != entry.schema {
         tier_roles::refuse_for_part("move only", relation, entry);

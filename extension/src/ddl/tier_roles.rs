@@ -3,14 +3,7 @@
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use crate::{
-    catalog::{
-        real_tables,
-        registry::{self, Entry},
-    },
-    error::Error,
-    pg::catalog,
-};
+use crate::{catalog::table::Table, error::Error, pg::catalog};
 
 /// The role of a relation in a tiered table.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,17 +14,17 @@ pub enum Role {
 }
 
 /// Returns the entry of the tiered table that a relation is, or is one of the two partitions of.
-pub fn role(relation: pg_sys::Oid) -> Option<(Entry, Role)> {
-    if catalog::relation_kind(relation) == b'p' {
-        let entry = registry::find(relation)?;
-        let role = if entry.view() == relation { Role::Whole } else { Role::Hot };
-        return Some((entry, role));
+pub fn role(relation: pg_sys::Oid) -> Option<(Table, Role)> {
+    if Table::is_cold_partition(relation) {
+        return Some((Table::find(relation)?, Role::Cold));
     }
-    real_tables::is_cold_partition(relation).then(|| Some((real_tables::entry(relation)?, Role::Cold)))?
+    let table = Table::find_as(relation, b"p")?;
+    let role = if table.view() == relation { Role::Whole } else { Role::Hot };
+    Some((table, role))
 }
 
 /// Raises the error for a statement that would separate a partition from its tiered table.
-pub fn refuse_for_part(what: &str, part: pg_sys::Oid, entry: &Entry) -> ! {
+pub fn refuse_for_part(what: &str, part: pg_sys::Oid, entry: &Table) -> ! {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!(

@@ -16,7 +16,7 @@ use super::{
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
-    catalog::real_tables,
+    catalog::table::Table,
     error::{Error, OrRaise},
     pg::{catalog, compat, config, node, partition, privilege, xact},
     table,
@@ -135,7 +135,7 @@ unsafe fn redirect_alter(plan: &mut Plan) {
                 hot_index(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name)).map(name_of)
             }
             _ if !has(&|command| !is_about_partitions(command)) => hot_for_whole(alter.relation),
-            _ if has(&|command| command == At::AT_SetAccessMethod) && real_tables::is_cold_partition(relation) => {
+            _ if has(&|command| command == At::AT_SetAccessMethod) && Table::is_cold_partition(relation) => {
                 role(relation).map(|(entry, _)| refuse_for_part("change the access method of", relation, &entry))
             }
             _ if has(&is_about_rows) => whole_for_hot(alter.relation),
@@ -173,7 +173,7 @@ fn hot_index(parent: pg_sys::Oid, index: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let [table, partition] = [parent, index].map(|index| unsafe { pg_sys::IndexGetRelation(index, true) });
     let (entry, _) = role(table).filter(|(_, role)| *role == Role::Whole)?;
     let hot = entry.hot().filter(|hot| partition::parent(partition) == Some(*hot))?;
-    let arguments = [parent.into(), hot.into(), real_tables::of_foreign_table(entry.cold())?.into()];
+    let arguments = [parent.into(), hot.into(), Table::real_table_of(entry.cold())?.into()];
     Spi::get_one_with_args("SELECT coldfront._hot_index($1, $2, $3)", &arguments)
         .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not index {}: {e}", entry.relation())))
         .or_raise()

@@ -31,7 +31,7 @@ pub unsafe fn refuse_inert(statement: *mut pg_sys::CreateTrigStmt) {
         format!("coldfront: cannot create a statement trigger on {table}, because it would not fire"),
         format!(
             "An administrator can create the trigger on the foreign table coldfront_cold.{}.",
-            coldfront_core::quote::ident(&entry.foreign_table)
+            coldfront_core::quote::ident(&entry.foreign_name)
         ),
     )
     .raise();

@@ -8,6 +8,7 @@ use pgrx::{Spi, pg_guard, pg_sys, spi};
 use crate::{
     catalog::{
         registry,
+        table::Table,
         table_changes::{self, Change},
     },
     delta::stale_snapshot,
@@ -23,7 +24,7 @@ const COLUMNS_OF_TYPE: &str = include_str!("../../sql/query/column_of_type.sql")
 
 /// A column of a cold table that holds values of a type.
 pub(super) struct Column {
-    pub entry: registry::Entry,
+    pub entry: Table,
     pub name: String,
     pub is_nested: bool,
 }
@@ -98,7 +99,7 @@ impl Column {
         let is_cold = select("SELECT coldfront._is_cold_row($1::pg_catalog.regclass)", self.entry.view(), |row| {
             row.get::<String>(1)
         });
-        let (name, table) = (quote::ident(&self.name), quote::ident(&self.entry.foreign_table));
+        let (name, table) = (quote::ident(&self.name), quote::ident(&self.entry.foreign_name));
         let query = format!("SELECT {name} FROM coldfront_cold.{table} WHERE {}", is_cold.concat());
         match (all_pass(&query, check), check) {
             (true, _) => {}
@@ -168,7 +169,7 @@ fn constraints_of(domain: pg_sys::Oid) -> Vec<Constraint> {
 
 fn columns_of(type_oid: pg_sys::Oid) -> Vec<Column> {
     let found = select(COLUMNS_OF_TYPE, type_oid, |row| Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?)));
-    let column = |((table, name), is_nested)| Some(Column { entry: registry::find(table)?, name, is_nested });
+    let column = |((table, name), is_nested)| Some(Column { entry: Table::find_as(table, b"vfp")?, name, is_nested });
     found.into_iter().filter_map(column).collect()
 }
 

@@ -16,7 +16,7 @@ use super::{
     real_statements,
 };
 use crate::{
-    catalog::{extension_version, registry},
+    catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
     gucs, mesh,
     pg::{
@@ -153,8 +153,8 @@ pub unsafe fn before_drop(plan: &mut Plan) {
         let (mut entries, mut others) = (Vec::new(), Vec::new());
         for name in node::members::<pg_sys::List>((*original).objects) {
             let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            let entry = (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation)).flatten();
-            if let Some(entry) = entry.as_ref().filter(|entry| entry.hot_table.is_some()) {
+            let entry = Table::find_as(relation, b"v");
+            if let Some(entry) = entry.as_ref().filter(|entry| entry.has_hot_table()) {
                 older_views::refuse_tiered(entry);
             }
             match entry {

@@ -14,7 +14,7 @@ use super::{
     view_changes::Pending,
 };
 use crate::{
-    catalog::{extension_version, real_tables, registry},
+    catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, locks, node, privilege, xact},
     txn,
@@ -27,26 +27,25 @@ pub const OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_in
 ///
 /// # Safety
 /// `range` is null or a valid RangeVar.
-pub(super) unsafe fn registered(range: *mut RangeVar) -> Option<registry::Entry> {
+pub(super) unsafe fn registered(range: *mut RangeVar) -> Option<Table> {
     // SAFETY: `range` is null or a valid RangeVar.
-    let relation = unsafe { catalog::resolve(range) };
-    (catalog::relation_kind(relation) == b'v').then(|| registry::find(relation))?
+    Table::find_as(unsafe { catalog::resolve(range) }, b"v")
 }
 
 /// Locks the relations before the lake, as writers do, so that transactions that have already written can finish.
-fn lock(entry: &registry::Entry) -> Option<pg_sys::Oid> {
+fn lock(entry: &Table) -> Option<pg_sys::Oid> {
     extension_version::check().or_raise();
     locks::relation_xact(entry.view());
     let table = older_views::base_table(entry);
     table.into_iter().chain([entry.cold()]).for_each(locks::relation_xact);
     // A table of the same name in another database shares the next two locks, so their order matters too.
     locks::rows_xact(&entry.iceberg_table, true);
-    txn::lock_to_change(&registry::parse_table_ref(&entry.iceberg_table), &entry.relation()).or_raise();
+    txn::lock_to_change(&entry.iceberg(), &entry.relation()).or_raise();
     table
 }
 
 /// Locks the view that a statement names. If the user is not its owner, it is left for PostgreSQL to reject.
-unsafe fn lock_owned(range: *mut RangeVar) -> Option<registry::Entry> {
+unsafe fn lock_owned(range: *mut RangeVar) -> Option<Table> {
     // SAFETY: `range` is null or a valid RangeVar.
     let entry = unsafe { registered(range) }?;
     privilege::owns_relation(entry.view(), privilege::current_user()).then(|| lock(&entry))?;
@@ -116,7 +115,7 @@ unsafe fn expose(plan: &mut Plan, range: *mut RangeVar) {
 pub unsafe extern "C-unwind" fn hide(range: *mut RangeVar) {
     // SAFETY: the RangeVar belongs to the statement's memory context, which still exists.
     let table = unsafe { catalog::resolve(range) };
-    if real_tables::entry(table).is_none() {
+    if Table::find_as(table, b"r").is_none() {
         let message =
             format!("coldfront: cannot change the access method of the view {}", catalog::qualified_name(table));
         let hint = "Run ALTER TABLE … SET ACCESS METHOD iceberg as a separate statement first.";
@@ -133,7 +132,7 @@ unsafe fn before_truncate(plan: &mut Plan) {
         let (mut views, mut others) = (Vec::new(), Vec::new());
         for range in node::members::<RangeVar>(original.relations) {
             let relation = catalog::resolve(range);
-            match registry::find(relation).filter(|_| catalog::relation_kind(relation) != b'p') {
+            match Table::find_as(relation, b"vf") {
                 None => others.push(node::copy(range)),
                 Some(entry) if relation != entry.view() => Error::refused(
                     sqlstate::FEATURE_NOT_SUPPORTED,

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 
 use super::{drain, epochs};
 use crate::{
-    catalog::registry,
+    catalog::table::Table,
     engine::{session, transaction::Write},
     error::Result,
     pg::{catalog, xact},
@@ -27,8 +27,7 @@ pub fn drain_after_ddl() -> Result<()> {
 /// Returns the foreign table of a delta that needs the drain. The delta may have been dropped since it was written.
 fn changed_table(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1).into();
-    let entry = registry::find(foreign_table)?;
-    let table = registry::parse_table_ref(&entry.iceberg_table);
+    let table = Table::of(foreign_table)?.iceberg();
     let has_changed_rows =
         session::with(|s| s.txn.dirty().iter().any(|d| d.table == table && d.write != Write::Unseen));
     (has_changed_rows && excludes_writers(foreign_table)).then_some(foreign_table)

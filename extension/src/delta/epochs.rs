@@ -8,9 +8,8 @@ use std::{cell::RefCell, collections::HashMap};
 use coldfront_core::{watermark::EPOCH_PROPERTY, write::Action};
 use pgrx::pg_sys;
 
-use super::lookup;
 use crate::{
-    catalog::table_uuid,
+    catalog::{table::Table, table_uuid},
     engine::{transaction::Write, write},
     error::Result,
     pg::{catalog, xact},
@@ -29,7 +28,7 @@ pub fn note_path(foreign_table: pg_sys::Oid) {
     let is_new = catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
         (*opened).rd_createSubid != 0
     });
-    let (xid, is_wal) = (xact::current_id(), lookup::is_on_path_wal(foreign_table));
+    let (xid, is_wal) = (xact::current_id(), Table::of(foreign_table).is_some_and(|table| table.is_on_path_wal));
     SWITCHED.with_borrow_mut(|switched| {
         switched.retain(|(other, ..)| *other == xid);
         if !is_new && switched.iter().all(|(_, other, _)| *other != foreign_table) {
@@ -46,7 +45,7 @@ pub fn begin_epochs() -> Result<()> {
             continue;
         }
         xact::see_last_command();
-        if catalog::relation_kind(foreign_table) == 0 || lookup::is_on_path_wal(foreign_table) == was_wal {
+        if Table::of(foreign_table).is_none_or(|table| table.is_on_path_wal == was_wal) {
             continue;
         }
         let table = catalog::cold_table(foreign_table).table;

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{real_tables, table_changes},
+    catalog::{table::Table, table_changes},
     error::Result,
     pg::{catalog, interrupts, xact},
 };
@@ -27,18 +27,18 @@ pub fn set_dumping(is_dumping: bool) {
 /// Returns the real table to which a delta belongs.
 pub fn of_delta(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let foreign_table = catalog::relation_oid("coldfront_cold", &catalog::schema_and_name(delta).1);
-    real_tables::of_foreign_table(Some(foreign_table).filter(|oid| *oid != 0)?.into())
+    Table::real_table_of(Some(foreign_table).filter(|oid| *oid != 0)?.into())
 }
 
 /// Like [`of_delta`], unless the heap part is a hot tier. Its rows then neither wait for a drain nor belong to the foreign table.
 pub fn undrained(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    of_delta(delta).filter(|table| !real_tables::keeps_hot_rows(*table))
+    of_delta(delta).filter(|table| Table::of(*table).is_none_or(|table| !table.keeps_hot_rows()))
 }
 
 /// Returns the heap part from which a drain takes rows. A table that a statement is changing keeps its rows, because they may not
 /// fit the Iceberg table yet.
 pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    real_tables::of_foreign_table(foreign_table).filter(|table| !table_changes::is_changing(*table))
+    Table::real_table_of(foreign_table).filter(|table| !table_changes::is_changing(*table))
 }
 
 /// Whether a table has storage that may hold rows. Returns false if it is locked exclusively, so that a long ALTER TABLE

@@ -14,8 +14,3 @@ pub fn of(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
         delta => Some(delta.into()),
     }
 }
-
-/// Whether a table is on the write path `wal`. A real table has a delta on both paths.
-pub fn is_on_path_wal(foreign_table: pg_sys::Oid) -> bool {
-    of(foreign_table).is_some() && !catalog::is_marked_for_lake(foreign_table)
-}

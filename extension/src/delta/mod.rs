@@ -68,7 +68,7 @@ use search::has_stored_rows;
 pub use completion::drain_after_ddl;
 pub use drain::drain_shared;
 pub use layout::{first_row_number, is_after_failover};
-pub use lookup::{is_on_path_wal, of};
+pub use lookup::of;
 pub use overlay::{Content, Overlay, Source};
 pub use read::Rows;
 pub use read_check::ReadCheck;

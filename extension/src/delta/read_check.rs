@@ -12,6 +12,7 @@ use roaring::RoaringTreemap;
 
 use super::{base_snapshots, conflicts, legacy_drains, overlay::Source, search};
 use crate::{
+    catalog::table::Table,
     engine::{session, version::Version},
     error::Result,
     pg::catalog,
@@ -53,7 +54,7 @@ impl ReadCheck {
             found
         };
         // On the path `lake`, no change outlasts its transaction.
-        let writes = writes && !catalog::is_marked_for_lake(foreign_table);
+        let writes = writes && Table::of(foreign_table).is_none_or(|table| table.is_on_path_wal);
         let reads_uncommitted =
             version == Version::Head && scope == Scope::Write && session::with(|s| s.txn.changes_of(table)) > 0;
         Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, reads_uncommitted }

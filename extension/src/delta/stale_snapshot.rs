@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use super::lookup;
 use crate::{
-    catalog::real_tables,
+    catalog::table::Table,
     engine::version::Version,
     error::Result,
     pg::{catalog, interrupts, xact},
@@ -46,7 +46,7 @@ pub unsafe fn refuse_later_snapshot(foreign_table: pg_sys::Oid, snapshot: pg_sys
             let first = &*pg_sys::GetTransactionSnapshot();
             (first.xmax, first.xcnt) != ((*snapshot).xmax, (*snapshot).xcnt)
         };
-    match is_later && real_tables::of_foreign_table(foreign_table).is_some() {
+    match is_later && Table::real_table_of(foreign_table).is_some() {
         true => refuse_stale_lake(foreign_table),
         false => Ok(()),
     }

@@ -12,6 +12,7 @@ use super::{
     tier_union::Tiers,
 };
 use crate::{
+    catalog::table::Table,
     convert,
     pg::{catalog, node},
 };
@@ -341,7 +342,7 @@ pub fn iceberg_column(alias: Option<&str>, relation: pg_sys::Oid, attribute: i16
     let name = alias.map_or(name.clone(), |alias| format!("{alias}.{name}"));
     match convert::column_type(type_oid, typmod) {
         // Padding is stored only in tables that another program created.
-        Ok(ColumnType::Bpchar) if catalog::is_padded(relation) => {
+        Ok(ColumnType::Bpchar) if Table::is_adopted(relation) => {
             Ok(Expr::computed(Template::text(&name), convert::PADDED_TEXT).without_padding())
         }
         Ok(ty) => Ok(Expr::column(Template::text(&convert::nested::read(ty, &name)), ty, Decimals::Fixed)),

@@ -13,7 +13,7 @@ use pgrx::{
 
 use super::{table_rows, template::Piece};
 use crate::{
-    catalog::{real_tables, registry},
+    catalog::{real_tables, table::Table},
     error::{Error, OrRaise, Result},
     pg::{
         catalog::{self, ColdTable},
@@ -24,9 +24,8 @@ use crate::{
 };
 
 /// Returns the registry entry of a table's view.
-pub fn registered(view: pg_sys::Oid) -> Result<registry::Entry> {
-    let entry = matches!(catalog::relation_kind(view), b'v' | b'p').then(|| registry::find(view)).flatten();
-    entry.or_else(|| real_tables::entry(view)).ok_or_else(|| {
+pub fn registered(view: pg_sys::Oid) -> Result<Table> {
+    Table::find_as(view, b"vpr").ok_or_else(|| {
         let name =
             if catalog::relation_kind(view) == 0 { "the argument".into() } else { catalog::qualified_name(view) };
         Error::refused(
@@ -38,9 +37,9 @@ pub fn registered(view: pg_sys::Oid) -> Result<registry::Entry> {
 }
 
 /// Returns the registry entry of a table whose past states are complete.
-pub fn decoupled(view: pg_sys::Oid) -> Result<registry::Entry> {
+pub fn decoupled(view: pg_sys::Oid) -> Result<Table> {
     match registered(view)? {
-        entry if entry.hot_table.is_some() || catalog::keeps_hot_rows(entry.cold()) => Err(Error::refused(
+        entry if entry.has_hot_table() || entry.keeps_hot_rows() => Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!(
                 "coldfront: cannot use past states of tiered table {}, because they lack its hot rows",

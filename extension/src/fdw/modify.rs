@@ -10,7 +10,7 @@ use super::{
     scan::{callbacks, join_keys},
 };
 use crate::{
-    catalog::{lake, real_tables},
+    catalog::{lake, table::Table},
     delta,
     engine::{row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
@@ -85,8 +85,8 @@ unsafe fn start<'a>(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EStat
         txn::refuse_read_only(&plan.relation);
         delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
         // A real table has no delta only while ALTER TABLE fills its new columns.
-        let is_allowed = session::with(|s| s.txn.bypasses_delta(&plan.table))
-            || real_tables::of_foreign_table(foreign_table).is_some();
+        let is_allowed =
+            session::with(|s| s.txn.bypasses_delta(&plan.table)) || Table::real_table_of(foreign_table).is_some();
         lake::require_configured().or_raise();
         session::with(|s| s.refuse_doomed()).or_raise();
         if is_allowed && !plan.kind.uploads_before_lock() {

@@ -1,8 +1,9 @@
-//! The `ExecutorRun` and `ExecutorFinish` hooks, which make the errors of a base table name its view.
+//! The `ExecutorRun` and `ExecutorFinish` hooks, which make the errors of a base table name its view, and notice
+//! writes to the registry.
 
 use pgrx::pg_sys;
 
-use crate::{ddl::base_names, pg::compat, table::statement};
+use crate::{catalog::registry, ddl::base_names, pg::compat, table::statement};
 
 static mut PREVIOUS_RUN: pg_sys::ExecutorRun_hook_type = None;
 static mut PREVIOUS_FINISH: pg_sys::ExecutorFinish_hook_type = None;
@@ -29,6 +30,8 @@ impl compat::ExecutorRunHook for Run {
 unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
     // SAFETY: the argument is passed on unchanged.
     execute(|| unsafe { PREVIOUS_FINISH.unwrap_or(standard_ExecutorFinish)(description) });
+    // SAFETY: the executor has not ended yet.
+    unsafe { registry::note_targets((*description).estate) };
 }
 
 pub fn install() {

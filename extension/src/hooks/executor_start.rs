@@ -7,6 +7,7 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
+    catalog::registry,
     ddl::{new_tables, real_tables::settle},
     delta::{bulk, shmem},
     engine::{session, version::Version},
@@ -49,6 +50,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         }
         verification::check_plan(description);
         if is_writer(description, flags) {
+            registry::note_targets((*description).estate);
             executor_start::begin_executor(description);
         } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && new_tables::is_creating() {
             create_as::intercept(description, settle);

@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use crate::{
-    catalog::real_tables,
+    catalog::table::Table,
     error::Error,
     pg::{catalog, partition, privilege},
 };
@@ -35,10 +35,10 @@ fn shows_credentials(relation: pg_sys::Oid, columns: &[i16]) -> bool {
 /// Returns the table of a foreign table if its policies apply to a user. Those of a tiered table never restrict its
 /// owner here, because the archiver reads the foreign table with the owner's privileges.
 fn restricting_table(foreign_table: pg_sys::Oid, user: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    let table = catalog::is_cold_schema(foreign_table).then(|| real_tables::of_foreign_table(foreign_table))??;
+    let table = catalog::is_cold_schema(foreign_table).then(|| Table::real_table_of(foreign_table))??;
     partition::parent(table)
         .filter(|tiered| privilege::has_row_security(*tiered, user) && !privilege::owns_relation(*tiered, user))
-        .filter(|_| real_tables::is_cold_partition(table))
+        .filter(|_| Table::is_cold_partition(table))
         .or_else(|| privilege::has_row_security(table, user).then_some(table))
 }
 

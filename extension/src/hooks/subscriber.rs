@@ -5,8 +5,8 @@ use std::cell::Cell;
 use pgrx::{Spi, pg_sys};
 
 use crate::{
-    catalog::real_tables,
-    ddl, delta, mesh,
+    catalog::table::Table,
+    ddl, mesh,
     pg::{catalog, config, inval, replication, xact},
 };
 
@@ -44,7 +44,5 @@ fn needs_write_lock() -> bool {
     let subscribed = Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<Vec<pg_sys::Oid>>());
     let tables = subscribed.ok().flatten().into_iter().flatten();
     let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
-    let mut foreign_tables =
-        tables.filter(|table| real_tables::is_real_table(*table)).filter_map(real_tables::foreign_table);
-    foreign_tables.any(|table| mesh::is_member() || !delta::is_on_path_wal(table))
+    tables.filter_map(|table| Table::find_as(table, b"r")).any(|table| mesh::is_member() || !table.is_on_path_wal)
 }

@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::table_changes,
+    catalog::{registry, table_changes},
     ddl::{base_names, copy_cold, dispatch, files, part_access, real_tables, views},
     delta::tokens,
     pg::node,
@@ -54,6 +54,9 @@ unsafe extern "C-unwind" fn process_utility(
         let is_load = node::cast::<pg_sys::CopyStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_CopyStmt)
             .is_some_and(|copy| (*copy).is_from);
         let settle = || {
+            if is_load {
+                registry::note_write((*(*(*statement).utilityStmt.cast::<pg_sys::CopyStmt>()).relation).relname);
+            }
             if is_load && table::statement::end(statement as usize) {
                 table::statement::drain_due();
             }

@@ -84,25 +84,12 @@ pub fn cold_table(relation: pg_sys::Oid) -> ColdTable {
     }
 }
 
-/// Whether another program created the table, and may therefore have stored `char(n)` with its padding.
-pub fn is_padded(relation: pg_sys::Oid) -> bool {
-    options(relation).iter().any(|(name, _)| name == "padded")
-}
-
-/// Whether the foreign table of a real table is marked for the write path `lake`.
-pub fn is_marked_for_lake(relation: pg_sys::Oid) -> bool {
-    options(relation).iter().any(|(name, _)| name == "write_path")
-}
-
-/// Returns an option of a foreign table.
+/// Returns an option of a foreign table, which need not be locked or exist.
 pub fn option(relation: pg_sys::Oid, name: &str) -> Option<String> {
-    (relation_kind(relation) == b'f').then_some(())?;
+    let (cache, none) = (pg_sys::SysCacheIdentifier::FOREIGNTABLEREL as i32, pg_sys::Datum::null());
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::SearchSysCacheExists(cache, relation.into(), none, none, none) }.then_some(())?;
     options(relation).into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
-}
-
-/// Whether the real table of a foreign table is tiered by rows. The foreign table then has only the cold ones.
-pub fn keeps_hot_rows(relation: pg_sys::Oid) -> bool {
-    option(relation, "cutoff").is_some()
 }
 
 /// Returns the name of a column.

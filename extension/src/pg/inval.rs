@@ -15,6 +15,12 @@ pub fn changes() -> u64 {
     CHANGES.get()
 }
 
+/// Processes the invalidations that other processes have sent, as taking a lock does.
+pub fn accept() {
+    // SAFETY: a transaction is in progress.
+    unsafe { pg_sys::AcceptInvalidationMessages() };
+}
+
 #[pg_guard]
 unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relation: pg_sys::Oid) {
     CHANGES.set(CHANGES.get().wrapping_add(1));

@@ -8,7 +8,7 @@ use pgrx::{
 
 use super::{is_cold, may_recheck, reads};
 use crate::{
-    catalog::{real_tables, tier_tree::Parts},
+    catalog::{real_tables, tier_tree},
     pg::{
         catalog,
         node::{self, Step},
@@ -103,7 +103,7 @@ unsafe fn inline_call(root: *mut pg_sys::PlannerInfo, (entry, is_in_write): Call
 }
 
 fn has_cold_rows(entry: &pg_sys::RangeTblEntry) -> bool {
-    is_cold(entry) || real_tables::is_real_table(entry.relid) || Parts::of_shape(entry.relid).is_some()
+    is_cold(entry) || real_tables::is_real_table(entry.relid) || tier_tree::tiers(entry.relid).is_some()
 }
 
 unsafe fn is_candidate(entry: *mut pg_sys::RangeTblEntry) -> bool {

@@ -5,6 +5,7 @@ use pgrx::{Spi, iter::TableIterator, name, pg_extern, pg_sys};
 use crate::{
     catalog::{
         real_tables,
+        table::Table,
         table_changes::{self, Change},
     },
     ddl::{guard, real_constraints},
@@ -71,6 +72,6 @@ fn _adopt_delta(table: pg_sys::Oid, former_delta: pg_sys::Oid) {
         Error::value("42501", "coldfront: must be superuser to convert a delta").raise();
     }
     lock(table);
-    let stubs = real_tables::foreign_table(table).and_then(delta::of).expect("the caller has created the delta");
+    let stubs = Table::foreign_table_of(table).and_then(delta::of).expect("the caller has created the delta");
     delta::adoption::adopt(table, stubs, former_delta).or_raise();
 }

@@ -7,7 +7,7 @@ use coldfront_core::{
 use pgrx::{JsonB, Spi, datum::TimestampWithTimeZone, iter::SetOfIterator, pg_extern, pg_sys};
 
 use crate::{
-    catalog::{embedded, real_tables, registry},
+    catalog::{embedded, real_tables, table::Table},
     ddl, delta,
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
@@ -27,7 +27,7 @@ fn _table_states(view: pg_sys::Oid) -> SetOfIterator<'static, JsonB> {
     {
         privilege::require(view, pg_sys::ACL_SELECT);
     }
-    let states = history::states(&registry::parse_table_ref(&entry.iceberg_table), None);
+    let states = history::states(&entry.iceberg(), None);
     let mut states = states.map_err(|error| error.on_relation(&entry.relation())).or_raise();
     if !privilege::sees_all_of(view) {
         // Other engines can list the values of the changed partitions.
@@ -50,7 +50,7 @@ fn _rollback_table(
     copy_files: Option<bool>,
 ) -> JsonB {
     let entry = lock(view).or_raise();
-    let (table, relation) = (registry::parse_table_ref(&entry.iceberg_table), entry.relation());
+    let (table, relation) = (entry.iceberg(), entry.relation());
     let state = history::find(&table, &relation, time.map(i64::from).or(snapshot_id), time.is_some()).or_raise();
     let run = |query, arguments: &[_]| {
         let failed = |cause| format!("coldfront: could not roll back {relation}: {cause}");
@@ -58,7 +58,7 @@ fn _rollback_table(
     };
     // Constraints are the owner's code.
     privilege::as_restricted_owner(catalog::owner(view), || {
-        let constrained = real_tables::of_foreign_table(entry.cold()).unwrap_or_else(|| entry.cold());
+        let constrained = Table::real_table_of(entry.cold()).unwrap_or_else(|| entry.cold());
         let arguments = [view.into(), constrained.into(), state.snapshot_id.into()];
         run(include_str!("../../sql/query/check_past_rows.sql"), &arguments);
     });
@@ -73,7 +73,7 @@ fn _rollback_table(
         xact::see_last_command();
         xact::with_snapshot(|| ddl::real_constraints::check_keys(view));
     }
-    if real_tables::of_foreign_table(entry.cold())
+    if Table::real_table_of(entry.cold())
         .inspect(|table| locks::relation_to_read(*table))
         .is_some_and(delta::bulk::consumers::exist)
     {
@@ -83,7 +83,7 @@ fn _rollback_table(
 }
 
 /// Checks that the transaction may roll a table back, and excludes its other writers. Readers can continue.
-fn lock(view: pg_sys::Oid) -> Result<registry::Entry> {
+fn lock(view: pg_sys::Oid) -> Result<Table> {
     let relation = time_travel::decoupled(view)?.relation();
     if !privilege::owns_relation(view, privilege::current_user()) {
         return Err(Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: must be owner of {relation}")));
@@ -110,7 +110,7 @@ fn lock(view: pg_sys::Oid) -> Result<registry::Entry> {
             pg_sys::CheckTableNotInUse(opened, c"roll back".as_ptr())
         });
     }
-    let (table, delta) = (registry::parse_table_ref(&entry.iceberg_table), delta::of(entry.cold()));
+    let (table, delta) = (entry.iceberg(), delta::of(entry.cold()));
     // The history lists the state before a rollback, so that state must have no uncommitted changes.
     if session::with(|s| {
         s.txn.changes_of(&table) > 0 || s.txn.delta_writes().iter().any(|write| Some(write.0) == delta)

@@ -18,6 +18,7 @@ mod secrets;
 mod snowflake;
 mod statistics;
 mod system_columns;
+mod table_description;
 mod table_size;
 mod tables;
 mod tier_changes;

@@ -5,7 +5,7 @@ use pgrx::{itemptr, iter::TableIterator, name, pg_extern, pg_sys};
 
 use super::tier_changes::require_ownership;
 use crate::{
-    catalog::{real_tables, tier_tree::Cutoff},
+    catalog::{table::Table, tier_tree::Cutoff},
     delta::{self, drain, hot_rows},
     error::{Error, OrRaise},
     pg::{catalog, locks, xact},
@@ -15,8 +15,7 @@ use crate::{
 fn lock(table: pg_sys::Oid) -> (pg_sys::Oid, Cutoff) {
     require_ownership(table);
     locks::relation_to_read(table);
-    let foreign_table = real_tables::is_real_table(table).then(|| real_tables::foreign_table(table)).flatten();
-    foreign_table.zip(Cutoff::of_rows(table)).unwrap_or_else(|| {
+    Table::foreign_table_of(table).zip(Cutoff::of_rows(table)).unwrap_or_else(|| {
         let message = format!("coldfront: {} is not tiered by rows", catalog::qualified_name(table));
         Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message).raise()
     })

@@ -3,7 +3,6 @@
 use pgrx::{iter::TableIterator, name, pg_extern, pg_sys};
 
 use crate::{
-    catalog::registry,
     delta,
     deparse::time_travel,
     engine::session,
@@ -25,7 +24,7 @@ fn table_size(
             as i64
     };
     let heap_bytes = parts.into_iter().chain(delta::of(entry.cold())).map(size).sum();
-    let table = registry::parse_table_ref(&entry.iceberg_table);
+    let table = entry.iceberg();
     let stats = session::ensure_connected().and_then(|()| session::with(|s| s.seen_stats(&table)));
     let stats = stats.map_err(|error| error.on_relation(&entry.relation())).or_raise();
     TableIterator::once((heap_bytes, stats.bytes as i64, stats.rows as i64))

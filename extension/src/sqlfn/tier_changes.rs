@@ -4,7 +4,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_extern, pg_guard, pg_sys};
 
 use crate::{
-    catalog::tier_tree::Parts,
+    catalog::{table::Table, tier_tree},
     ddl::guard,
     error::{Error, OrRaise},
     pg::{catalog, internals, locks, node, partition, privilege, xact},
@@ -15,7 +15,7 @@ use crate::{
 fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
     require_ownership(table);
     locks::relation_xact(table);
-    let Some(Parts { hot, cold }) = Parts::of(table) else {
+    let Some((cold, hot)) = tier_tree::tiers(table).filter(|(cold, _)| Table::is_cold_partition(*cold)) else {
         Error::value("42809", format!("coldfront: {} is not a tiered table", catalog::qualified_name(table))).raise()
     };
     // Each partition caches the bounds of its ancestors.

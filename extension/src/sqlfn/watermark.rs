@@ -8,7 +8,7 @@ use coldfront_core::{
 use pgrx::{pg_extern, pg_sys};
 
 use crate::{
-    catalog::{embedded, lake, registry},
+    catalog::{embedded, lake, table::Table},
     delta,
     engine::{session, version::Version},
     error::{Error, OrRaise, Result},
@@ -50,8 +50,8 @@ fn parse(text: &str) -> Result<Watermark> {
 }
 
 /// Returns the registry entry of a relation. Requires the SELECT privilege.
-fn readable_entry(relation: pg_sys::Oid) -> registry::Entry {
-    let Some(entry) = registry::find(relation).or_else(|| crate::catalog::real_tables::entry(relation)) else {
+fn readable_entry(relation: pg_sys::Oid) -> Table {
+    let Some(entry) = Table::find(relation) else {
         Error::refused(
             sqlstate::UNDEFINED_TABLE,
             format!("coldfront: relation {} is not registered", catalog::qualified_name(relation)),
@@ -66,8 +66,7 @@ fn readable_entry(relation: pg_sys::Oid) -> registry::Entry {
 /// Returns a relation's Iceberg table and whether all writes go directly to it.
 fn write_target(relation: pg_sys::Oid) -> (TableRef, bool) {
     let entry = readable_entry(relation);
-    let cold = catalog::relation_oid("coldfront_cold", &entry.foreign_table);
-    (registry::parse_table_ref(&entry.iceberg_table), entry.hot_table.is_none() && !delta::is_on_path_wal(cold.into()))
+    (entry.iceberg(), !entry.has_hot_table() && !entry.is_on_path_wal)
 }
 
 #[pg_extern]
@@ -129,7 +128,7 @@ fn _reach_watermark() {
 #[pg_extern]
 fn table_watermark(relation: pg_sys::Oid) -> i64 {
     let entry = readable_entry(relation);
-    let table = registry::parse_table_ref(&entry.iceberg_table);
+    let table = entry.iceberg();
     if session::with(|s| s.txn.has_created(&table)) {
         return 0;
     }
@@ -161,7 +160,7 @@ fn _at_least_number(relation: pg_sys::Oid, number: i64) {
         )
         .raise();
     }
-    let table = registry::parse_table_ref(&entry.iceberg_table);
+    let table = entry.iceberg();
     if number > 0 || !session::with(|s| s.txn.has_created(&table)) {
         watermark::lake::reach_number(&table, &entry.relation(), TableWatermark::of_number(number)).or_raise();
     }

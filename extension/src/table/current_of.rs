@@ -22,7 +22,7 @@ use super::{
     lookups, old_rows, tid,
 };
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, table::Table},
     delta::bulk::View,
     engine::{row_set::RowSet, rowid},
     error::{Error, OrRaise, Result},
@@ -160,7 +160,7 @@ unsafe fn current_place(top: *mut PlanState) -> Option<(Oid, ItemPointerData)> {
             return Some((relation, *at.cast_mut_ptr()));
         }
         let id = rowid::from_item_pointer(at.cast_mut_ptr());
-        Some((real_tables::of_foreign_table(relation)?, rowid::delta_place(id).unwrap_or_else(|| tid::of_row(id))))
+        Some((Table::real_table_of(relation)?, rowid::delta_place(id).unwrap_or_else(|| tid::of_row(id))))
     }
 }
 

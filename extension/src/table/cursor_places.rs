@@ -15,7 +15,7 @@ use pgrx::{
 
 use super::ctids;
 use crate::{
-    catalog::real_tables,
+    catalog::{real_tables, table::Table},
     deparse::{time_travel, whole_rows},
     pg::{
         catalog,
@@ -88,7 +88,7 @@ unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -
             }),
             None if column <= 0 => false,
             None => {
-                let table = real_tables::of_foreign_table((*entry).relid).unwrap_or((*entry).relid);
+                let table = Table::real_table_of((*entry).relid).unwrap_or((*entry).relid);
                 let name = CString::new(catalog::column_name((*entry).relid, column)).unwrap_or_default();
                 let kind = pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_HOT_BLOCKING;
                 let indexed = |table| pg_sys::RelationGetIndexAttrBitmap(table, kind);
@@ -133,7 +133,7 @@ unsafe fn find_sources(entry: *mut RangeTblEntry, sources: &mut Vec<pg_sys::Oid>
 /// WHERE CURRENT OF cannot name a view, and therefore does not reach its base table.
 fn is_real(source: pg_sys::Oid) -> bool {
     let tables = match catalog::relation_kind(source) {
-        b'f' => Vec::from_iter(real_tables::of_foreign_table(source)),
+        b'f' => Vec::from_iter(Table::real_table_of(source)),
         _ => ctids::real_members(source),
     };
     tables.into_iter().any(|table| !real_tables::is_base_table(table))

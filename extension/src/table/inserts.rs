@@ -11,7 +11,7 @@ use pgrx::{
 
 use super::{index_routine, keys, lake::Lake, originals::heap, serializable, statement};
 use crate::{
-    catalog::real_tables,
+    catalog::table::Table,
     convert::storable,
     error::OrRaise,
     pg::{internals, memory::in_temporary_context},
@@ -63,7 +63,7 @@ pub(super) unsafe extern "C-unwind" fn before_write(
     unsafe {
         let lake = Lake::of(table).or_raise();
         // A hot tier accepts any row, because nothing forces it into the lake.
-        let is_rewritten_hot_tier = || real_tables::keeps_hot_rows((*(*table).rd_rel).relrewrite);
+        let is_rewritten_hot_tier = || Table::of((*(*table).rd_rel).relrewrite).is_some_and(|t| t.keeps_hot_rows());
         let count =
             if lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows) { 0 } else { count };
         let check = |slot: &*mut TupleTableSlot| {

@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
     rc::Rc,
 };
 
@@ -10,12 +9,12 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{real_tables, table_changes, tier_tree::Cutoff},
+    catalog::{table::Table, table_changes, tier_tree::Cutoff},
     delta::{self, heap_part, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
     mesh,
-    pg::{catalog, config, index, inval, xact},
+    pg::{catalog, config, index, xact},
     txn::{self, joint, row_sender::ModifyKind},
 };
 
@@ -39,8 +38,6 @@ pub struct Lake {
 thread_local! {
     /// The tables that are drained when no statement is running any more.
     pub(super) static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };
-    /// Each entry is valid until any relation changes.
-    static KNOWN: RefCell<HashMap<pg_sys::Oid, (u64, Rc<Lake>)>> = RefCell::default();
 }
 
 /// Whether the session runs the output of pg_dump, in which a table comes before its registry entry.
@@ -70,38 +67,30 @@ impl Lake {
             return Ok(None);
         }
         // SAFETY: the table is open.
-        match unsafe { Self::find(table) } {
+        match Table::of(id).and_then(|described| described.derived(|| unsafe { Self::new(table, &described) })) {
             None if !is_loading_dump() => Err(missing(id)),
             found => Ok(found),
         }
     }
 
-    unsafe fn find(opened: pg_sys::Relation) -> Option<Rc<Self>> {
-        // SAFETY: the table is open.
-        let (table, changes) = (unsafe { (*opened).rd_id }, inval::changes());
-        if let Some((_, known)) = KNOWN.with_borrow(|all| all.get(&table).cloned()).filter(|(at, _)| *at == changes) {
-            return Some(known);
-        }
-        let foreign_table = real_tables::foreign_table(table)?;
-        let (delta, cold) = (delta::of(foreign_table)?, catalog::cold_table(foreign_table));
+    unsafe fn new(opened: pg_sys::Relation, described: &Table) -> Option<Self> {
+        let (table, foreign_table, delta) = (described.real_table?, described.foreign_table?, described.delta?);
         let cutoff = Cutoff::of(table);
         // Another server could insert the same key, and it sees only the rows in the lake. A tiered table has one writer.
         // SAFETY: the table is open.
         let shares_keys = cutoff.is_none() && mesh::is_member() && unsafe { index::has_unique(opened) };
-        let is_on_path_lake = shares_keys || !delta::is_on_path_wal(foreign_table);
-        let lake = Rc::new(Self {
+        let is_on_path_lake = shares_keys || !described.is_on_path_wal;
+        Some(Self {
             table,
             foreign_table,
             delta,
-            cold,
+            cold: catalog::cold_table(foreign_table),
             cutoff,
-            keeps_hot_rows: catalog::keeps_hot_rows(foreign_table),
+            keeps_hot_rows: described.keeps_hot_rows(),
             upper_bound: cutoff.or_else(|| Cutoff::of_rows(table)),
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
-        });
-        KNOWN.with_borrow_mut(|all| all.insert(table, (changes, lake.clone())));
-        Some(lake)
+        })
     }
 
     /// Keeps drains and compaction from moving rows until the transaction ends.

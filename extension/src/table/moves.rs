@@ -5,7 +5,7 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::lake::Lake;
 use crate::{
-    catalog::tier_tree::Parts,
+    catalog::tier_tree,
     error::Result,
     pg::{catalog, expressions, node, partition, subxact},
 };
@@ -22,11 +22,12 @@ pub(super) unsafe fn lock_destination(top: *mut pg_sys::PlanState) -> Result<()>
         };
         let table = (*(*(*writer).rootResultRelInfo).ri_RelationDesc).rd_id;
         let moves_rows = (*writer).operation == pg_sys::CmdType::CMD_UPDATE;
-        let Some((parts, key)) = moves_rows.then(|| Parts::of_shape(table).zip(new_key(&*writer, table))).flatten()
+        let Some(((cold, _), key)) =
+            moves_rows.then(|| tier_tree::tiers(table).zip(new_key(&*writer, table))).flatten()
         else {
             return Ok(());
         };
-        let lake = catalog::with_relation(parts.cold, pg_sys::AccessShareLock, |cold| Lake::of(cold))?;
+        let lake = catalog::with_relation(cold, pg_sys::AccessShareLock, |cold| Lake::of(cold))?;
         let Some((cutoff, lake)) = lake.filter(|lake| lake.locks_late()).and_then(|lake| Some((lake.cutoff?, lake)))
         else {
             return Ok(());

@@ -1,23 +1,20 @@
 //! Describes a tiered table as the union of its tiers.
 
-use std::{cell::RefCell, collections::HashMap, ffi::CString};
+use std::ffi::CString;
 
 use pgrx::pg_sys;
 
 use crate::{
     catalog::{
-        real_tables, table_changes,
-        tier_tree::{Cutoff, Parts},
+        real_tables,
+        table::{Kind, Table},
+        table_changes,
+        tier_tree::{self, Cutoff},
     },
     error::Result,
-    pg::{catalog, compat, inval, node, partition, xact},
+    pg::{catalog, compat, node, partition, xact},
     txn::joint,
 };
-
-thread_local! {
-    /// Each entry is valid until any relation changes. Its conditions are null.
-    static KNOWN: RefCell<HashMap<pg_sys::Oid, (u64, Tiered)>> = RefCell::default();
-}
 
 /// One tier of a tiered table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,18 +54,15 @@ pub struct Tiered {
 impl Tiered {
     /// Returns `None` for any other relation, and while a statement is changing the table. The caller must hold a lock on it.
     pub fn of(table: pg_sys::Oid) -> Option<Self> {
-        let changes = inval::changes();
-        let mut tiered = match KNOWN.with_borrow(|all| all.get(&table).filter(|(at, _)| *at == changes).cloned()) {
-            Some((_, known)) => known,
-            None => {
-                let found = Self::look_up(table)?;
-                KNOWN.with_borrow_mut(|all| {
-                    all.retain(|_, (at, _)| *at == changes);
-                    all.insert(table, (changes, found.clone()))
-                });
-                found
-            }
+        let (cold, hot) = tier_tree::tiers(table).unwrap_or((table, table));
+        let described = real_tables::is_real_table(cold).then(|| Table::of(cold))??;
+        let bound = || match described.kind {
+            Kind::TieredByPartitions => Cutoff::of(cold).zip(partition::key_column(table)),
+            Kind::TieredByRows => Cutoff::of_rows(table).map(|cutoff| (cutoff, cutoff.key)),
+            Kind::Decoupled | Kind::ReadOnly | Kind::Legacy => None,
         };
+        let known = described.derived(|| Self::look_up(table, hot, cold, bound()?));
+        let mut tiered = Self::clone(known.as_deref().filter(|known| known.table == table)?);
         (!table_changes::is_changing(tiered.cold_partition)).then_some(())?;
         for (side, is_cold) in [(&mut tiered.hot, false), (&mut tiered.cold, true)] {
             // SAFETY: the column is the key.
@@ -78,11 +72,8 @@ impl Tiered {
         Some(tiered)
     }
 
-    fn look_up(table: pg_sys::Oid) -> Option<Self> {
-        let (parts, cutoff, key) = match Parts::of_shape(table) {
-            Some(parts) => (parts, Cutoff::of(parts.cold)?, partition::key_column(table)?),
-            None => Cutoff::of_rows(table).map(|cutoff| (Parts { hot: table, cold: table }, cutoff, cutoff.key))?,
-        };
+    /// Leaves the conditions null, because the result outlives the memory context.
+    fn look_up(table: pg_sys::Oid, hot: pg_sys::Oid, real: pg_sys::Oid, (cutoff, key): (Cutoff, i16)) -> Option<Self> {
         // SAFETY: the descriptor is valid while the table is open.
         let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
             let column = |at| {
@@ -102,8 +93,8 @@ impl Tiered {
             let attributes: Vec<_> = columns.iter().map(attribute).collect::<Option<_>>()?;
             Some(Side { relation, key: attributes[key as usize - 1], attributes, condition: std::ptr::null_mut() })
         };
-        let (hot, cold) = (side(parts.hot)?, side(real_tables::foreign_table(parts.cold)?)?);
-        Some(Self { table, key, hot, cold, cold_partition: parts.cold, cutoff })
+        let (hot, cold) = (side(hot)?, side(Table::foreign_table_of(real)?)?);
+        Some(Self { table, key, hot, cold, cold_partition: real, cutoff })
     }
 
     /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`.

@@ -1,0 +1,69 @@
+-- The kind and the parts of a registered table. See extension/src/catalog/table.rs.
+
+-- Describes an entry by the current system catalogs. A part that does not exist is NULL. The last two columns are for
+-- tiering by rows.
+CREATE OR REPLACE FUNCTION coldfront._table(
+    p_entry coldfront.tiered_views, OUT kind text, OUT foreign_table regclass, OUT real_table regclass,
+    OUT write_path text, OUT is_adopted boolean, OUT time_column text, OUT cutoff text)
+    LANGUAGE c STABLE STRICT COST 100 AS 'MODULE_PATHNAME', 'coldfront_table';
+
+-- Returns decoupled, by_rows, by_partitions, read_only or legacy.
+CREATE OR REPLACE FUNCTION coldfront._kind(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE sql STABLE AS 'SELECT (coldfront._table(p_entry)).kind';
+
+-- Returns the registry entry of a relation, which for a cold partition is that of its tiered table, and for a base
+-- table that of its view.
+CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
+     WHERE c.oid IN (
+               p_relation,
+               (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
+       AND n.oid = c.relnamespace
+       AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
+       AND (c.oid = p_relation OR NOT v.is_iceberg_only);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._registered(p_schema text, p_table text, OUT entry coldfront.tiered_views)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    SELECT * INTO entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: relation %.% is not registered', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
+    END IF;
+END
+$$;
+
+-- Raises an error if the foreign table does not exist.
+CREATE OR REPLACE FUNCTION coldfront._foreign_table(p_name text) RETURNS regclass
+    LANGUAGE sql STABLE AS $$SELECT pg_catalog.format('coldfront_cold.%I', p_name)::pg_catalog.regclass$$;
+
+-- Returns the real table behind the view of a relation, or NULL if there is none. See table/base_tables.sql.
+CREATE OR REPLACE FUNCTION coldfront._base_table(p_foreign_table name) RETURNS regclass
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_regclass(format('coldfront_base.%I', p_foreign_table));
+$$;
+
+-- Returns the delta of a foreign table, or NULL if it has no real table.
+CREATE OR REPLACE FUNCTION coldfront._delta(p_foreign_table name) RETURNS regclass
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_regclass(format('coldfront_delta.%I', p_foreign_table));
+$$;
+
+-- Returns the real table whose cold rows a foreign table reads, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._heap_part(p_foreign_table name) RETURNS regclass
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (coldfront._table(v)).real_table FROM coldfront.tiered_views AS v WHERE foreign_table = p_foreign_table;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._write_path(p_foreign_table name) RETURNS text
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(min((coldfront._table(v)).write_path), 'lake') FROM coldfront.tiered_views AS v
+     WHERE foreign_table = p_foreign_table;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._keeps_hot_rows(p_foreign_table name) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'by_rows' IN (SELECT coldfront._kind(v) FROM coldfront.tiered_views AS v WHERE foreign_table = $1);
+$$;
