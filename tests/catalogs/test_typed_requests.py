@@ -54,6 +54,14 @@ def test_a_statement_adds_one_schema(own_stack, db):
     assert columns == [{1: "a"}, {2: "b", 3: "c"}, {2: "B", 3: "c"}]
 
 
+def test_a_drop_spares_another_writers_column_that_differs_in_case(own_stack, db):
+    db.execute("CREATE TABLE cased (a integer, b integer) USING iceberg")
+    table = lake.catalog(own_stack.environment()).load_table("public.cased")
+    table.update_schema().rename_column("a", "B").commit()
+    db.execute("ALTER TABLE cased DROP b")
+    assert table.refresh().schema().column_names == ["B"]
+
+
 def test_the_catalog_never_learns_of_a_table_that_its_transaction_drops(own_stack, db):
     db.execute("CREATE TABLE brief (a integer) USING iceberg; INSERT INTO brief VALUES (1); DROP TABLE brief")
     assert [name for _, name in lake.catalog(own_stack.environment()).list_tables("public") if "brief" in name] == []

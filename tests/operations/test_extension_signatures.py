@@ -6,6 +6,7 @@ import pytest
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails, kill_engine
+from stack import PG_HOME
 
 pytestmark = pytest.mark.coldfront
 ALLOWS_UNSIGNED = "SELECT r ->> 'v' FROM coldfront.query($$SELECT current_setting('allow_unsigned_extensions') AS v$$) AS r"
@@ -25,7 +26,8 @@ def test_the_first_raw_statement_loads_iceberg_and_duckdb_is_always_confined():
         outside.write_text("not in the warehouse")
         db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
         for is_loaded in (False, True):
-            fails(db, f"SELECT coldfront._scan_lake($$FROM read_text('{outside}')$$)", "42501")
+            for file in (outside, next((PG_HOME / "share/coldfront").rglob("postgres_scanner.duckdb_extension"))):
+                fails(db, f"SELECT coldfront._scan_lake($$SELECT size FROM read_blob('{file}')$$)", "42501")
             loaded = "SELECT count(*) > 0 FROM coldfront._scan_lake($$FROM duckdb_functions() SELECT 1 AS n WHERE function_name = 'iceberg_scan'$$)"
             assert db.execute(loaded).fetchone() == (is_loaded,)
             fails(db, f"SELECT coldfront.query($$FROM read_text('{outside}')$$)", "42501")

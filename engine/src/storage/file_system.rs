@@ -35,15 +35,17 @@ pub struct LakeFileSystem {
     /// DuckDB manages its temporary files without this file system.
     pub spill_dir: PathBuf,
     pub extension_dir: PathBuf,
-    /// Until this is set, DuckDB can reach only those two directories. Scans open their files themselves.
+    /// Until this is set, DuckDB can reach only the files of scans, its spill files and the extensions for Iceberg.
     pub is_open: AtomicBool,
 }
 
 impl FileSystem for LakeFileSystem {
     fn route(&self, url: &str) -> Route {
         if !self.is_open.load(Ordering::Acquire) {
-            let below = [&self.spill_dir, &self.extension_dir].map(|own| Path::new(url).strip_prefix(own));
-            let is_own = below.iter().flatten().any(|rest| rest.components().all(|part| part != Component::ParentDir));
+            let path = Path::new(url);
+            let is_extension = path.file_prefix().is_some_and(|name| name == "iceberg" || name == "avro");
+            let rest = path.strip_prefix(if is_extension { &self.extension_dir } else { &self.spill_dir });
+            let is_own = rest.is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir));
             return if is_own { Route::DuckDb } else { Route::Rust };
         }
         match local::path(url) {

@@ -25,8 +25,11 @@ pub fn alter_schema(
         failure(state, format!("column \"{name}\" of Iceberg table {table} {problem}"))
     };
     for change in changes {
-        // Like DuckDB and most other engines, this does not distinguish names that differ only in case.
-        let position = |name: &str| fields.iter().position(|field| field.name.eq_ignore_ascii_case(name));
+        // Most engines ignore the case of names, but another writer may have added one that differs only in case.
+        let position = |name: &str| {
+            let exact = fields.iter().position(|field| field.name == name);
+            exact.or_else(|| fields.iter().position(|field| field.name.eq_ignore_ascii_case(name)))
+        };
         let existing = |name, state| position(name).ok_or_else(|| refuse(state, name, "does not exist"));
         let require_free = |name, own: Option<usize>| match position(name) {
             Some(other) if Some(other) != own => Err(refuse(sqlstate::DUPLICATE_COLUMN, name, "already exists")),

@@ -10,7 +10,7 @@
 //! also sees old heap rows with the current columns. `AT (TIMESTAMP => …)` would always read the head. Snapshots that
 //! DuckDB commits still carry the real time.
 //!
-//! The added property [`UUID`] lets a statement find out which table it is reading.
+//! The added property [`UUID`] tells a statement which table it is reading. The SQL of earlier releases needs it.
 
 use std::collections::{BTreeMap, HashSet};
 
