@@ -101,7 +101,8 @@ impl Method {
     unsafe fn form(self, index: Relation, values: &[Datum], nulls: &[bool]) -> Result<()> {
         // SAFETY: there is a value for each column of the index. The boundary turns an ERROR into an unwinding panic.
         let (row, maximum) = unsafe {
-            let (first_value, first_null) = (values.as_ptr(), nulls.as_ptr());
+            // PostgreSQL 16 does not declare the arrays const.
+            let (first_value, first_null) = (values.as_ptr().cast_mut(), nulls.as_ptr().cast_mut());
             match self {
                 Self::Btree => {
                     (pg_sys::index_form_tuple((*index).rd_att, first_value, first_null), BTREE_ROW_MAX_BYTES)
