@@ -47,6 +47,7 @@ try_server "$directory" "${as_server[@]}"
 echo "smoke: PostgreSQL $("$PG_CONFIG" --version | grep -o '[0-9.]*$') creates, changes and reads cold tables"
 
 tests=(tests/real_tables tests/tiering/test_tiered_features.py tests/tiering/test_tier_table.py
-    tests/queries/test_copy_files.py tests/replication/test_subscriptions.py)
+    tests/queries/test_copy_files.py tests/replication/test_{subscriptions,logical_decoding}.py
+    tests/routes/test_{routes,rechecks,row_identity,serializable}.py)
 [ "$version" -lt 17 ] || tests+=(tests/mesh/test_mesh_real_tables.py)
 COLDFRONT_PG_HOME=$(dirname "$bin") COLDFRONT_REQUIRE_EXTENSION=1 "$LOCAL/venv/bin/python" -m pytest -q -n 3 --dist loadgroup "${tests[@]}"

@@ -44,7 +44,7 @@ def by_accident(failed: list[str]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     # Most tests wait for a lock, a kill or a store rather than for a processor.
-    parser.add_argument("--workers", type=int, default=(os.cpu_count() or 1) + 1, help="the number of parallel workers (default: %(default)s)")
+    parser.add_argument("--workers", type=int, default=(os.cpu_count() or 1) + 2, help="the number of parallel workers (default: %(default)s)")
     parser.add_argument("--flaky", type=Path, default=Path(os.devnull), help="the file that lists tests that passed only when rerun")
     parser.add_argument("--rootdir", type=Path, default=HERE.parent, help="the directory that test names are relative to")
     known, arguments = parser.parse_known_args()
