@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import itertools
 import os
+from contextlib import suppress
 from dataclasses import replace
 
+import psycopg
 import pytest
 from bare import Bare
 from conftest import SCRATCH
@@ -193,6 +195,14 @@ def test_any_session_tells_the_occupants_of_a_place_apart(bare, make, form):
             t.cool()
             t.admin.execute(f"VACUUM {t.name}")
     assert t.rows(CONTENT) == [(1, 1), (2, 1), (3, 1)]
+    deleted = t.value("INSERT INTO {t} VALUES (4, 0) RETURNING ctid::text")
+    t.run("DELETE FROM {t} WHERE id = 4")
+    t.admin.execute(f"VACUUM {t.name}")
+    assert t.run(STALE[0], deleted).rowcount == 0
+    t.run("INSERT INTO {t} VALUES (5, 0)")
+    # The place is reused only if no snapshot has held VACUUM back.
+    with suppress(psycopg.errors.FeatureNotSupported):
+        assert t.run(STALE[0], deleted).rowcount == 0
 
 
 @pytest.mark.parametrize("form", ["wal", "lake", "rows"])
@@ -285,7 +295,7 @@ SORTED_CURSORS = [
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_current_of_with_whole_rows_orders_and_joins(make, form):
     t = make(form, has_key=True)
-    t.admin.execute("CREATE INDEX ON {t} (ts, id); CREATE INDEX ON {t} ((-id)); ALTER TABLE {t} ADD gone int; ALTER TABLE {t} DROP gone".format(t=t.name))
+    t.admin.execute(f"CREATE INDEX ON {t.name} (ts, id); CREATE INDEX ON {t.name} ((-id)); ALTER TABLE {t.name} ADD gone int; ALTER TABLE {t.name} DROP gone")
     t.run("INSERT INTO {t} SELECT generate_series(1, 3), 0")
     if form != "heap":
         t.cool()

@@ -203,9 +203,13 @@ fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) 
     let Some(moves) = moves(table) else { return is_plain(at) };
     let value = itemptr::item_pointer_get_both(at);
     let is_meant = |row: &Occupant| row.shown == value || (is_plain(at) && xact::is_in_trigger());
-    let find = |snapshot| occupant(table, without_tag(at), moves, snapshot).filter(is_meant);
-    SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)))
-        || find(&raw mut pg_sys::SnapshotAnyData).is_some_and(|row| !row.has_moved || find(snapshot).is_some())
+    let find = |snapshot| occupant(table, without_tag(at), moves, snapshot);
+    let is_recent =
+        || SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)));
+    match find(&raw mut pg_sys::SnapshotAnyData) {
+        Some(row) => is_meant(&row) && (!row.has_moved || is_recent() || find(snapshot).is_some()),
+        None => is_recent(),
+    }
 }
 
 fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Result<bool> {
