@@ -31,7 +31,11 @@ unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
     // SAFETY: the argument is passed on unchanged.
     execute(|| unsafe { PREVIOUS_FINISH.unwrap_or(standard_ExecutorFinish)(description) });
     // SAFETY: the executor has not ended yet.
-    unsafe { registry::note_targets((*description).estate) };
+    unsafe {
+        if !(*(*description).estate).es_opened_result_relations.is_null() {
+            registry::note_targets((*description).estate);
+        }
+    }
 }
 
 pub fn install() {
