@@ -59,3 +59,24 @@ def test_sessions_notice_registry_changes_that_fire_no_trigger(stack, db, schema
         with other.cursor().copy("COPY coldfront.tiered_views FROM STDIN") as copy:
             copy.write(row)
     db.execute(SIZE)
+
+
+def test_a_new_session_moves_both_tiers_to_another_schema(stack, db, schema, archiver):
+    db.execute(f"""CREATE SCHEMA {schema}_new; CREATE TABLE t (ts date NOT NULL) PARTITION BY RANGE (ts);
+        CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
+        CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO ('2100-01-01')""")
+    db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
+    archiver.run(f"{schema}.t")
+    with stack.connect() as other, other.transaction(force_rollback=True):
+        other.execute(f"ALTER TABLE {schema}.t SET SCHEMA {schema}_new")
+        tiers = other.execute(f"SELECT relid::text FROM pg_partition_tree('{schema}_new.t') WHERE level = 1")
+        assert sorted(tiers) == [(f"{schema}_new._t",), (f"{schema}_new._t_cold",)]
+
+
+@pytest.mark.parametrize("has_older_members", [False, True])
+def test_a_widened_column_is_marked_only_for_older_members_of_a_mesh(db, schema, view, has_older_members):
+    with db.transaction(force_rollback=True):
+        db.execute(f"CREATE OR REPLACE FUNCTION coldfront._has_older_members() RETURNS boolean RETURN {has_older_members}")
+        db.execute("ALTER TABLE v ALTER id TYPE bigint")
+        options = db.execute("SELECT attfdwoptions FROM pg_attribute WHERE attrelid = %s::regclass AND attname = 'id'", [f'coldfront_cold."{schema}.v"'])
+        assert options.fetchone() == (["widened=true"] if has_older_members else None,)

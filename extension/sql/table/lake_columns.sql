@@ -118,6 +118,12 @@ BEGIN
         IF v_column.storage <> v_column.old_storage THEN
             v_changes := v_changes || jsonb_build_object('promote', jsonb_build_object(
                 'name', v_column.name, 'type', coldfront._iceberg_type(v_column.type)));
+            -- Without this mark, a mesh member on release 0.2.0 would cast filters to each file's narrower type.
+            IF coldfront._has_older_members() AND NOT EXISTS (
+                SELECT FROM pg_attribute
+                 WHERE attrelid = p_cold AND attname = v_column.name AND 'widened=true' = ANY (attfdwoptions)) THEN
+                EXECUTE format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD widened ''true'')', p_cold, v_column.name);
+            END IF;
         END IF;
     END LOOP;
     PERFORM coldfront._lake_action(p_ref, 'alter_schema', v_changes) WHERE v_changes <> '[]';
