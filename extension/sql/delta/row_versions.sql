@@ -11,3 +11,7 @@ CREATE OR REPLACE FUNCTION coldfront._checked_ctid(anyelement, oid, internal) RE
     LANGUAGE c STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'coldfront_checked_ctid';
 CREATE OR REPLACE FUNCTION coldfront._untagged_ctid(anyelement, oid, internal) RETURNS anyelement
     LANGUAGE c IMMUTABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'coldfront_untagged_ctid';
+
+-- Returns the place in the heap part for a ctid that a query has shown.
+CREATE OR REPLACE FUNCTION coldfront._stored_ctid(p_shown tid, p_table oid) RETURNS tid
+    LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'coldfront_untagged_ctid';

@@ -99,7 +99,8 @@ BEGIN
                 USING ERRCODE = '23505', HINT = 'Keep the rows of the database instead, or drop the index first.';
         END IF;
         EXECUTE format(
-            'SELECT ARRAY((%s INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))',
+            'SELECT ARRAY((SELECT coldfront._stored_ctid(shown, $1) FROM (%s) AS duplicates (shown) '
+            'INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))',
             coldfront._duplicates_query(v_index.indexrelid, true))
            INTO v_rows USING v_table, v_rows;
     END LOOP;
