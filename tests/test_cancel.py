@@ -205,6 +205,7 @@ def without_timeout(db: psycopg.Connection) -> bool:
     """The timeout holds for the statement that ends it, too."""
     try:
         db.execute("SET statement_timeout = 0")
+        db.execute("SELECT 1")  # A timeout that fires as SET ends cancels the next statement.
     except psycopg.errors.QueryCanceled:
         return False
     return True
