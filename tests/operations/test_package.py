@@ -167,6 +167,8 @@ def metrics(server: Stack, ports: dict[str, int]) -> dict[str, set[str]]:
         wait_until("a snapshot to expire", lambda: "coldfront_compactor_snapshots_expired_total{" in scrape(ports["compactor"]), 120, server.pg.log)
         wait_until("a visit of the process that drains", lambda: "coldfront_delta_rows{" in scrape(ports["engine"]), 60, server.pg.log)
         assert db.execute("SELECT count(*) FROM m.events").fetchone() == (15,)
+        # Only raw SQL sends requests to the gateway.
+        assert db.execute("SELECT count(*) FROM coldfront.query('FROM ice.m.cold')").fetchone() == (2,)
     found: dict[str, set[str]] = {"up": {"job", "instance"}}
     for port in ports.values():
         for name, labels in re.findall(r"^(\w+)(?:\{(.*)\})? ", scrape(port), flags=re.MULTILINE):
