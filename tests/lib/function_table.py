@@ -79,19 +79,26 @@ def requirements(entry: Entry, names: dict[int, str]) -> str:
     return ", ".join(parts)
 
 
+def without_special_cases(found: list[Entry]) -> list[Entry]:
+    """Omits the entries for constant arguments if another entry accepts any argument of the same call."""
+    general = [entry for entry in found if not any(entry.restrictions(number) for number in entry.used)]
+    covered = {(entry.signature, entry.syntax) for entry in general}
+    return [entry for entry in found if entry in general or (entry.signature, entry.syntax) not in covered]
+
+
 def page() -> str:
     lines = [INTRODUCTION]
-    for section, members in itertools.groupby(entries(), lambda entry: entry.section):
+    for section, members in itertools.groupby(without_special_cases(entries()), lambda entry: entry.section):
         rows: dict[tuple[str, str], list[str]] = {}
         for entry in members:
             names = dict(zip(entry.used, NAMES, strict=False))
             types = ", ".join(entry.parameters[number - 1] for number in entry.used)
-            rows.setdefault((entry.example(names).replace("|", r"\|"), requirements(entry, names)), []).append(f"`{types}`" if types else "")
+            rows.setdefault((entry.example(names).replace("|", r"\|"), requirements(entry, names)), []).append(types)
         examples: dict[tuple[str, str], list[str]] = {}
         for (example, required), overloads in rows.items():
-            examples.setdefault(("; ".join(overloads), required), []).append(f"`{example}`")
-        lines += [f"## {section}\n", "| Examples | Argument types | Requires |", "|---|---|---|"]
-        lines += [f"| {', '.join(alike)} | {types} | {required} |" for (types, required), alike in examples.items()]
+            examples.setdefault((f"`{'; '.join(overloads)}`" if any(overloads) else "", required), []).append(f"`{example}`")
+        lines += [f"## {section}\n", "| Examples | Arguments |", "|---|---|"]
+        lines += [f"| {', '.join(alike)} | {types}{required and f', with {required}'} |" for (types, required), alike in examples.items()]
         lines.append("")
     return "\n".join(lines)
 
