@@ -11,6 +11,7 @@
 //! | `hooks` | PostgreSQL's hooks and transaction callbacks |
 //! | `sqlfn` | functions called from SQL |
 //! | `ddl`, `worker` | utility statements; background workers |
+//! | `legacy` | the views and functions of earlier releases |
 //! | `table` | the table access method of real tables |
 //! | `fdw` | the callbacks of the foreign data wrapper |
 //! | `pushdown` | the custom scan that runs an entire query in the engine |
@@ -36,6 +37,7 @@ mod error;
 mod fdw;
 mod gucs;
 mod hooks;
+mod legacy;
 mod mesh;
 mod pg;
 mod pushdown;

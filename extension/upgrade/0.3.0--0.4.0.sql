@@ -17,3 +17,6 @@ DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, co
     coldfront._likeness, coldfront._local_tie, coldfront._lock_out, coldfront._news_of_relation,
     coldfront._query_of_nothing, coldfront._refuse_place;
 DROP FUNCTION IF EXISTS coldfront._cold_option;
+DROP FUNCTION IF EXISTS coldfront._check_collations, coldfront._create_decoupled, coldfront._create_storage,
+    coldfront._definition_statements, coldfront._drop_view, coldfront._make_read_only, coldfront._make_view,
+    coldfront._table_statement;

@@ -79,6 +79,27 @@ def test_only_the_description_of_a_table_reads_what_marks_its_kind():
     assert found == {"sql/table/description.sql", "src/catalog/registry.rs", "src/catalog/table.rs", "src/fdw/mod.rs"}
 
 
+def current_files_with(pattern: str) -> set[str]:
+    """Searches the extension outside legacy/, without its comments."""
+    names = [name for name in tracked("extension/sql/*.sql", "extension/src/*.rs") if "/legacy/" not in name]
+    return {name.removeprefix("extension/") for name in names if re.search(pattern, re.sub("--.*", "", code(name)))}
+
+
+def test_only_the_description_of_a_table_finds_its_parts_by_name():
+    loaders = {"sql/table/description.sql", "src/catalog/real_tables.rs", "src/catalog/table.rs"}
+    writers = {"sql/table/constructor.sql", "sql/table/base_tables.sql", "sql/mesh/apply_relations.sql"}
+    about_the_schema = {"sql/schema/schemas.sql", "sql/finalize/grants.sql", "sql/table/reserved_schemas.sql"}
+    assert current_files_with(r"coldfront\\?_base|BASE_SCHEMA") == loaders | writers | about_the_schema
+    assert current_files_with(r"coldfront_cold\.[%']") == {"sql/table/description.sql"}
+
+
+def test_no_table_is_built_with_upgrade_code():
+    # _for_owner() lists the function among those that legacy/ may call through it.
+    assert current_files_with(r'_add_base_table(?!" =>)') == set()
+    builders = {"table/constructor", "table/iceberg_tables", "table/adopt", "recovery/undrop", "mesh/apply_relations", "mesh/lost_tiers"}
+    assert current_files_with(r"\._construct_table\(") == {f"sql/{name}.sql" for name in builders}
+
+
 def test_sql_compares_only_with_kinds_that_exist():
     kinds = re.findall(r'Kind::\w+ => "(\w+)"', code("extension/src/sqlfn/table_description.rs"))
     script = "".join(code(name) for name in tracked("extension/sql/*.sql"))

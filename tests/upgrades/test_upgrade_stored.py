@@ -156,12 +156,44 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
             assert app.execute("SELECT count(*) > 0, count(*) FILTER (WHERE id % 2 = 1) FROM kept.by_rows").fetchone() == (True, 0)
 
 
+def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema: str) -> None:
+    """Creates, alters and drops each form of table. After each step, both servers must describe them alike."""
+    described = f"SELECT coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = '{schema}' ORDER BY table_name"
+    columns = """'[{"name": "id", "type": "bigint", "not_null": true}, {"name": "v", "type": "varchar(9)", "default": "''new''"}]'"""
+    source.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
+
+    def run(*statements: str) -> None:
+        source.execute(";".join(statements))
+        # Unlike the descriptions, this query takes no locks that the apply worker needs.
+        newest = "SELECT max(version) FROM coldfront.mesh_relations"
+        wait_until(statements[0], lambda: target.execute(newest).fetchone() == source.execute(newest).fetchone())
+        target.execute("SELECT coldfront._merge_relations()")
+        assert target.execute(described).fetchall() == source.execute(described).fetchall()
+
+    tables = ["lake", "wal", "own"]
+    views = [f"SELECT coldfront.create_iceberg_table('{schema}', '{path}', {columns}, NULL, '{path}')" for path in tables[:2]]
+    run(*views, "CREATE TABLE own (id bigint NOT NULL, v varchar(9) DEFAULT 'new') USING iceberg")
+    run(*(f"ALTER TABLE {table} ADD n bigserial, ADD CHECK (id > 0), ADD CHECK (id < 9) NOT VALID; ALTER TABLE {table} RENAME v TO w" for table in tables))
+    for table in tables:
+        assert target.execute(f"INSERT INTO {schema}.{table} VALUES (1) RETURNING w").fetchall() == [("new",)]
+        for value, sqlstate in ("0", "23514"), ("9", "23514"), ("NULL", "23502"):
+            fails(target, f"INSERT INTO {schema}.{table} VALUES ({value})", sqlstate)
+    run("DROP TABLE lake, wal, own")
+    run(f"SELECT coldfront.adopt_iceberg_table('{schema}', (parse_ident(iceberg_table))[3], NULL, table_name = 'lake') FROM coldfront.dropped_tables")
+
+
 def test_a_mesh_of_0_3_0_is_updated_one_server_at_a_time():
     relations = ["kept.direct", "kept.undrained"]
     with stored.mesh("0.3.0") as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
         change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
+        # The library then runs DDL with the functions of 0.3.0.
+        set_version = "UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'"
+        second.execute(set_version, first.execute("SELECT extversion FROM pg_extension WHERE extname = 'coldfront'").fetchone())
+        replicate_ddl(first, second, "newer")
+        replicate_ddl(second, first, "older")
+        second.execute(set_version, ["0.3.0"])
         second.execute(UPDATE)
         assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]
         assert_equal_to_heap(first, [*relations, "kept.events"])

@@ -58,7 +58,7 @@ CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS 
 CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (%s)', p_foreign_table,
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (%s)', coldfront._cold_name(p_foreign_table),
                                         CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$
                                                     ELSE 'DROP write_path' END));
 END
@@ -98,24 +98,6 @@ CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behin
            || coldfront._collate(r.type, r.attcollation),
            r.attnum
       FROM resolved AS r JOIN pg_type AS t ON t.oid = r.type AND t.typtype <> 'd';
-$$;
-
--- Convert deltas created by release 0.2.0, which used the domains themselves.
-DO $$
-DECLARE
-    v_statement text;
-BEGIN
-    FOR v_statement IN SELECT format('ALTER TABLE %s %s', d.delta,
-                                     string_agg(format('ALTER COLUMN %I TYPE %s', c.name, c.type), ', '))
-                         FROM coldfront.tiered_views AS v, coldfront._delta(v.foreign_table) AS d (delta),
-                              coldfront._delta_columns(d.delta, 3) AS c, pg_catalog.pg_attribute AS a
-                         JOIN pg_catalog.pg_type AS t ON t.oid = a.atttypid
-                        WHERE a.attrelid = d.delta AND a.attnum = c."position" AND t.typtype = 'd'
-                          AND t.oid <> 'coldfront.padded_char'::regtype
-                        GROUP BY d.delta LOOP
-        EXECUTE v_statement;
-    END LOOP;
-END
 $$;
 
 -- Drops the delta if it exists. Unless p_purge is set, the DDL guard rejects this while the delta contains rows.

@@ -21,6 +21,24 @@ CREATE OR REPLACE FUNCTION coldfront._lacks_legacy_drain(p_ref text) RETURNS boo
                                                    AND settled_by = d[1]::bigint)) END;
 $$;
 
+-- Convert deltas created by release 0.2.0, which used the domains themselves.
+DO $$
+DECLARE
+    v_statement text;
+BEGIN
+    FOR v_statement IN SELECT format('ALTER TABLE %s %s', d.delta,
+                                     string_agg(format('ALTER COLUMN %I TYPE %s', c.name, c.type), ', '))
+                         FROM coldfront.tiered_views AS v, coldfront._delta(v.foreign_table) AS d (delta),
+                              coldfront._delta_columns(d.delta, 3) AS c, pg_catalog.pg_attribute AS a
+                         JOIN pg_catalog.pg_type AS t ON t.oid = a.atttypid
+                        WHERE a.attrelid = d.delta AND a.attnum = c."position" AND t.typtype = 'd'
+                          AND t.oid <> 'coldfront.padded_char'::regtype
+                        GROUP BY d.delta LOOP
+        EXECUTE v_statement;
+    END LOOP;
+END
+$$;
+
 -- The update completes the drains that a crash interrupted. Only these need the catalog.
 DO $$
 DECLARE

@@ -1,5 +1,5 @@
 -- Converts a tiered table of release 0.2.0, which is a view over its hot table and its foreign table. The view keeps
--- its OID and becomes the parent of the hot table. See legacy/views_to_tables.sql and tiering/tier_tree.sql.
+-- its OID and becomes the parent of the hot table. See pg_catalog/views_to_tables.sql and tiering/tier_tree.sql.
 
 -- The dumps of that release have triggers with these functions, which enforced foreign keys. Until the conversion drops
 -- them, they raise an error.
@@ -15,16 +15,6 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_parent_truncate() RETURNS trigger
 CREATE OR REPLACE FUNCTION coldfront._tiered_views_left() RETURNS SETOF coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM coldfront._views_left() WHERE NOT is_iceberg_only;
-$$;
-
--- Lists the views that still select from a foreign table although they may be written.
-CREATE OR REPLACE FUNCTION coldfront._views_left() RETURNS SETOF coldfront.tiered_views
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.*
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.oid = coldfront._view_of(v)
-     WHERE c.relkind = 'v' AND is_writable AND coldfront._base_table(foreign_table) IS NULL
-     ORDER BY schema_name, table_name;
 $$;
 
 -- Drops those triggers, except on the tables to which a remaining view refers.
@@ -106,9 +96,9 @@ BEGIN
      WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
     PERFORM coldfront._set_stranded_rows_aside(v_entry, v_hot);
     EXECUTE format(
-        'CREATE TABLE coldfront_cold.%I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) PARTITION BY RANGE (%I)',
-        p_scratch, v_hot, v_key);
-    v_model := format('coldfront_cold.%I', p_scratch);
+        'CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) PARTITION BY RANGE (%I)',
+        coldfront._cold_name(p_scratch), v_hot, v_key);
+    v_model := coldfront._cold_name(p_scratch);
     DELETE FROM pg_partitioned_table WHERE partrelid = v_model;
     PERFORM coldfront._view_to_heap(p_view, v_model);
     PERFORM coldfront._set_partition_key(p_view, v_key, NULL);
@@ -124,33 +114,5 @@ BEGIN
     PERFORM coldfront._show_partitions(v_links, v_hot);
     PERFORM coldfront._redirect_partman(v_entry.schema_name, v_entry.table_name, v_entry.hot_table);
     RETURN coldfront._add_cold_partition(p_view, v_cutoff);
-END
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._convert_if_view(p_entry coldfront.tiered_views) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF p_entry.is_iceberg_only THEN
-        PERFORM coldfront._for_owner(coldfront._view_of(p_entry), '_add_base_table')
-          WHERE coldfront._heap_part(p_entry.foreign_table) IS NULL;
-    ELSIF p_entry.foreign_table IN (SELECT foreign_table FROM coldfront._tiered_views_left()) THEN
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg', coldfront._view_of(p_entry));
-    END IF;
-END
-$$;
-
--- Converts the views that a restore has created, once it has ended. coldfront.check() reports those that remain.
-CREATE OR REPLACE FUNCTION coldfront._convert_restored_views() RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
-DECLARE
-    v_entry coldfront.tiered_views;
-BEGIN
-    FOR v_entry IN SELECT * FROM coldfront._views_left() LOOP
-        BEGIN
-            PERFORM coldfront._convert_if_view(v_entry) WHERE NOT coldfront._is_being_restored(NULL);
-        EXCEPTION WHEN OTHERS THEN
-            RAISE DEBUG 'coldfront: could not convert the view %: %', v_entry.table_name, SQLERRM;
-        END;
-    END LOOP;
 END
 $$;

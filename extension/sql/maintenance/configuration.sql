@@ -5,7 +5,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_maintenance() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- The foreign table has the column names that the lake uses.
-    v_relation regclass := (SELECT to_regclass(format('coldfront_cold.%I', t.foreign_table))
+    v_relation regclass := (SELECT to_regclass(coldfront._cold_name(t.foreign_table))
                               FROM coldfront.tiered_views AS t
                              WHERE (t.schema_name, t.table_name) = (NEW.schema_name, NEW.table_name));
     v_column   text;

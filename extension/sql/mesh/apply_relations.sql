@@ -1,4 +1,5 @@
--- Applies the table definitions that other servers of a mesh have published. See mesh/relations.sql.
+-- Applies the table definitions that other servers of a mesh have published. See mesh/relations.sql. A view is dropped
+-- and created again when its definition changes. A real table is altered in place, because it holds undrained rows.
 
 CREATE OR REPLACE FUNCTION coldfront._refuse_away_from_home() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -11,22 +12,15 @@ BEGIN
 END
 $$;
 
--- Removes a relation from this server, not from the lake. With p_keeps_table, a real table itself stays.
+-- Removes a decoupled table from this server, not from the lake. With p_keeps_table, a real table itself stays.
 CREATE OR REPLACE FUNCTION coldfront._forget_relation(p_ref text, p_keeps_table boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
-    -- The DDL guard allows the view to be dropped once its registry row is gone.
-    DELETE FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref AND coldfront._kind(t) <> 'by_partitions'
-    RETURNING * INTO v_entry;
+    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
     IF FOUND THEN
-        IF NOT coldfront._is_real(coldfront._view_of(v_entry)) THEN
-            PERFORM coldfront._drop_view(v_entry, 'RESTRICT', p_keeps_table);
-        ELSIF NOT p_keeps_table THEN
-            PERFORM coldfront._unguarded(format('DROP TABLE %s', coldfront._view_of(v_entry)));
-        END IF;
-        EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
+        PERFORM coldfront._dismantle_table(v_entry, p_keeps_table);
         DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
         DELETE FROM coldfront.vector_config WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
     END IF;
@@ -40,23 +34,6 @@ CREATE OR REPLACE FUNCTION coldfront._follow_tokens(p_ref text, p_is jsonb) RETU
     INSERT INTO coldfront.lake_token (iceberg_table, tokens)
     SELECT p_ref, ARRAY(SELECT jsonb_array_elements_text(p_is -> 'tokens'))
      WHERE jsonb_typeof(p_is -> 'tokens') = 'array';
-$$;
-
--- Creates the view of a definition over the relation in p_schema that has the name of its foreign table.
-CREATE OR REPLACE FUNCTION coldfront._make_view(p_is jsonb, p_schema text) RETURNS regclass
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_view   text := format('%I.%I', p_is ->> 'schema', p_is ->> 'table');
-    v_source text := format('%I.%I', p_schema, p_is ->> 'foreign_table');
-BEGIN
-    EXECUTE format('CREATE VIEW %s AS %s', v_view,
-                   replace(p_is ->> 'query', format('FROM coldfront_cold.%I;', p_is ->> 'foreign_table'),
-                           'FROM ' || v_source));
-    PERFORM coldfront._allow_empty_rows(v_view::regclass, v_source::regclass);
-    PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, key, value))
-       FROM jsonb_each_text(nullif(p_is -> 'defaults', 'null'));
-    RETURN v_view;
-END
 $$;
 
 -- Creates the registry entry and the foreign table of a definition, and its view if that is read-only.
@@ -74,17 +51,16 @@ BEGIN
             p_is ->> 'foreign_table', true, (p_is ->> 'is_writable')::boolean,
             now() - ((extract(epoch FROM now()) * 1000000 - coldfront._node()) % 1024) * interval '1 microsecond');
     PERFORM coldfront._follow_tokens(p_ref, p_is);
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s%s) SERVER coldfront OPTIONS (%s)',
-        p_is ->> 'foreign_table', p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
-    PERFORM coldfront._make_view(p_is, 'coldfront_cold') WHERE NOT (p_is ->> 'is_writable')::boolean;
+    EXECUTE format('CREATE FOREIGN TABLE %s (%s%s) SERVER coldfront OPTIONS (%s)',
+        coldfront._cold_name(p_is ->> 'foreign_table'), p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
+    PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is) WHERE NOT (p_is ->> 'is_writable')::boolean;
     IF p_is ? 'home' THEN
-        EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I '
-                       'FOR EACH STATEMENT EXECUTE FUNCTION coldfront._refuse_away_from_home(%L, %L)',
-                       p_is ->> 'foreign_table', v_view, p_is ->> 'home');
+        PERFORM coldfront._make_read_only(p_is ->> 'foreign_table',
+                                          format('_refuse_away_from_home(%L, %L)', v_view, p_is ->> 'home'));
         EXECUTE format('COMMENT ON VIEW %s IS %L',
                        v_view, format('Read-only cold rows of a tiered table of server %s', p_is ->> 'home'));
     ELSIF NOT (p_is ->> 'is_writable')::boolean THEN
-        PERFORM coldfront._make_read_only((p_is ->> 'foreign_table')::name);
+        PERFORM coldfront._make_read_only(p_is ->> 'foreign_table', '_refuse_write()');
     END IF;
     IF jsonb_typeof(p_is -> 'maintenance') = 'object' THEN
         DELETE FROM coldfront.maintenance_config
@@ -94,6 +70,209 @@ BEGIN
                                       p_is -> 'maintenance' || jsonb_build_object('schema_name', p_is ->> 'schema',
                                                                                   'table_name', p_is ->> 'table'))).*;
     END IF;
+END
+$$;
+
+-- Gives a real table the described columns. p_renames maps their former names to the new ones.
+CREATE OR REPLACE FUNCTION coldfront._follow_real_columns(p_table regclass, p_real jsonb, p_renames jsonb) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    v_is_empty boolean := NOT EXISTS (SELECT FROM coldfront._heap_part_rows(p_table));
+    v_changes  text;
+BEGIN
+    -- Two columns may have swapped names, and a dropped one may have passed its name on.
+    PERFORM coldfront._on_heap_part(
+                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, key, 'coldfront_' || md5(key)), false)
+       FROM jsonb_each_text(p_renames);
+    PERFORM coldfront._on_heap_part(
+                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, 'coldfront_' || md5(key), value), false)
+       FROM jsonb_each_text(p_renames)
+      WHERE value IS NOT NULL;
+    PERFORM coldfront._on_heap_part(p_table, removal, false) FROM coldfront._table_parts(p_table) AS p
+      WHERE NOT p_real -> 'parts' @> jsonb_build_array(to_jsonb(p) - 'removal');
+    SELECT string_agg(
+               CASE WHEN n.name IS NULL THEN format('DROP COLUMN IF EXISTS %I CASCADE', o.name)
+                    WHEN o.name IS NULL
+                        THEN concat(format('ADD COLUMN %I %s', n.name, n.type),
+                                    ' GENERATED ALWAYS AS (' || n.generated || ') STORED', ' DEFAULT ' || n."default",
+                                    CASE WHEN n.identity IS NOT NULL
+                                         THEN ' ' || coldfront._own_identity(n.identity, n.name, n.type) END)
+                    ELSE nullif(concat_ws(', ',
+                                          CASE WHEN o.generated IS NOT NULL AND n.generated IS NULL
+                                               THEN format('ALTER %I DROP EXPRESSION', n.name) END,
+                                          CASE WHEN o.identity IS NOT NULL AND n.identity IS NULL
+                                               THEN format('ALTER %I DROP IDENTITY', n.name) END,
+                                          CASE WHEN o."default" IS NOT NULL AND o."default" IS DISTINCT FROM n."default"
+                                               THEN format('ALTER %I DROP DEFAULT', n.name) END,
+                                          CASE WHEN o.not_null AND NOT n.not_null
+                                               THEN format('ALTER %I DROP NOT NULL', n.name) END,
+                                          CASE WHEN o.type <> n.type
+                                               THEN format('ALTER %I TYPE %s', n.name, n.type)
+                                                    -- A table whose values the other server has converted has no
+                                                    -- undrained rows.
+                                                    || CASE WHEN n.generated IS NULL AND v_is_empty THEN ' USING NULL'
+                                                            ELSE '' END END,
+                                          CASE WHEN o.generated <> n.generated
+                                               THEN format('ALTER %I SET EXPRESSION AS (%s)', n.name, n.generated) END,
+                                          CASE WHEN n."default" IS NOT NULL AND o."default" IS DISTINCT FROM n."default"
+                                               THEN format('ALTER %I SET DEFAULT %s', n.name, n."default") END),
+                                '') END, ', ' ORDER BY n."position" NULLS FIRST)
+      INTO v_changes
+      FROM coldfront._describe_columns(p_table) AS o
+      FULL JOIN jsonb_to_recordset(p_real -> 'columns')
+                AS n ("position" bigint, name name, type text, not_null boolean, "default" text, generated text,
+                      identity "char") USING (name);
+    -- Without a call, a qualified name or a new type, the owner's code cannot run, so the owner needs no
+    -- access to the schema.
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s %s', p_table, v_changes), v_changes ~ '[.(]| TYPE ')
+      WHERE v_changes IS NOT NULL;
+END
+$$;
+
+-- Returns the clause that gives an identity column this server's range of values.
+CREATE OR REPLACE FUNCTION coldfront._own_identity(p_kind "char", p_column name, p_type text) RETURNS text
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF p_type <> 'bigint' THEN
+        RAISE EXCEPTION 'identity column "%" has type %, which is too small to give each server its own range',
+            p_column, p_type
+            USING ERRCODE = '55000';
+    END IF;
+    RETURN format('GENERATED %s AS IDENTITY (START %s)',
+                  CASE p_kind WHEN 'a' THEN 'ALWAYS' ELSE 'BY DEFAULT' END, coldfront._node() * 1000000000000);
+END
+$$;
+
+-- Adds what a real table lacks apart from columns. Undrained rows that were written before a constraint arrived can
+-- violate it, so that only returns a message. It is tried again after their drain.
+CREATE OR REPLACE FUNCTION coldfront._follow_real_parts(p_table regclass, p_real jsonb) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    v_statement text;
+    v_trouble   text;
+BEGIN
+    FOR v_statement IN
+        WITH wanted AS (SELECT n.*, o.not_null AS was_not_null, o.identity AS was_identity
+                          FROM coldfront._describe_columns(p_table) AS o
+                          JOIN jsonb_to_recordset(p_real -> 'columns')
+                               AS n (name name, type text, not_null boolean, identity "char") USING (name))
+        SELECT format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name)
+          FROM wanted
+         WHERE not_null AND NOT was_not_null
+        UNION ALL
+        SELECT format('ALTER TABLE %s ALTER %I %s', p_table, name,
+                      CASE WHEN was_identity IS NULL THEN 'ADD ' || coldfront._own_identity(identity, name, type)
+                           WHEN identity = 'a' THEN 'SET GENERATED ALWAYS'
+                           ELSE 'SET GENERATED BY DEFAULT' END)
+          FROM wanted
+         WHERE identity IS NOT NULL AND identity IS DISTINCT FROM was_identity
+        UNION ALL
+        SELECT CASE WHEN kind IN ('check', 'key') THEN format('ALTER TABLE %s %s', p_table, creation) ELSE creation END
+          FROM jsonb_to_recordset(p_real -> 'parts') AS n (kind text, name name, creation text)
+         WHERE (kind, name) NOT IN (SELECT kind, name FROM coldfront._table_parts(p_table))
+        UNION ALL
+        SELECT format('ALTER TABLE %s %s ROW LEVEL SECURITY, %s FORCE ROW LEVEL SECURITY',
+                      p_table, CASE WHEN is_on THEN 'ENABLE' ELSE 'DISABLE' END, CASE WHEN NOT is_forced THEN 'NO' END)
+          FROM pg_class,
+               LATERAL (SELECT p_real['has_row_security']::boolean, p_real['forces_row_security']::boolean)
+               AS n (is_on, is_forced)
+         WHERE oid = p_table AND (relrowsecurity, relforcerowsecurity) <> (is_on, is_forced)
+    LOOP
+        BEGIN
+            -- Only the validation of a CHECK constraint and the input of a literal run the owner's code as
+            -- the current user.
+            PERFORM coldfront._on_heap_part(p_table, v_statement,
+                                            v_statement ~ '^ALTER TABLE .* CHECK \(' OR strpos(v_statement, '''') > 0);
+        EXCEPTION WHEN check_violation OR not_null_violation THEN
+            v_trouble := SQLERRM;
+        END;
+    END LOOP;
+    RETURN v_trouble;
+END
+$$;
+
+-- Whether a change from one description to another could evaluate an expression.
+-- The names of user-defined types have a dot.
+CREATE OR REPLACE FUNCTION coldfront._runs_code(p_is jsonb, p_was jsonb, p_has_rows boolean) RETURNS boolean
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'parts') AS p
+                    WHERE (p ->> 'kind' = 'index' OR (p ->> 'kind' = 'check' AND p_has_rows))
+                      AND (p_was -> 'parts' @> jsonb_build_array(p)) IS NOT TRUE)
+        OR EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'columns') AS c
+                    WHERE p_has_rows AND (c ?| '{default,generated}' OR c ->> 'type' LIKE '%.%')
+                      AND (p_was -> 'columns' @> jsonb_build_array(c - 'position')) IS NOT TRUE);
+$$;
+
+-- Creates or alters the real table of a definition. p_was is its former definition here, and p_columns has the former
+-- names of its columns by ID. The foreign table and the registry entry are new.
+-- Returns the reason if a constraint has to wait.
+CREATE OR REPLACE FUNCTION coldfront._follow_real_table(p_is jsonb, p_was jsonb, p_columns jsonb) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table regclass := CASE WHEN p_was IS NOT NULL THEN format('%I.%I', p_was ->> 'schema', p_was ->> 'table') END;
+    v_now   jsonb := coldfront._columns_by_number(p_is ->> 'foreign_table');
+BEGIN
+    IF v_table IS NULL THEN
+        v_table := coldfront._construct_table(p_is ->> 'foreign_table', 'wal', '');
+    END IF;
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_is ->> 'table'))
+      WHERE p_was -> 'table' <> p_is -> 'table';
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET SCHEMA %I', v_table, p_is ->> 'schema'))
+      WHERE p_was -> 'schema' <> p_is -> 'schema';
+    PERFORM coldfront._unguarded(format('ALTER TABLE coldfront_delta.%I RENAME TO %I',
+                                        p_was ->> 'foreign_table', p_is ->> 'foreign_table'))
+      WHERE p_was -> 'foreign_table' <> p_is -> 'foreign_table';
+    IF EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
+        PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
+        PERFORM coldfront._mirror_owner(schema_name, table_name, v_table)
+           FROM coldfront.tiered_views
+          WHERE foreign_table = p_is ->> 'foreign_table';
+    ELSIF coldfront._runs_code(p_is -> 'real', p_was -> 'real', pg_relation_size(v_table) > 0) THEN
+        -- The owner's code would run as a superuser.
+        RAISE EXCEPTION 'there is no role %', quote_ident(p_is ->> 'owner');
+    END IF;
+    PERFORM coldfront._follow_real_columns(v_table, p_is -> 'real', jsonb_object_agg(value, v_now -> key))
+       FROM jsonb_each_text(p_columns)
+      WHERE value IS DISTINCT FROM v_now ->> key AND value <> coldfront._filler_column();
+    RETURN coldfront._follow_real_parts(v_table, p_is -> 'real');
+END
+$$;
+
+-- Like _follow_real_table, for a view whose base table has stayed. The new foreign table has the definition.
+CREATE OR REPLACE FUNCTION coldfront._follow_base_table(p_is jsonb, p_was jsonb, p_columns jsonb) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold    regclass := coldfront._foreign_table(p_is ->> 'foreign_table');
+    v_table   regclass := coldfront._base_table(p_was ->> 'foreign_table');
+    v_real    jsonb := coldfront._describe_real_table(v_cold);
+    v_trouble text;
+BEGIN
+    v_real['columns'] := jsonb_path_query_array(v_real, '$.columns[*] ? (@.name != $filler)',
+                                                jsonb_build_object('filler', coldfront._filler_column()));
+    PERFORM coldfront._strip_definition(v_cold);
+    -- The table is altered in the schema of its view, to which its owner has access.
+    v_trouble := coldfront._follow_real_table(
+        p_is || jsonb_build_object('table', p_is -> 'foreign_table', 'real', v_real),
+        p_was || jsonb_build_object('schema', 'coldfront_base', 'table', p_was -> 'foreign_table',
+                                    'real', coldfront._describe_real_table(v_table)),
+        p_columns);
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET SCHEMA coldfront_base', v_table)),
+            coldfront._create_view(p_is ->> 'foreign_table', p_is);
+    RETURN v_trouble;
+END
+$$;
+
+-- Creates a writable view and its base table. Only the foreign table can parse the described columns.
+CREATE OR REPLACE FUNCTION coldfront._make_writable_view(p_is jsonb) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold  regclass := coldfront._foreign_table(p_is ->> 'foreign_table');
+    v_table regclass :=
+        coldfront._construct_table(p_is ->> 'foreign_table', 'lake', coldfront._column_list_of(v_cold), p_is);
+BEGIN
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s %s', v_table, creation)) FROM coldfront._table_parts(v_cold)
+      WHERE name IN (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND NOT convalidated);
+    PERFORM coldfront._strip_definition(v_cold);
 END
 $$;
 
@@ -248,7 +427,7 @@ BEGIN
             ELSIF v_keeps_table THEN
                 v_trouble := coldfront._follow_base_table(v_is, v_was, v_columns);
             ELSIF (v_is ->> 'is_writable')::boolean THEN
-                PERFORM coldfront._for_owner(coldfront._make_view(v_is, 'coldfront_cold'), '_add_base_table');
+                PERFORM coldfront._make_writable_view(v_is);
             END IF;
         END IF;
         IF v_is IS NOT NULL THEN

@@ -38,20 +38,16 @@ BEGIN
                   HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
     END IF;
     PERFORM coldfront._lock_relation(v_view::regclass);
-    -- The cutoff is removed and no row is deleted, because rows beyond it may be the only copy of the lost hot rows.
-    PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %s AS SELECT %s FROM coldfront_cold.%I', v_view,
-                                        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum)
-                                           FROM pg_attribute
-                                          WHERE attrelid = v_view::regclass AND attnum > 0),
-                                        v_entry.foreign_table));
-    PERFORM coldfront._unguarded(format('DROP TRIGGER read_only ON coldfront_cold.%I', v_entry.foreign_table));
+    PERFORM coldfront._unguarded('DROP TRIGGER read_only ON ' || coldfront._cold_name(v_entry.foreign_table));
     EXECUTE format('COMMENT ON VIEW %s IS NULL', v_view);
     DELETE FROM coldfront.maintenance_config WHERE (schema_name, table_name) = (p_schema, p_table);
     -- The first statement lets this server publish the table, and the second does so at COMMIT.
     UPDATE coldfront.mesh_relations SET description = description - 'home', trouble = NULL
      WHERE iceberg_table = v_entry.iceberg_table;
     UPDATE coldfront.tiered_views SET is_writable = true WHERE iceberg_table = v_entry.iceberg_table;
-    PERFORM coldfront._unguarded(format('SELECT coldfront._add_base_table(%L)', v_view));
+    -- The cutoff is removed and no row is deleted, because rows beyond it may be the only copy of the lost hot rows.
+    PERFORM coldfront._construct_table(v_entry.foreign_table, 'lake', coldfront._column_list_of(v_view::regclass),
+                                       '{"replaces": true}');
     RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %',
         v_view, v_known.description ->> 'home'
         USING HINT = 'Add its defaults, constraints and write privileges again. '

@@ -21,6 +21,35 @@ CREATE OR REPLACE FUNCTION coldfront._grants(p_relation regclass) RETURNS jsonb
       LEFT JOIN pg_roles AS r ON r.oid = g.grantee;
 $$;
 
+-- Returns what keeps a table from being shared, or NULL.
+-- The other servers would enforce neither its foreign keys nor its bounds.
+CREATE OR REPLACE FUNCTION coldfront._sharing_obstacle(p_table regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('foreign key %I of table %s', conname, conrelid::regclass)
+      FROM pg_constraint
+     WHERE contype = 'f' AND p_table IN (conrelid, confrelid)
+    UNION ALL
+    SELECT format('inheritance of table %s from %s', inhrelid::regclass, inhparent::regclass)
+      FROM pg_inherits
+     WHERE p_table IN (inhrelid, inhparent)
+     ORDER BY 1 LIMIT 1;
+$$;
+
+-- Returns NULL for a view.
+CREATE OR REPLACE FUNCTION coldfront._describe_real_table(p_table regclass) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+               'columns', (SELECT coalesce(jsonb_agg(c ORDER BY c."position"), '[]')
+                             FROM coldfront._describe_columns(p_table) AS c),
+               'parts', (SELECT coalesce(jsonb_agg(jsonb_build_object('kind', kind, 'name', name, 'creation', creation)
+                                                   ORDER BY kind, name), '[]')
+                           FROM coldfront._table_parts(p_table)),
+               'has_row_security', relrowsecurity, 'forces_row_security', relforcerowsecurity,
+               'local_tie', coldfront._sharing_obstacle(p_table))
+      FROM pg_class
+     WHERE oid = p_table AND relkind <> 'v';
+$$;
+
 -- Describes a tiered table for other servers, which get read-only access to its cold rows.
 CREATE OR REPLACE FUNCTION coldfront._describe_cold_rows(p_entry coldfront.tiered_views) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -40,22 +69,14 @@ BEGIN
                                     FROM jsonb_array_elements(coldfront._grants(v_view)) AS g
                                    -- The other servers do not get the table's policies.
                                    WHERE g ->> 'privilege' = 'SELECT' AND NOT c.relrowsecurity),
-                       'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ')
-                                     FROM pg_options_to_table(f.ftoptions) AS o
-                                    WHERE o.option_name <> 'write_path'),
-                       'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
-                                                     || coalesce(coldfront._options_clause(a.attfdwoptions), '')
-                                                     || coldfront._collate(a.atttypid, a.attcollation),
-                                                     ', ' ORDER BY a.attnum)
-                                     FROM pg_attribute AS a
-                                    WHERE a.attrelid = v_cold AND a.attnum > 0 AND NOT a.attisdropped),
-                       'query', format('SELECT %s FROM coldfront_cold.%I WHERE %I < %L::%s',
+                       'options', coldfront._foreign_options(v_cold),
+                       'columns', coldfront._column_definitions(v_cold, NULL),
+                       'query', format('SELECT %s FROM %s WHERE %I < %L::%s',
                                        (SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY a.attnum)
                                           FROM pg_attribute AS a
                                          WHERE a.attrelid = v_view AND a.attnum > 0 AND NOT a.attisdropped),
-                                       p_entry.foreign_table, v_key.key_column, v_cutoff, v_key.key_type))
-              FROM pg_class AS c, pg_foreign_table AS f
-             WHERE c.oid = v_view AND f.ftrelid = v_cold AND v_cutoff IS NOT NULL);
+                                       v_cold, v_key.key_column, v_cutoff, v_key.key_type))
+              FROM pg_class AS c WHERE c.oid = v_view AND v_cold IS NOT NULL AND v_cutoff IS NOT NULL);
 END
 $$;
 
@@ -73,27 +94,9 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
                'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid),
-               'query', regexp_replace(pg_get_viewdef(v.oid),
-                                       '\n   FROM coldfront_base\.(?="(?:[^"]|"")*"[^"]*;$|\w+;$)',
-                                       E'\n   FROM coldfront_cold.'),
-               'options', (SELECT string_agg(format('%I %L', o.option_name, o.option_value), ', ')
-                             FROM pg_options_to_table(f.ftoptions) AS o
-                            WHERE o.option_name <> 'write_path'),
-               'columns', (SELECT string_agg(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod))
-                                             || coalesce(coldfront._options_clause(a.attfdwoptions), '')
-                                             || coldfront._collate(a.atttypid, a.attcollation)
-                                             || CASE WHEN s.attgenerated <> ''
-                                                         THEN format(' GENERATED ALWAYS AS (%s) STORED',
-                                                                     pg_get_expr(d.adbin, d.adrelid))
-                                                     WHEN s.atthasdef
-                                                         THEN format(' DEFAULT %s', pg_get_expr(d.adbin, d.adrelid))
-                                                     ELSE '' END
-                                             || CASE WHEN s.attnotnull THEN ' NOT NULL' ELSE '' END,
-                                             ', ' ORDER BY s.attnum)
-                             FROM pg_attribute AS a
-                             LEFT JOIN pg_attribute AS s ON (s.attrelid, s.attname) = (source, a.attname)
-                             LEFT JOIN pg_attrdef AS d ON (d.adrelid, d.adnum) = (s.attrelid, s.attnum)
-                            WHERE a.attrelid = f.ftrelid AND a.attnum > 0 AND NOT a.attisdropped),
+               'query', replace(pg_get_viewdef(v.oid), E'\n   FROM ' || source, E'\n   FROM ' || f.ftrelid::regclass),
+               'options', coldfront._foreign_options(f.ftrelid),
+               'columns', coldfront._column_definitions(f.ftrelid, source),
                'checks', (SELECT string_agg(format(', CONSTRAINT %I %s', n.conname, pg_get_constraintdef(n.oid)), ''
                                             ORDER BY n.conname)
                             FROM pg_constraint AS n
@@ -120,26 +123,19 @@ $$;
 
 -- Gives each column a stable ID, so that undrained rows can be matched to columns that another server has renamed.
 CREATE OR REPLACE FUNCTION coldfront._number_columns(p_foreign_table name) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_options text := (
-        SELECT string_agg(format('ALTER COLUMN %I OPTIONS (ADD id %L)', a.attname, gen_random_uuid()), ', ')
-          FROM pg_attribute AS a
-         WHERE a.attrelid = to_regclass(format('coldfront_cold.%I', p_foreign_table))
-           AND a.attnum > 0 AND NOT a.attisdropped
-           AND NOT EXISTS (SELECT FROM pg_options_to_table(a.attfdwoptions) AS o WHERE o.option_name = 'id'));
-BEGIN
-    IF v_options IS NOT NULL THEN
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I %s', p_foreign_table, v_options));
-    END IF;
-END
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded('ALTER FOREIGN TABLE ' || coldfront._cold_name(p_foreign_table)
+                                || string_agg(format(' ALTER %I OPTIONS (ADD id %L)', attname, gen_random_uuid()), ','))
+      FROM pg_attribute
+     WHERE attrelid = to_regclass(coldfront._cold_name(p_foreign_table)) AND attnum > 0 AND NOT attisdropped
+       AND NOT EXISTS (SELECT FROM pg_options_to_table(attfdwoptions) WHERE option_name = 'id');
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._columns_by_number(p_foreign_table name) RETURNS jsonb
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_object_agg(o.option_value, a.attname)
       FROM pg_attribute AS a, pg_options_to_table(a.attfdwoptions) AS o
-     WHERE a.attrelid = to_regclass(format('coldfront_cold.%I', p_foreign_table)) AND NOT a.attisdropped
+     WHERE a.attrelid = to_regclass(coldfront._cold_name(p_foreign_table)) AND NOT a.attisdropped
        AND o.option_name = 'id';
 $$;
 
@@ -288,5 +284,41 @@ BEGIN
             END;
         END;
     END IF;
+END
+$$;
+
+-- Whether all writers of a table on this server drain it at COMMIT, without counting the index p_new.
+CREATE OR REPLACE FUNCTION coldfront._drains_at_commit(p_ref text, p_new oid) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.tiered_views AS v
+                    WHERE iceberg_table = p_ref
+                      AND (coldfront._write_path(foreign_table) = 'lake'
+                           OR EXISTS (SELECT FROM pg_index
+                                       WHERE indrelid = coldfront._view_of(v) AND indisunique
+                                         AND indexrelid <> p_new)));
+$$;
+
+-- Rejects a new key or a conversion of values while any server can have undrained rows of a shared table, which it
+-- would miss. p_new is the key's index, or zero.
+CREATE OR REPLACE FUNCTION coldfront._require_shared_rows(p_table regclass, p_new oid) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref text := (coldfront._entry_of(p_table)).iceberg_table;
+BEGIN
+    IF v_ref IS NULL OR EXISTS (SELECT FROM pg_index WHERE indexrelid = p_new AND NOT indisunique) THEN
+        RETURN;
+    ELSIF NOT coldfront._drains_at_commit(v_ref, p_new)
+          OR EXISTS (SELECT FROM coldfront._mesh_addresses() AS a
+                      WHERE coldfront._ask_peer(a.name, a.dsn,
+                                                format('SELECT to_jsonb(coldfront._drains_at_commit(%L, 0))', v_ref))
+                            <> 'true') THEN
+        RAISE EXCEPTION 'coldfront: cannot % % while other servers can have undrained rows of it',
+            CASE WHEN p_new = 0 THEN 'convert a column of' ELSE 'add a key to' END, p_table
+            USING ERRCODE = '55000',
+                  HINT = 'Switch the table to the write path lake with coldfront.set_write_path(), '
+                         'and try again when all servers have followed.';
+    END IF;
+    -- The statement must see what the other servers have committed, and they must wait for it.
+    PERFORM coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref)), coldfront._claim_iceberg_lock(v_ref);
 END
 $$;

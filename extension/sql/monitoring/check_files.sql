@@ -61,7 +61,7 @@ BEGIN
                c_restore_again
           FROM coldfront.tiered_views
          WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL
-            OR to_regclass(format('coldfront_cold.%I', foreign_table)) IS NULL;
+            OR to_regclass(coldfront._cold_name(foreign_table)) IS NULL;
 END
 $$;
 

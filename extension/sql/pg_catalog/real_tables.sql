@@ -84,8 +84,9 @@ BEGIN
 END
 $$;
 
--- Makes has_cold_rows the only storage parameter of a new real table.
+-- Gives a new real table the storage parameter that every real table has. It can change no other relation.
 CREATE OR REPLACE FUNCTION coldfront._set_has_cold_rows(p_table regclass) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    UPDATE pg_class SET reloptions = '{has_cold_rows=true}' WHERE oid = p_table;
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE pg_class SET reloptions = array_append(reloptions, 'has_cold_rows=true')
+     WHERE oid = p_table AND coldfront._is_real(p_table) AND array_position(reloptions, 'has_cold_rows=true') IS NULL;
 $$;

@@ -241,7 +241,7 @@ CREATE OR REPLACE FUNCTION coldfront._restore_batch(p_foreign_table name, p_layo
     RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_foreign  regclass := to_regclass(format('coldfront_cold.%I', p_foreign_table));
+    v_foreign  regclass := to_regclass(coldfront._cold_name(p_foreign_table));
     v_restored jsonb := coldfront._restored_rows(v_foreign);
 BEGIN
     IF v_foreign IS NULL THEN
@@ -368,7 +368,7 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_copy(p_table regclass) RETURNS tex
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_name    name := (SELECT relname FROM pg_class WHERE oid = p_table);
-    v_foreign regclass := to_regclass(format('coldfront_cold.%I', v_name));
+    v_foreign regclass := to_regclass(coldfront._cold_name(v_name));
 BEGIN
     IF p_table = v_foreign THEN
         PERFORM coldfront._begin_restore(v_foreign);

@@ -43,7 +43,7 @@ BEGIN
     END IF;
     PERFORM coldfront._await_relocation(), coldfront._lock_relocation();
     -- Sessions that still use the old warehouse must not commit, or add its paths to a delta, during the relocation.
-    PERFORM coldfront._lock_relation(to_regclass(format('coldfront_cold.%I', foreign_table)))
+    PERFORM coldfront._lock_relation(to_regclass(coldfront._cold_name(foreign_table)))
        FROM coldfront.tiered_views;
     FOR v_table IN SELECT t.* FROM coldfront_catalog.iceberg_tables AS t
                     WHERE t.iceberg_type IS DISTINCT FROM 'VIEW'

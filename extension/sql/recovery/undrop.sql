@@ -32,11 +32,14 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
     WITH attached (class, oid, kind, name, statement) AS (
         -- The column definitions of a foreign table have already created NOT NULL constraints, but under other names.
         (SELECT k.tableoid, k.oid, 'CONSTRAINT', k.conname,
-                format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
-                       'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname, pg_get_constraintdef(k.oid))
+                -- See _column_list_of.
+                CASE WHEN NOT (coldfront._is_real(p_relation) AND k.contype IN ('c', 'n') AND k.convalidated)
+                     THEN format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
+                                 'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname,
+                                 pg_get_constraintdef(k.oid)) END
            FROM pg_constraint AS k
            LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
-            AND (NOT coldfront._is_real(p_relation) OR p_relation::text LIKE 'coldfront\_base.%')
+            AND NOT coldfront._is_real(p_relation)
           WHERE k.conrelid = p_relation AND k.contype NOT IN ('f', 't')
           ORDER BY k.contype)
         UNION ALL
@@ -47,7 +50,7 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
         SELECT tableoid, oid, 'TRIGGER', tgname, pg_get_triggerdef(oid)
           FROM pg_trigger
          WHERE tgrelid = p_relation AND NOT tgisinternal)
-    SELECT ARRAY(SELECT statement FROM attached)
+    SELECT ARRAY(SELECT statement FROM attached WHERE statement IS NOT NULL)
            || ARRAY(SELECT format('ALTER TABLE %s %s TRIGGER %I', p_relation,
                                   CASE tgenabled WHEN 'D' THEN 'DISABLE'
                                                  WHEN 'A' THEN 'ENABLE ALWAYS'
@@ -63,14 +66,62 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
                      WHERE (d.classoid, d.objoid) = ('pg_class'::regclass, p_relation));
 $$;
 
--- Returns the statements that re-create a decoupled table, given its result of _describe_relation. The base table of a
--- view is created as a foreign table, which _restore_definition converts.
-CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_cold regclass, p_description jsonb)
+-- Returns the indexes and the identity sequences of a relation, whose names must be unique in its schema.
+CREATE OR REPLACE FUNCTION coldfront._named_parts(p_relation regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT indexrelid FROM pg_index WHERE indrelid = p_relation
+    UNION ALL
+    SELECT objid FROM pg_depend JOIN pg_sequence ON seqrelid = objid
+     WHERE (classid, refclassid, refobjid, deptype) = ('pg_class'::regclass, 'pg_class'::regclass, p_relation, 'i');
+$$;
+
+-- Returns the statements that complete a heap table once it has its owner and constraints, and make it a real table.
+-- Foreign keys are not validated, because their parents may have changed, and the cold rows are not readable yet.
+CREATE OR REPLACE FUNCTION coldfront._real_table_statements(p_table regclass) RETURNS text[]
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_column record;
+    v_state  record;
+    v_all    text[];
+BEGIN
+    FOR v_column IN SELECT attname, attidentity, pg_get_serial_sequence(p_table::text, attname)::regclass AS sequence
+                      FROM pg_attribute WHERE attrelid = p_table AND attidentity <> '' AND NOT attisdropped LOOP
+        -- The sequence of a partition belongs to its parent.
+        CONTINUE WHEN v_column.sequence IS NULL;
+        EXECUTE format('SELECT last_value, is_called FROM %s', v_column.sequence) INTO v_state;
+        v_all := v_all
+                 || format('ALTER TABLE %s ALTER %I ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)',
+                           p_table, v_column.attname,
+                           CASE v_column.attidentity WHEN 'a' THEN 'ALWAYS' ELSE 'BY DEFAULT' END, v_column.sequence,
+                           regexp_replace(coldfront._sequence_definition(v_column.sequence), '^AS \w+', ''))
+                 || format('SELECT setval(%L, %L, %L)', v_column.sequence, v_state.last_value, v_state.is_called);
+    END LOOP;
+    RETURN v_all || ARRAY(SELECT creation FROM coldfront._table_parts(p_table) WHERE kind IN ('index', 'policy'))
+           || ARRAY(SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s %s', p_table, k.conname,
+                                  pg_get_constraintdef(k.oid), CASE WHEN k.convalidated THEN 'NOT VALID' END)
+                      FROM pg_constraint AS k
+                      LEFT JOIN pg_constraint AS parent ON parent.oid = k.conparentid
+                     WHERE k.conrelid = p_table AND k.contype = 'f' AND parent.conrelid IS DISTINCT FROM p_table)
+           || (SELECT format(
+                          'ALTER TABLE %s %s ROW LEVEL SECURITY, %s FORCE ROW LEVEL SECURITY, REPLICA IDENTITY %s, '
+                          'SET ACCESS METHOD iceberg',
+                          p_table, CASE WHEN relrowsecurity THEN 'ENABLE' ELSE 'DISABLE' END,
+                          CASE WHEN NOT relforcerowsecurity THEN 'NO' END,
+                          coalesce((SELECT format('USING INDEX %I', i.relname)
+                                      FROM pg_index JOIN pg_class AS i ON i.oid = indexrelid
+                                     WHERE indrelid = p_table AND indisreplident),
+                                   CASE relreplident WHEN 'f' THEN 'FULL' WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END))
+                 FROM pg_class
+                WHERE oid = p_table);
+END
+$$;
+
+-- Returns the statements that re-create the relations of a decoupled table. p_view is p_real if there is no view.
+CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_real regclass, p_cold regclass)
     RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_sequences regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(p_view));
-    v_source    regclass := coldfront._view_source((coldfront._entry_of(p_view)).foreign_table);
     v_object    regclass;
     v_state     record;
     v_all       text[];
@@ -80,24 +131,21 @@ BEGIN
         v_all := v_all || format('CREATE SEQUENCE %s %s', v_object, coldfront._sequence_definition(v_object))
                        || format('SELECT setval(%L, %L, %L)', v_object, v_state.last_value, v_state.is_called);
     END LOOP;
-    v_all := v_all
-             || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)',
-                       v_source, p_description ->> 'columns', p_description ->> 'options')
-             || CASE WHEN coldfront._is_real(p_view) THEN ARRAY[coldfront._table_statement(p_view)]
-                     ELSE format(
-                         'CREATE VIEW %s %s AS %s', p_view,
-                         (SELECT 'WITH (' || array_to_string(reloptions, ', ') || ')' FROM pg_class WHERE oid = p_view),
-                         pg_get_viewdef(p_view))
-                          || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, key, value)
-                                     FROM jsonb_each_text(nullif(p_description -> 'defaults', 'null'))) END;
-    FOREACH v_object IN ARRAY v_sequences || v_source || p_view LOOP
+    v_all := v_all || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', p_cold,
+                             coldfront._column_definitions(p_cold, p_cold), coldfront._foreign_options(p_cold))
+             || ARRAY(SELECT format('CREATE TABLE %s (%s) USING heap %s', p_real, coldfront._column_list_of(p_real),
+                                    coldfront._with_clause(p_real)) WHERE p_real IS NOT NULL);
+    IF p_view IS DISTINCT FROM p_real THEN
+        v_all := v_all
+                 || format('CREATE VIEW %s %s AS %s', p_view, coldfront._with_clause(p_view), pg_get_viewdef(p_view))
+                 || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, name, "default")
+                            FROM coldfront._describe_columns(p_view) WHERE "default" IS NOT NULL);
+    END IF;
+    FOREACH v_object IN ARRAY array_remove(v_sequences || ARRAY[p_cold, p_real, nullif(p_view, p_real)::regclass], NULL)
+    LOOP
         v_all := v_all || coldfront._attachment_statements(v_object) || coldfront._privilege_statements(v_object);
     END LOOP;
-    IF coldfront._is_real(p_view) THEN
-        v_all := v_all || coldfront._real_table_statements(p_view);
-    ELSIF v_source <> p_cold THEN
-        v_all := v_all || format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_cold', v_source);
-    END IF;
+    v_all := v_all || coldfront._real_table_statements(p_real);
     RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column")
                             FROM coldfront._sequences_of(p_view));
 END
@@ -114,25 +162,24 @@ DECLARE
                                               WHERE k.table_uuid = p_uuid AND k.definition IS NULL);
     v_view        regclass := format('%I.%I', v_entry.schema_name, v_entry.table_name);
     v_cold        regclass := coldfront._foreign_table(v_entry.foreign_table);
-    v_base        regclass := coldfront._base_table(v_entry.foreign_table);
+    v_real        regclass := coldfront._heap_part(v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
     v_parts       regclass[] :=
-        ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_view));
+        ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_real));
     v_sequences   jsonb :=
         (SELECT jsonb_object_agg(v_placeholder || oid, relname) FROM pg_class WHERE oid = ANY (v_parts));
     v_statements  text[];
 BEGIN
     BEGIN
         PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', object, name))
-           FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_base, v_placeholder)
-                 UNION ALL
+           FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_real, v_placeholder)
+                 UNION
                  SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name)
           WHERE object IS NOT NULL;
         UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder
          WHERE iceberg_table = v_entry.iceberg_table;
-        v_statements := coldfront._definition_statements(v_view, v_cold,
-                                                         coldfront._describe_relation(v_entry.iceberg_table));
+        v_statements := coldfront._definition_statements(v_view, v_real, v_cold);
         -- Undo the renames, so that the messages and event triggers of the drop see the real names.
         RAISE no_data_found;
     EXCEPTION WHEN no_data_found THEN
@@ -142,7 +189,7 @@ BEGIN
                'statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
                'vectors', coldfront._describe_vectors(v_entry), 'created_at', v_entry.created_at,
-               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_base]))
+               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_real]))
      WHERE table_uuid = p_uuid;
 END
 $$;
@@ -198,7 +245,7 @@ DECLARE
     v_placeholder text := p.definition ->> 'placeholder';
     v_foreign     name := coldfront._foreign_table_name(p.schema_name, p_name);
     v_statement   text;
-    v_sequence    record;
+    v_part        record;
 BEGIN
     PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', format('%I.%I', p.schema_name, p.table_name),
                                            current_user);
@@ -208,14 +255,15 @@ BEGIN
             PERFORM set_config('role', v_role, true);
         END IF;
     END LOOP;
-    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET table_name %L, SET relation %L)',
-        v_placeholder, (parse_ident(p_ref))[3], p.schema_name || '.' || p_name);
-    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I RENAME TO %I', v_placeholder, v_foreign);
+    EXECUTE format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L, SET relation %L)',
+                   coldfront._cold_name(v_placeholder), (parse_ident(p_ref))[3], p.schema_name || '.' || p_name);
     EXECUTE format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);
-    FOR v_sequence IN SELECT * FROM jsonb_each_text(nullif(p.definition -> 'sequences', 'null')) LOOP
-        -- The list also has the indexes of a real table, apart from any that were invalid.
-        EXECUTE format('ALTER TABLE IF EXISTS %I.%I RENAME TO %I',
-                       p.schema_name, v_sequence.key, coldfront._unused_name(p.schema_name, v_sequence.value));
+    -- The list of sequences also has the indexes of a real table.
+    FOR v_part IN SELECT c.oid::regclass, nspname, coalesce(p.definition -> 'sequences' ->> relname, v_foreign) AS name
+                    FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+                   WHERE c.oid IN (coldfront._foreign_table(v_placeholder), coldfront._base_table(v_placeholder))
+                      OR p.definition -> 'sequences' ? relname LOOP
+        EXECUTE format('ALTER TABLE %s RENAME TO %I', v_part.oid, coldfront._unused_name(v_part.nspname, v_part.name));
     END LOOP;
     -- Commit stamps are named after created_at. With a new one, older backups would take later commits for another
     -- writer's and show them.
@@ -230,11 +278,10 @@ BEGIN
      WHERE m.table_name IS NOT NULL;
     PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
     IF coldfront._heap_part(v_foreign) IS NULL THEN
-        PERFORM coldfront._for_owner(format('%I.%I', p.schema_name, p_name)::regclass, '_add_base_table');
+        -- Up to release 0.3.0, a view was saved without its base table. This call converts it.
         PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
     ELSE
-        PERFORM coldfront._create_stubs(coldfront._heap_part(v_foreign));
-        PERFORM coldfront._mark_write_path(v_foreign, 'lake') WHERE p.definition ->> 'write_path' = 'lake';
+        PERFORM coldfront._construct_table(v_foreign, p.definition ->> 'write_path');
     END IF;
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %',

@@ -40,7 +40,7 @@ $$;
 
 -- Lists what the relations use, directly or indirectly. is_evaluated marks the objects whose code can run while the
 -- definition is executed: PostgreSQL plans generation expressions and a real table's constraints and indexes, and
--- checks the domains inside array, range and composite literals when it parses them.
+-- checks the domains inside array, range and composite literals when it parses them. The user's relation is first.
 CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH RECURSIVE used (class, object, is_expression, is_evaluated) AS (
@@ -51,7 +51,7 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
           JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
          WHERE d.adrelid = ANY (p_relations)
         UNION
-        SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND connamespace <> 'coldfront_base'::regnamespace
+        SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND conrelid = p_relations[1]
           FROM pg_constraint
          WHERE conrelid = ANY (p_relations)
         UNION

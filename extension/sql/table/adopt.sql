@@ -82,13 +82,11 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._make_read_only(p_foreign_table name) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    EXECUTE format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON coldfront_cold.%I FOR EACH STATEMENT '
-                   'EXECUTE FUNCTION coldfront._refuse_write()',
-                   p_foreign_table);
-END
+-- p_call is the trigger function that raises the error, with its arguments.
+CREATE OR REPLACE FUNCTION coldfront._make_read_only(p_foreign_table name, p_call text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON %s '
+                                       'EXECUTE FUNCTION coldfront.%s', coldfront._cold_name(p_foreign_table), p_call));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.adopt_iceberg_table(p_schema text, p_table text, p_namespace text DEFAULT NULL,
@@ -100,18 +98,14 @@ DECLARE
     v_ref        text := coldfront._table_ref(v_namespace, p_table);
     v_foreign    name := coldfront._foreign_table_name(p_schema, p_table);
     v_entry      coldfront.tiered_views;
+    v_columns    jsonb;
     v_names      text[];
-    v_types      text[];
-    v_required   boolean[];
     v_obstacle   text;
     v_format     text;
     v_unknown    text;
-    v_definition text;
-    v_select     text;
     v_nested     text[];
     v_vectors    text[];
-    v_column     text;
-    v_check      text;
+    v_checks     text[];
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_schema IS NULL OR p_table IS NULL OR p_writable IS NULL THEN
@@ -126,17 +120,14 @@ BEGIN
     PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref),
             coldfront._await_relocation();
     PERFORM coldfront._adopt_kept_table(v_ref, p_writable);
-    SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null),
-           coalesce(array_agg(c.name) FILTER (WHERE c.is_nested), '{}')
-      INTO v_names, v_types, v_required, v_nested
-      FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}')) AS c;
     -- The cluster columns of vector indexes stay hidden.
-    v_vectors := ARRAY(SELECT v.name FROM unnest(v_names, v_types) WITH ORDINALITY AS v (name, type, number)
-                        WHERE CASE WHEN v_types[array_position(v_names, '_cf_vec_list_' || v.name)] = 'integer'
-                                   THEN coldfront._iceberg_storage_type(v.type) = 'FLOAT[]' END ORDER BY v.number);
-    SELECT array_agg(c.name), array_agg(c.type), array_agg(c.not_null) INTO v_names, v_types, v_required
-      FROM unnest(v_names, v_types, v_required) AS c (name, type, not_null)
-     WHERE c.name NOT IN (SELECT '_cf_vec_list_' || unnest(v_vectors));
+    WITH lake AS (SELECT * FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}'))),
+         vectors AS (SELECT name FROM lake
+                      WHERE CASE WHEN ('_cf_vec_list_' || name, 'integer') IN (SELECT name, type FROM lake)
+                                 THEN coldfront._iceberg_storage_type(type) = 'FLOAT[]' END)
+    SELECT jsonb_agg(lake), array_agg(name), '{}' || array_agg(name) FILTER (WHERE is_nested), ARRAY(TABLE vectors)
+      INTO v_columns, v_names, v_nested, v_vectors
+      FROM lake WHERE name NOT IN (SELECT '_cf_vec_list_' || name FROM vectors);
     SELECT k INTO v_unknown FROM jsonb_object_keys(p_types) AS k WHERE k <> ALL (v_names) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown
@@ -169,34 +160,21 @@ BEGIN
                              'remove the table property coldfront.owner with any Iceberg client.';
         END IF;
     END IF;
-    SELECT string_agg(quote_ident(v_names[t."position"]), ', ' ORDER BY t."position"),
-           string_agg(format('%I %s', v_names[t."position"], t.declared)
-                      || CASE WHEN v_required[t."position"] THEN ' NOT NULL' ELSE '' END
-                      || CASE WHEN t.dimensions IS NOT NULL
-                              THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions)
-                              ELSE '' END,
-                      ', ' ORDER BY t."position")
-      INTO v_select, v_definition
-      FROM coldfront._column_types(v_names, v_types) AS t;
+    v_checks := coldfront._lake_length_checks(v_ref);
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
                                         is_writable, table_uuid, vec_columns)
     VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref), v_vectors);
     INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (v_ref, '{}') ON CONFLICT DO NOTHING;
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
-                   'OPTIONS (namespace %L, table_name %L, relation %L, padded ''true'')',
-                   v_foreign, v_definition, v_namespace, p_table, p_schema || '.' || p_table);
-    FOREACH v_column IN ARRAY v_nested LOOP
-        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ALTER COLUMN %I OPTIONS (ADD nested ''true'')',
-                       v_foreign, v_column);
-    END LOOP;
-    FOREACH v_check IN ARRAY coldfront._lake_length_checks(v_ref) LOOP
-        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
-    END LOOP;
-    EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table, v_select, v_foreign);
+    PERFORM coldfront._create_foreign_table(
+        v_foreign, coldfront._column_list(v_columns, CASE WHEN NOT p_writable THEN v_checks END), v_ref,
+        p_schema || '.' || p_table);
+    PERFORM coldfront._unguarded(format(
+                'ALTER FOREIGN TABLE %s OPTIONS (ADD padded ''true'') %s', coldfront._cold_name(v_foreign),
+                string_agg(format(', ALTER %I OPTIONS (ADD nested ''true'')', n), ''))) FROM unnest(v_nested) AS n;
     IF p_writable THEN
-        PERFORM coldfront._for_owner(format('%I.%I', p_schema, p_table)::regclass, '_add_base_table');
+        PERFORM coldfront._construct_table(v_foreign, 'lake', coldfront._column_list(v_columns, v_checks), '{}');
     ELSE
-        PERFORM coldfront._make_read_only(v_foreign);
+        PERFORM coldfront._create_view(v_foreign, '{}'), coldfront._make_read_only(v_foreign, '_refuse_write()');
     END IF;
 END
 $$;
@@ -224,15 +202,7 @@ BEGIN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     PERFORM coldfront._disown(v_entry.iceberg_table);
-    -- The DDL guard allows the relation to be dropped once its registry row is gone.
-    DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF coldfront._is_real(coldfront._view_of(v_entry)) THEN
-        EXECUTE format('DROP TABLE %I.%I', p_schema, p_table);
-    ELSE
-        PERFORM coldfront._drop_view(v_entry, 'RESTRICT', false);
-    END IF;
-    EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', v_entry.foreign_table);
-    PERFORM coldfront._drop_delta(v_entry.foreign_table, false);
+    PERFORM coldfront._dismantle_table(v_entry, false), coldfront._drop_delta(v_entry.foreign_table, false);
 END
 $$;
 COMMENT ON FUNCTION coldfront.release_iceberg_table IS

@@ -30,7 +30,7 @@ $$;
 -- Returns the relation from which the view of a decoupled table selects.
 CREATE OR REPLACE FUNCTION coldfront._view_source(p_foreign_table name) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(coldfront._base_table(p_foreign_table), to_regclass(format('coldfront_cold.%I', p_foreign_table)));
+    SELECT coalesce(coldfront._base_table(p_foreign_table), to_regclass(coldfront._cold_name(p_foreign_table)));
 $$;
 
 -- Returns the correct query for the view of a decoupled table.
@@ -148,8 +148,6 @@ DECLARE
                           AND NOT EXISTS (SELECT "position", name, type, "collation" FROM coldfront._columns(v_former)
                                           EXCEPT
                                           SELECT "position", name, type, "collation" FROM coldfront._columns(p_table));
-    v_options  text := (SELECT 'WITH (' || string_agg(format('%I = %L', option_name, option_value), ', ') || ')'
-                          FROM pg_class, pg_options_to_table(reloptions) WHERE oid = v_former);
     v_owner    regrole := (SELECT relowner FROM pg_class WHERE oid = p_table);
     v_ties     text[];
 BEGIN
@@ -165,7 +163,7 @@ BEGIN
     IF v_is_kept THEN
         EXECUTE format('ALTER VIEW %s RENAME TO %I', v_former, v_entry.table_name);
     END IF;
-    EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, v_options,
+    EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, coldfront._with_clause(v_former),
                    (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
                    p_table);
     IF v_former IS NULL THEN
@@ -186,19 +184,6 @@ BEGIN
                                     has_schema_privilege(v_owner::oid, v_entry.schema_name, 'USAGE'))
        FROM coldfront._columns(p_table), coldfront._column_expression(p_table, name) AS expression
       WHERE NOT generated AND expression IS DISTINCT FROM coldfront._column_expression(v_name::regclass, name);
-END
-$$;
-
--- Drops the view of a decoupled table whose registry entry is gone. With p_keeps_table, its base table stays.
-CREATE OR REPLACE FUNCTION coldfront._drop_view(p_entry coldfront.tiered_views, p_behavior text, p_keeps_table boolean)
-    RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM coldfront._drop_sequence_defaults(coldfront._view_source(p_entry.foreign_table));
-    EXECUTE format('DROP VIEW %I.%I %s', p_entry.schema_name, p_entry.table_name, p_behavior);
-    IF coldfront._base_table(p_entry.foreign_table) IS NOT NULL AND NOT p_keeps_table THEN
-        EXECUTE format('DROP TABLE coldfront_base.%I %s', p_entry.foreign_table, p_behavior);
-    END IF;
 END
 $$;
 

@@ -35,9 +35,13 @@ BEGIN
 END
 $$;
 
+-- Returns the qualified name of a foreign table, which need not exist.
+CREATE OR REPLACE FUNCTION coldfront._cold_name(p_name text) RETURNS text
+    LANGUAGE sql STABLE AS $$SELECT 'coldfront_cold.' OPERATOR(pg_catalog.||) pg_catalog.quote_ident(p_name)$$;
+
 -- Raises an error if the foreign table does not exist.
 CREATE OR REPLACE FUNCTION coldfront._foreign_table(p_name text) RETURNS regclass
-    LANGUAGE sql STABLE AS $$SELECT pg_catalog.format('coldfront_cold.%I', p_name)::pg_catalog.regclass$$;
+    LANGUAGE sql STABLE AS 'SELECT coldfront._cold_name(p_name)::pg_catalog.regclass';
 
 -- Returns the real table behind the view of a relation, or NULL if there is none. See table/base_tables.sql.
 CREATE OR REPLACE FUNCTION coldfront._base_table(p_foreign_table name) RETURNS regclass

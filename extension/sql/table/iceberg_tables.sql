@@ -109,18 +109,11 @@ $$;
 
 -- Each foreign table stores the name of its relation for use in messages. This refreshes those names after a rename.
 CREATE OR REPLACE FUNCTION coldfront._name_cold_tables(p_schema name) RETURNS void
-    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry coldfront.tiered_views;
-BEGIN
-    FOR v_entry IN SELECT v.* FROM coldfront.tiered_views AS v
-                     JOIN pg_foreign_table AS f ON f.ftrelid = coldfront._foreign_table(v.foreign_table)
-                    WHERE v.schema_name = p_schema
-                      AND NOT format('relation=%s.%s', v.schema_name, v.table_name) = ANY (f.ftoptions) LOOP
-        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET relation %L)',
-            v_entry.foreign_table, v_entry.schema_name || '.' || v_entry.table_name);
-    END LOOP;
-END
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET relation %L)', ftrelid::regclass, name))
+      FROM coldfront.tiered_views JOIN pg_foreign_table ON ftrelid = coldfront._foreign_table(foreign_table),
+           concat(schema_name, '.', table_name) AS name
+     WHERE schema_name = p_schema AND 'relation=' || name <> ALL (ftoptions);
 $$;
 
 -- Checks that a relation with rows in Iceberg can be created under this name in this database.
@@ -169,130 +162,36 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._check_collations(p_columns jsonb) RETURNS void
+-- Validates the argument p_columns of create_iceberg_table().
+CREATE OR REPLACE FUNCTION coldfront._check_column_definitions(p_columns jsonb) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_column record;
+    c     jsonb;
+    v_bad text;
 BEGIN
-    FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'type' AS type,
-                           e.value ->> 'collation' AS "collation"
-                      FROM jsonb_array_elements(p_columns) AS e
-                     WHERE e.value ->> 'collation' IS NOT NULL LOOP
-        IF to_regcollation(v_column."collation") IS NULL THEN
-            RAISE EXCEPTION 'coldfront: collation % of column "%" does not exist', v_column."collation", v_column.name
-                USING ERRCODE = '42704',
-                      HINT = 'Qualify the collation with its schema, and double-quote it as you would in SQL.';
-        END IF;
-        IF (SELECT typcollation = 0 FROM pg_type WHERE oid = to_regtype(v_column.type)) THEN
-            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation because type % is not collatable',
-                v_column.name, v_column.type
-                USING ERRCODE = '42804';
-        END IF;
-    END LOOP;
-END
-$$;
-
--- Creates and registers the Iceberg table and the foreign table of a relation, and returns the name of the latter. The
--- caller applies the sort order, which is passed only because it decides how its columns are stored.
-CREATE OR REPLACE FUNCTION coldfront._create_storage(p_schema text, p_table text, p_columns jsonb,
-                                                     p_partition_cols text[], p_sort_by text[])
-    RETURNS name
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_lake_name  text;
-    v_ref        text;
-    v_foreign    name := coldfront._foreign_table_name(p_schema, p_table);
-    v_names      text[];
-    v_types      text[];
-    v_bad        text;
-    v_storage    jsonb;
-    v_definition text;
-    v_check      text;
-BEGIN
-    v_lake_name := coldfront._new_lake_name(p_schema, p_table, pg_current_xact_id()::text::bigint);
-    v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_lake_name);
     IF jsonb_typeof(p_columns) <> 'array' OR jsonb_array_length(p_columns) = 0 THEN
         RAISE EXCEPTION 'coldfront: p_columns must be a non-empty JSON array of {"name": …, "type": …} objects'
             USING ERRCODE = '22023';
     END IF;
-
-    SELECT array_agg(e.value ->> 'name' ORDER BY e.ordinality), array_agg(e.value ->> 'type' ORDER BY e.ordinality)
-      INTO v_names, v_types
-      FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS e;
-    IF array_position(v_names, NULL) IS NOT NULL OR array_position(v_types, NULL) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: every column must have a name and a type' USING ERRCODE = '22023';
-    END IF;
-    SELECT k INTO v_bad FROM jsonb_array_elements(p_columns) AS e, jsonb_object_keys(e) AS k
-     WHERE k NOT IN ('name', 'type', 'collation', 'not_null', 'default', 'generated') LIMIT 1;
-    IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: unrecognized key "%" in column definition', v_bad
-            USING ERRCODE = '22023', HINT = 'Valid keys are name, type, collation, not_null, default and generated.';
-    END IF;
-    PERFORM coldfront._check_column_names(v_names);
-    PERFORM coldfront._check_collations(p_columns);
-
-    SELECT string_agg(format('%I %s', v_names[t."position"], t.declared)
-                      || coalesce(' COLLATE ' || to_regcollation(c.value ->> 'collation')::text, '')
-                      || CASE WHEN c.value ->> 'generated' IS NOT NULL
-                              THEN format(' GENERATED ALWAYS AS (%s) STORED', c.value ->> 'generated')
-                              ELSE '' END
-                      || CASE WHEN c.value ->> 'default' IS NOT NULL THEN format(' DEFAULT %s', c.value ->> 'default')
-                              ELSE '' END
-                      || CASE WHEN (c.value ->> 'not_null')::boolean THEN ' NOT NULL' ELSE '' END
-                      || CASE WHEN t.dimensions IS NOT NULL
-                              THEN format(' CHECK (cardinality(%I) = %s)', v_names[t."position"], t.dimensions)
-                              ELSE '' END,
-                      ', ' ORDER BY t."position")
-      INTO v_definition
-      FROM coldfront._column_types(v_names, v_types) AS t
-      JOIN jsonb_array_elements(p_columns) WITH ORDINALITY AS c ON c.ordinality = t."position";
-
-    v_storage := coldfront._table_definition(v_names, v_types, '{}' || p_partition_cols, '{}' || p_sort_by);
-    PERFORM coldfront._claim_iceberg_lock(v_ref);
-    PERFORM coldfront._free_lake_name(v_ref);
-    PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
-    PERFORM coldfront._drop_abandoned_table(v_ref);
-    PERFORM coldfront._note_token(v_ref);
-    PERFORM coldfront._create_lake_table(v_ref, v_storage);
-
-    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)
-    VALUES (p_schema, p_table, v_ref, v_foreign, true);
-    -- Default expressions are parsed under this function's search_path, so names in them must be schema-qualified.
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
-                   'OPTIONS (namespace %L, table_name %L, relation %L)',
-                   v_foreign, v_definition, coldfront._lake_name(p_schema), v_lake_name, p_schema || '.' || p_table);
-    FOREACH v_check IN ARRAY coldfront._partition_checks(coalesce(p_partition_cols, '{}'), v_names, v_types) LOOP
-        EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I ADD CHECK (%s)', v_foreign, v_check);
+    FOR c IN SELECT jsonb_array_elements(p_columns) LOOP
+        IF c ->> 'name' IS NULL OR c ->> 'type' IS NULL THEN
+            RAISE EXCEPTION 'coldfront: every column must have a name and a type' USING ERRCODE = '22023';
+        END IF;
+        SELECT jsonb_object_keys(c - '{name,type,collation,not_null,default,generated}'::text[]) INTO v_bad;
+        IF FOUND THEN
+            RAISE EXCEPTION 'coldfront: unrecognized key "%" in column definition', v_bad USING ERRCODE = '22023',
+                HINT = 'Valid keys are name, type, collation, not_null, default and generated.';
+        END IF;
+        CONTINUE WHEN c ->> 'collation' IS NULL;
+        IF to_regcollation(c ->> 'collation') IS NULL THEN
+            RAISE EXCEPTION 'coldfront: collation % of column "%" does not exist', c ->> 'collation', c ->> 'name'
+                USING ERRCODE = '42704',
+                      HINT = 'Qualify the collation with its schema, and double-quote it as you would in SQL.';
+        ELSIF (SELECT typcollation = 0 FROM pg_type WHERE oid = to_regtype(c ->> 'type')) THEN
+            RAISE EXCEPTION 'coldfront: column "%" cannot have a collation because type % is not collatable',
+                c ->> 'name', c ->> 'type' USING ERRCODE = '42804';
+        END IF;
     END LOOP;
-    RETURN v_foreign;
-END
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._create_decoupled(p_schema text, p_table text, p_columns jsonb,
-                                                       p_partition_cols text[], p_sort_by text[])
-    RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_foreign name;
-    v_column  record;
-BEGIN
-    PERFORM coldfront._reject_on_standby();
-    IF p_schema IS NULL OR p_table IS NULL OR p_columns IS NULL THEN
-        RAISE EXCEPTION 'coldfront: schema, table and columns must not be NULL' USING ERRCODE = '22004';
-    END IF;
-    PERFORM coldfront._check_new_relation(p_schema, p_table);
-    v_foreign := coldfront._create_storage(p_schema, p_table, p_columns, p_partition_cols, p_sort_by);
-    EXECUTE format('CREATE VIEW %I.%I AS SELECT %s FROM coldfront_cold.%I', p_schema, p_table,
-                   (SELECT string_agg(quote_ident(c.value ->> 'name'), ', ' ORDER BY c.ordinality)
-                      FROM jsonb_array_elements(p_columns) WITH ORDINALITY AS c),
-                   v_foreign);
-    -- INSERT uses the defaults of the underlying table, but UPDATE … SET c = DEFAULT needs them on the view.
-    FOR v_column IN SELECT e.value ->> 'name' AS name, e.value ->> 'default' AS expression
-                      FROM jsonb_array_elements(p_columns) AS e WHERE e.value ->> 'default' IS NOT NULL LOOP
-        EXECUTE format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s',
-                       p_schema, p_table, v_column.name, v_column.expression);
-    END LOOP;
-    PERFORM coldfront._for_owner(format('%I.%I', p_schema, p_table)::regclass, '_add_base_table');
 END
 $$;
 
@@ -300,7 +199,7 @@ CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
     p_schema text, p_table text, p_columns jsonb, p_partition_cols text[] DEFAULT NULL) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._create_decoupled(p_schema, p_table, p_columns, p_partition_cols, NULL);
+    PERFORM coldfront.create_iceberg_table(p_schema, p_table, p_columns, p_partition_cols, 'lake');
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS
@@ -312,15 +211,22 @@ CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
     p_write_path text DEFAULT 'lake')
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_storage record;
 BEGIN
+    PERFORM coldfront._reject_on_standby();
     IF (p_write_path IN ('lake', 'wal')) IS NOT TRUE THEN
         RAISE EXCEPTION 'coldfront: p_write_path of %.% must be "lake" or "wal"', p_schema, p_table
             USING ERRCODE = '22023';
+    ELSIF p_schema IS NULL OR p_table IS NULL OR p_columns IS NULL THEN
+        RAISE EXCEPTION 'coldfront: schema, table and columns must not be NULL' USING ERRCODE = '22004';
     END IF;
-    PERFORM coldfront._create_decoupled(p_schema, p_table, p_columns, p_partition_cols, NULL);
-    IF p_write_path = 'wal' THEN
-        PERFORM coldfront.set_write_path(p_schema, p_table, 'wal');
-    END IF;
+    PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._check_column_definitions(p_columns);
+    v_storage := coldfront._create_storage(p_schema, p_table, p_columns, p_partition_cols, NULL);
+    PERFORM coldfront._construct_table(
+                v_storage.foreign_name, p_write_path, coldfront._column_list(p_columns, v_storage.checks),
+                jsonb_build_object('defaults', jsonb_object_agg(c ->> 'name', c ->> 'default')))
+       FROM jsonb_array_elements(p_columns) AS c;
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS
@@ -377,15 +283,8 @@ BEGIN
          WHERE table_uuid = (SELECT uuid FROM coldfront._identify(v_entry.iceberg_table))
            AND p_purge IS NULL AND NOT v_expires;
     END IF;
-    -- The DDL guard allows the view to be dropped once its registry row is gone.
-    DELETE FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF v_is_view THEN
-        PERFORM coldfront._drop_view(v_entry, v_behavior, false);
     -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
-    ELSIF p_purge IS NOT NULL THEN
-        EXECUTE format('DROP TABLE %I.%I %s', p_schema, p_table, v_behavior);
-    END IF;
-    EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I %s', v_entry.foreign_table, v_behavior);
+    PERFORM coldfront._dismantle_table(v_entry, p_purge IS NULL AND NOT v_is_view, v_behavior);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept',

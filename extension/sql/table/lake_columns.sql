@@ -200,7 +200,7 @@ BEGIN
                    CROSS JOIN unnest(ARRAY[
                              format('%I.%I', e.schema_name, e.table_name),
                              CASE WHEN e.hot_table IS NOT NULL THEN format('%I.%I', e.schema_name, e.hot_table) END,
-                             format('coldfront_cold.%I', e.foreign_table), coldfront._delta(e.foreign_table)::text,
+                             coldfront._cold_name(e.foreign_table), coldfront._delta(e.foreign_table)::text,
                              coldfront._heap_part(e.foreign_table)::text]) AS n
                     JOIN pg_class AS c ON c.oid = to_regclass(n)
                     JOIN pg_class AS o ON o.oid = p_changed AND o.relowner <> c.relowner

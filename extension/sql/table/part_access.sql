@@ -98,9 +98,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._parts_of(p_table regclass) RETURNS SETOF regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT part FROM coldfront._foreign_table_of(p_table) AS f (name), LATERAL (
-        SELECT oid::regclass FROM pg_class
-         WHERE relname = f.name
-           AND relnamespace = ANY ('{coldfront_cold, coldfront_delta, coldfront_base}'::regnamespace[])
+        SELECT unnest(ARRAY[to_regclass(coldfront._cold_name(f.name)), coldfront._delta(f.name),
+                            coldfront._base_table(f.name)])
         UNION ALL
         SELECT inhrelid FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent WHERE inhparent = p_table
         UNION ALL
@@ -120,6 +119,6 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._confine_foreign_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT pg_advisory_xact_lock(hashtextextended('coldfront_privileges', 0));
-    SELECT coldfront._confine_grants(to_regclass(format('coldfront_cold.%I', foreign_table)), relation)
+    SELECT coldfront._confine_grants(to_regclass(coldfront._cold_name(foreign_table)), relation)
       FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS relation WHERE relation IS NOT NULL;
 $$;

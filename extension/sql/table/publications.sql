@@ -27,8 +27,8 @@ CREATE OR REPLACE FUNCTION coldfront._publication_problems(p_publication name, p
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     -- A table gets its tiers at the first pass, and keeps them if its lifecycle is removed.
     WITH listed AS (
-        SELECT schema_name, table_name, CASE WHEN hot_table IS NULL THEN foreign_table END AS base
-          FROM coldfront.tiered_views
+        SELECT schema_name, table_name, CASE WHEN hot_table IS NULL THEN (coldfront._table(v)).real_table END AS base
+          FROM coldfront.tiered_views AS v
         UNION SELECT schema_name, table_name, NULL FROM coldfront.partition_config
                WHERE hot_period IS NOT NULL AND time_column IS NULL),
     -- to_regclass() would need privileges on the schemas of other users.
@@ -41,10 +41,10 @@ CREATE OR REPLACE FUNCTION coldfront._publication_problems(p_publication name, p
      WHERE base IS NULL AND (p.publication <> p_publication) IS NOT TRUE
     UNION ALL
     SELECT format('publication %I sends the rows of the view %s under the name %s, which stops subscribers that lack '
-                  'that table', p.pubname, relation, b.oid::regclass),
+                  'that table', p.pubname, relation, base),
            format('ALTER TABLE %s SET ACCESS METHOD iceberg;', relation)
-      FROM wanted JOIN pg_class AS b ON (b.relnamespace, b.relname) = ('coldfront_base'::regnamespace, base)
-      JOIN pg_publication AS p ON p.puballtables AND (p.pubname <> p_publication) IS NOT TRUE;
+      FROM wanted, pg_publication AS p
+     WHERE base <> relation AND p.puballtables AND (p.pubname <> p_publication) IS NOT TRUE;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._warn_of_publications(p_publication name, p_table regclass) RETURNS void

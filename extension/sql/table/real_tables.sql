@@ -56,33 +56,6 @@ BEGIN
 END
 $$;
 
--- Gives a new real table its Iceberg table.
-CREATE OR REPLACE FUNCTION coldfront._bind_table(p_table regclass, p_partition_by text[], p_sort_by text[]) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_schema  name;
-    v_name    name;
-    v_foreign name;
-    v_check   text;
-BEGIN
-    SELECT n.nspname, c.relname INTO v_schema, v_name
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-     WHERE c.oid = p_table;
-    PERFORM coldfront._check_new_relation(v_schema, ''), coldfront._check_real_columns(p_table);
-    v_foreign := coldfront._create_storage(
-        v_schema, v_name,
-        jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', name, 'type', declared, 'collation', "collation"))
-                  ORDER BY "position"),
-        p_partition_by, p_sort_by) FROM coldfront._stored_columns(p_table);
-    -- A value that the partitioning cannot represent would make every drain fail.
-    FOR v_check IN SELECT pg_get_constraintdef(oid) FROM pg_constraint
-                    WHERE conrelid = coldfront._foreign_table(v_foreign) AND contype = 'c' LOOP
-        PERFORM coldfront._unguarded(format('ALTER TABLE %s ADD %s', p_table, v_check));
-    END LOOP;
-    PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
-END
-$$;
-
 -- Returns true if the Iceberg table can keep a column whose type and collation become these.
 CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column name, p_type oid, p_modifier integer,
                                                    p_collation oid)
@@ -183,8 +156,8 @@ CREATE OR REPLACE FUNCTION coldfront._awaits_registry(p_table regclass) RETURNS 
                      JOIN pg_namespace AS n ON n.oid = c.relnamespace
                     WHERE c.oid IN (p_table, pg_partition_root(p_table))
                       AND (format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
-                           OR (n.nspname = 'coldfront_base'
-                               AND ftrelid = to_regclass(format('coldfront_cold.%I', c.relname)))));
+                           OR (c.oid = coldfront._base_table(c.relname)
+                               AND ftrelid = to_regclass(coldfront._cold_name(c.relname)))));
 $$;
 
 -- Tells the writers of data files which string columns lead an index. The other types need no hint to get a Bloom

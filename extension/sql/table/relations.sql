@@ -74,9 +74,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass) RETURNS TABLE (object text, statement text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT DISTINCT 'view ' || c.oid::regclass,
-                    format('CREATE OR REPLACE VIEW %s%s AS %s', c.oid::regclass,
-                           coalesce((SELECT ' WITH (' || string_agg(o, ', ') || ')' FROM unnest(c.reloptions) AS o),
-                                    ''),
+                    format('CREATE OR REPLACE VIEW %s %s AS %s', c.oid::regclass, coldfront._with_clause(c.oid),
                            pg_get_viewdef(c.oid))
       FROM pg_depend d
       JOIN pg_rewrite r ON r.oid = d.objid
@@ -152,4 +150,93 @@ BEGIN
         END IF;
     END LOOP;
 END
+$$;
+
+-- Returns the WITH clause that gives a table or a view its options, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._with_clause(p_relation regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'WITH (' || string_agg(format('%I = %L', option_name, option_value), ', ') || ')'
+      FROM pg_class, pg_options_to_table(reloptions) WHERE oid = p_relation AND option_name <> 'has_cold_rows';
+$$;
+
+-- Returns the options of a foreign table apart from its write path.
+CREATE OR REPLACE FUNCTION coldfront._foreign_options(p_cold regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(format('%I %L', option_name, option_value), ', ')
+      FROM pg_foreign_table, pg_options_to_table(ftoptions) WHERE ftrelid = p_cold AND option_name <> 'write_path';
+$$;
+
+-- Returns the columns of a relation for CREATE FOREIGN TABLE. They get their order, defaults and NOT NULL constraints
+-- from p_source, unless that is NULL. The members of a mesh compare this text, so it must not change between releases.
+CREATE OR REPLACE FUNCTION coldfront._column_definitions(p_relation regclass, p_source regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(concat(format('%I %s', a.attname, format_type(a.atttypid, a.atttypmod)),
+                             coldfront._options_clause(a.attfdwoptions), coldfront._collate(a.atttypid, a.attcollation),
+                             CASE WHEN s.attgenerated <> '' THEN format(' GENERATED ALWAYS AS (%s) STORED', e)
+                                  ELSE ' DEFAULT ' || e END,
+                             CASE WHEN s.attnotnull THEN ' NOT NULL' END), ', ' ORDER BY s.attnum, a.attnum)
+      FROM pg_attribute AS a LEFT JOIN pg_attribute AS s ON (s.attrelid, s.attname) = (p_source, a.attname)
+      LEFT JOIN pg_attrdef ON (adrelid, adnum) = (s.attrelid, s.attnum), pg_get_expr(adbin, adrelid) AS e
+     WHERE a.attrelid = p_relation AND a.attnum > 0 AND NOT a.attisdropped;
+$$;
+
+-- Returns the statements that create and drop each constraint, index, policy and trigger of a table.
+CREATE OR REPLACE FUNCTION coldfront._table_parts(p_table regclass)
+    RETURNS TABLE (kind text, name name, creation text, removal text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET datestyle = 'ISO, YMD'
+    SET intervalstyle = postgres SET timezone = 'UTC' SET extra_float_digits = 3 AS $$
+    SELECT CASE contype WHEN 'c' THEN 'check' ELSE 'key' END, conname,
+           format('ADD CONSTRAINT %I %s', conname, pg_get_constraintdef(oid)),
+           format('ALTER TABLE %s DROP CONSTRAINT %I', p_table, conname)
+      FROM pg_constraint
+     WHERE conrelid = p_table AND contype IN ('c', 'p', 'u')
+    UNION ALL
+    SELECT 'index', c.relname, pg_get_indexdef(c.oid), format('DROP INDEX %s', c.oid::regclass)
+      FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
+     WHERE indrelid = p_table AND indisvalid
+       AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = c.oid AND contype IN ('p', 'u'))
+    UNION ALL
+    SELECT 'policy', policyname,
+           format('CREATE POLICY %I ON %s AS %s FOR %s TO %s %s %s', policyname, p_table, permissive, cmd,
+                  (SELECT string_agg(quote_ident(r), ', ') FROM unnest(roles) AS r), 'USING (' || qual || ')',
+                  'WITH CHECK (' || with_check || ')'),
+           format('DROP POLICY %I ON %s', policyname, p_table)
+      FROM pg_policies
+     WHERE format('%I.%I', schemaname, tablename) = p_table::text
+    UNION ALL
+    SELECT 'trigger', tgname,
+           concat(pg_get_triggerdef(oid),
+                  CASE WHEN tgenabled <> 'O'
+                       THEN format('; ALTER TABLE %s %s TRIGGER %I', p_table,
+                                   CASE tgenabled WHEN 'D' THEN 'DISABLE'
+                                                  WHEN 'A' THEN 'ENABLE ALWAYS'
+                                                  ELSE 'ENABLE REPLICA' END, tgname) END),
+           format('DROP TRIGGER %I ON %s', tgname, p_table)
+      FROM pg_trigger
+     WHERE tgrelid = p_table AND NOT tgisinternal;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._describe_columns(p_table regclass)
+    RETURNS TABLE ("position" bigint, name name, type text, not_null boolean, "default" text, generated text,
+                   identity "char")
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET datestyle = 'ISO, YMD'
+    SET intervalstyle = postgres SET timezone = 'UTC' SET extra_float_digits = 3 AS $$
+    SELECT row_number() OVER (ORDER BY attnum), attname,
+           format_type(atttypid, atttypmod) || coldfront._collate(atttypid, attcollation), attnotnull,
+           CASE WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END,
+           CASE WHEN attgenerated <> '' THEN pg_get_expr(adbin, adrelid) END, nullif(attidentity, '')
+      FROM pg_attribute
+      LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+     WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped;
+$$;
+
+-- Removes the constraints and defaults of a foreign table. The planner would go on trusting its constraints after the
+-- real table has dropped them.
+CREATE OR REPLACE FUNCTION coldfront._strip_definition(p_cold regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
+    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s',
+                                       p_cold, name, CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
+      FROM coldfront._columns(p_cold)
+     WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 $$;

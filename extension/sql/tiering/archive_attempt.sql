@@ -102,7 +102,7 @@ BEGIN
      WHERE schema_name = a.schema_name AND table_name = a.table_name;
     root := coldfront._hot_table(a.schema_name, a.table_name);
     SELECT k.key_column, k.key_type INTO key_column, key_type FROM coldfront._range_key(root) AS k;
-    cold := format('coldfront_cold.%I', v_entry.foreign_table);
+    cold := coldfront._cold_name(v_entry.foreign_table);
     iceberg_table := v_entry.iceberg_table;
     capture := format('coldfront_archive.capture_%s', p_attempt);
     SELECT string_agg(quote_ident(name), ', ' ORDER BY "position"),

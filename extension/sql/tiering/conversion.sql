@@ -42,14 +42,8 @@ BEGIN
     PERFORM coldfront._claim_iceberg_lock(p_ref);
     PERFORM coldfront._create_lake_table(p_ref, coldfront._table_definition(
         v_names, v_types, coldfront._lake_partitioning(p_period, v_key.key_column, v_key.key_type), '{}'));
-
-    EXECUTE format('CREATE FOREIGN TABLE coldfront_cold.%I (%s) SERVER coldfront '
-                   'OPTIONS (namespace %L, table_name %L, relation %L)',
-                   p_foreign,
-                   (SELECT string_agg(format('%I %s', name, type) || coalesce(' COLLATE ' || "collation", ''), ', '
-                                      ORDER BY "position")
-                      FROM coldfront._columns(p_root)),
-                   coldfront._lake_name(p_schema), (parse_ident(p_ref))[3], p_schema || '.' || p_table);
+    PERFORM coldfront._create_foreign_table(p_foreign, coldfront._column_definitions(p_root, NULL), p_ref,
+                                            p_schema || '.' || p_table);
 END
 $$;
 
@@ -165,8 +159,8 @@ DECLARE
 BEGIN
     SELECT cutoff INTO v_cutoff FROM coldfront.archive_watermark
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %I < %L::%s',
-                   p_entry.foreign_table, v_key.key_column, v_cutoff, v_key.key_type)
+    EXECUTE format('SELECT count(*) FROM %s WHERE %I < %L::%s',
+                   coldfront._cold_name(p_entry.foreign_table), v_key.key_column, v_cutoff, v_key.key_type)
        INTO v_rows;
     IF v_rows > 0 THEN
         RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows
@@ -223,7 +217,7 @@ BEGIN
     -- Autovacuum may have the delta, and yields only after deadlock_timeout.
     PERFORM set_config('lock_timeout', v_lock_timeout, true);
     PERFORM coldfront._drop_delta(p_entry.foreign_table, true), coldfront._forget_drains(p_entry.iceberg_table);
-    EXECUTE format('DROP FOREIGN TABLE coldfront_cold.%I', p_entry.foreign_table);
+    EXECUTE format('DROP FOREIGN TABLE %s', coldfront._cold_name(p_entry.foreign_table));
     IF v_spared THEN
         RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept',
             v_name, p_entry.iceberg_table;

@@ -157,8 +157,9 @@ BEGIN
         EXIT WHEN v_begin IS NULL;
     END LOOP;
     EXECUTE v_sum || format('(%s) AS h', array_to_string(v_sources, ' UNION ALL ')) INTO v_heap;
-    EXECUTE v_sum || format('coldfront_cold.%1$I WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s',
-                            p_entry.foreign_table, v_key.key_column, v_lower, v_cutoff, v_key.key_type)
+    EXECUTE v_sum || format('%1$s WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s',
+                            coldfront._cold_name(p_entry.foreign_table), v_key.key_column, v_lower, v_cutoff,
+                            v_key.key_type)
        INTO v_cold;
     IF v_cold IS DISTINCT FROM v_heap THEN
         RAISE EXCEPTION 'coldfront: row count or checksum mismatch: % rows of % were restored, and Iceberg holds %',
@@ -189,9 +190,9 @@ DECLARE
 BEGIN
     SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT c.%1$I::text FROM coldfront_cold.%2$I AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s '
+    EXECUTE format('SELECT c.%1$I::text FROM %2$s AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s '
                    'ORDER BY c.%1$I LIMIT 1',
-                   v_key.key_column, p_entry.foreign_table,
+                   v_key.key_column, coldfront._cold_name(p_entry.foreign_table),
                    coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type)
        INTO v_first;
     RETURN date_trunc(v_unit, coldfront._time_of(v_first, v_key.key_type, p_config));
@@ -254,11 +255,12 @@ BEGIN
     END IF;
     SELECT format('%I >= %L::%s', v_key.key_column, cutoff, v_key.key_type) INTO STRICT v_where
       FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
-    EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %s', v_entry.foreign_table, v_where) INTO v_rows;
+    EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
+       INTO v_rows;
     IF v_rows > 0 THEN
         PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v_entry.iceberg_table);
-        EXECUTE format('DELETE FROM coldfront_cold.%I WHERE %s', v_entry.foreign_table, v_where);
+        EXECUTE format('DELETE FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where);
         GET DIAGNOSTICS v_rows = ROW_COUNT;
     END IF;
     RETURN v_rows;

@@ -82,7 +82,8 @@ BEGIN
             RETURN 0;
         END IF;
         v_where := format('%I < %L::%s', v_key.key_column, v_expiry, v_key.key_type);
-        EXECUTE format('SELECT count(*) FROM coldfront_cold.%I WHERE %s', v_entry.foreign_table, v_where) INTO v_found;
+        EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
+           INTO v_found;
         IF v_found = 0 THEN
             RETURN 0;
         END IF;

@@ -173,22 +173,12 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._add_cold_tier(p_table regclass, p_column name, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_foreign name;
+    v_cold regclass;
 BEGIN
-    SELECT coldfront._create_storage(
-               n.nspname, c.relname,
-               (SELECT jsonb_agg(jsonb_strip_nulls(
-                           jsonb_build_object('name', name, 'type', declared, 'collation', "collation"))
-                                 ORDER BY "position")
-                  FROM coldfront._stored_columns(p_table)),
-               NULL, NULL)
-      INTO v_foreign
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-     WHERE c.oid = p_table;
-    EXECUTE format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (ADD time_column %L, ADD cutoff %L)',
-                   v_foreign, p_column, p_cutoff);
-    PERFORM coldfront._create_stubs(p_table), coldfront._note_indexed_columns(p_table, NULL);
-    PERFORM coldfront._copy_statistics_settings(p_table, coldfront._foreign_table(v_foreign));
+    PERFORM coldfront._bind_table(p_table, NULL, NULL);
+    v_cold := coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table);
+    EXECUTE format('ALTER FOREIGN TABLE %s OPTIONS (ADD time_column %L, ADD cutoff %L)', v_cold, p_column, p_cutoff);
+    PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
 END
 $$;
 
@@ -232,8 +222,8 @@ DECLARE
     v_config coldfront.partition_config;
 BEGIN
     IF p_renames ? v_column THEN
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE coldfront_cold.%I OPTIONS (SET time_column %L)',
-                                            v_entry.foreign_table, p_renames ->> v_column));
+        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column %L)',
+                                            coldfront._cold_name(v_entry.foreign_table), p_renames ->> v_column));
         v_config := coldfront._row_lifecycle(p_table);
         UPDATE coldfront.partition_config SET time_column = p_renames ->> v_column
          WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 use crate::pg::catalog;
 
 /// The schema of the base tables.
-pub const BASE_SCHEMA: &str = "coldfront_base";
+pub(super) const BASE_SCHEMA: &str = "coldfront_base";
 
 thread_local! {
     /// The routine of the access method, or null until this process has opened a real table.

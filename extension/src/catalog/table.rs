@@ -13,6 +13,14 @@ use super::{
 };
 use crate::pg::{catalog, inval, partition};
 
+/// The schemas of the parts that have the name of the foreign table.
+pub const PART_SCHEMAS: [&str; 3] = ["coldfront_cold", "coldfront_delta", BASE_SCHEMA];
+
+/// Whether the view of a table can select from this schema.
+pub fn has_view_sources(schema: &str) -> bool {
+    [BASE_SCHEMA, "coldfront_cold"].contains(&schema)
+}
+
 thread_local! {
     /// Each description is valid until any relation changes, because a new relation can be one of its parts.
     static KNOWN: RefCell<HashMap<Oid, (u64, Table)>> = RefCell::default();
@@ -92,9 +100,7 @@ impl Table {
     /// A real table and its foreign table stay paired while both exist, because a rename reaches the registry late.
     fn load(part: Oid, former: Option<&Self>) -> Option<Self> {
         let by_name = |relation| match catalog::schema_and_name(relation) {
-            (schema, name) if [BASE_SCHEMA, "coldfront_cold"].contains(&&*schema) => {
-                registry::entry(|entry| entry.foreign_name == name)
-            }
+            (schema, name) if has_view_sources(&schema) => registry::entry(|entry| entry.foreign_name == name),
             (schema, name) => registry::entry(|entry| entry.has_name(&schema, &name)),
         };
         if !is_real_table(part) {
@@ -110,8 +116,7 @@ impl Table {
     /// Describes an entry, which need not be in the registry. `known` is its real table, if that still exists.
     pub fn describe(entry: Rc<Entry>, known: Option<Oid>) -> Self {
         let part = |schema| Some(catalog::relation_oid(schema, &entry.foreign_name)).filter(|oid| *oid != 0);
-        let [foreign_table, delta, base] =
-            ["coldfront_cold", "coldfront_delta", BASE_SCHEMA].map(|schema| part(schema).map(Oid::from));
+        let [foreign_table, delta, base] = PART_SCHEMAS.map(|schema| part(schema).map(Oid::from));
         let tiered = entry.hot_table.as_ref().map(|_| entry.view()).filter(|oid| catalog::relation_kind(*oid) == b'p');
         let tiers = tiered.into_iter().flat_map(partition::children);
         let real_table = known.into_iter().chain(base).chain([entry.view()]).chain(tiers).find(|t| is_real_table(*t));

@@ -3,6 +3,7 @@
 //! Reads convert a column at a time, so all datums of a batch are built before its first row is returned.
 
 pub mod column_types;
+pub mod declared;
 mod domains;
 pub mod nested;
 pub mod read;

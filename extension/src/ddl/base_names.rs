@@ -5,7 +5,7 @@ use std::ffi::{c_char, c_int, c_void};
 use pgrx::{PgMemoryContexts, PgSqlErrorCode, pg_guard, pg_sys};
 
 use crate::{
-    catalog::{real_tables::BASE_SCHEMA, table::Table},
+    catalog::table::{Table, has_view_sources},
     pg::{catalog, config, node},
 };
 
@@ -60,9 +60,8 @@ unsafe extern "C-unwind" fn in_terms_of_view(texts: *mut [*const c_char; 3]) -> 
     unsafe {
         PgMemoryContexts::CurTransactionContext.switch_to(|_| {
             let error = &*raw::CopyErrorData();
-            let name = catalog::text(error.table_name);
-            let is_base = catalog::text(error.schema_name) == BASE_SCHEMA;
-            let table = is_base.then(|| catalog::relation_oid(BASE_SCHEMA, &name).into());
+            let [schema, name] = [error.schema_name, error.table_name].map(|field| catalog::text(field));
+            let table = has_view_sources(&schema).then(|| catalog::relation_oid(&schema, &name).into());
             table.and_then(Table::of).is_some_and(|table| {
                 let (schema, view) = (&table.schema, &table.table);
                 let message = catalog::text(error.message).replacen(&format!("\"{name}\""), &format!("\"{view}\""), 1);

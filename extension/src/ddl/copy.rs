@@ -8,10 +8,11 @@ use std::ffi::{CString, c_char};
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::Target, older_views, plan::Plan};
+use super::{copy_cold::Target, plan::Plan};
 use crate::{
     catalog::table::Table,
     error::Error,
+    legacy::older_views,
     pg::{
         catalog,
         node::{self, c_string},

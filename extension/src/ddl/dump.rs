@@ -17,7 +17,10 @@ use super::{
     restore::{CLEANED, is_restoring},
 };
 use crate::{
-    catalog::{real_tables, registry, table::Table},
+    catalog::{
+        real_tables, registry,
+        table::{PART_SCHEMAS, Table, has_view_sources},
+    },
     delta::heap_part,
     error::{Error, OrRaise},
     gucs,
@@ -179,7 +182,7 @@ unsafe fn filter_rows(plan: &mut Plan) -> bool {
     unsafe {
         let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         let relation = catalog::resolve(original.relation);
-        let schemas = ["coldfront", "coldfront_catalog", "coldfront_cold", "coldfront_delta", real_tables::BASE_SCHEMA];
+        let schemas = [&["coldfront", "coldfront_catalog"][..], &PART_SCHEMAS].concat();
         if !original.is_from
             || !original.whereClause.is_null()
             || relation == pg_sys::InvalidOid
@@ -276,7 +279,7 @@ fn is_registered_part(relation: pg_sys::Oid) -> bool {
         return false;
     }
     let (schema, name) = catalog::schema_and_name(relation);
-    ["coldfront_delta", real_tables::BASE_SCHEMA].contains(&schema.as_str())
+    PART_SCHEMAS.contains(&schema.as_str())
         && Table::find(catalog::relation_oid("coldfront_cold", &name).into()).is_some()
 }
 
@@ -287,7 +290,7 @@ unsafe fn refuse_alias(statement: *mut pg_sys::ViewStmt) {
         let view = &*(*statement).view;
         let name = format!("{}.{}", catalog::text(view.schemaname), catalog::text(view.relname));
         for range in node::range_vars((*statement).query) {
-            if ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
+            if has_view_sources(&catalog::text((*range).schemaname))
                 && let Some(entry) =
                     Table::find(catalog::relation_oid("coldfront_cold", &catalog::text((*range).relname)).into())
                 && entry.relation() != name

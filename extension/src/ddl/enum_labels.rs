@@ -8,13 +8,13 @@ use std::ffi::CStr;
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use super::{call::call, new_tables::is_new, real_tables::count_heap_part, types};
+use super::{call::call, new_tables::is_new, types};
 use crate::{
     catalog::{
         extension_version, registry, table,
         table_changes::{self, Change},
     },
-    delta::stale_snapshot,
+    delta::{count_heap_part, stale_snapshot},
     engine::session,
     error::{Error, OrRaise},
     mesh,

@@ -10,7 +10,10 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{real_tables, registry, table::Table},
+    catalog::{
+        real_tables, registry,
+        table::{Table, has_view_sources},
+    },
     delta,
     error::{Error, OrRaise},
     pg::{catalog, node, privilege, xact},
@@ -172,7 +175,7 @@ unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &Table) -> boo
     // SAFETY: `query` is a raw parse tree. It is copied because parse analysis modifies its input.
     unsafe {
         let reads_own_table = node::range_vars(query).into_iter().any(|range| {
-            ["coldfront_cold", real_tables::BASE_SCHEMA].contains(&catalog::text((*range).schemaname).as_str())
+            has_view_sources(&catalog::text((*range).schemaname))
                 && catalog::text((*range).relname) == entry.foreign_name
         });
         if !reads_own_table {

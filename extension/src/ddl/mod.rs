@@ -21,7 +21,6 @@ mod late_locks;
 mod layout;
 mod like;
 pub mod new_tables;
-pub mod older_views;
 mod owner;
 pub mod part_access;
 pub mod plan;

@@ -9,14 +9,14 @@ use pgrx::{
 
 use super::{call::call, guard, restore};
 use crate::{
-    catalog::{real_tables, table::Table},
+    catalog::{
+        real_tables,
+        table::{PART_SCHEMAS, Table},
+    },
     delta::heap_part,
     pg::{catalog, config, node, partition, privilege, xact},
     table,
 };
-
-const SCHEMAS_OF_PARTS: [&str; 4] =
-    ["coldfront_archive", real_tables::BASE_SCHEMA, "coldfront_cold", "coldfront_delta"];
 
 const ROW_SECURITY: [At::Type; 4] =
     [At::AT_EnableRowSecurity, At::AT_DisableRowSecurity, At::AT_ForceRowSecurity, At::AT_NoForceRowSecurity];
@@ -131,7 +131,8 @@ unsafe fn altered_table(statement: *mut pg_sys::Node) -> Option<Oid> {
 unsafe fn remove_default_privileges(created: *mut pg_sys::RangeVar) {
     // SAFETY: `created` is a RangeVar, whose schema is null or a C string.
     unsafe {
-        if SCHEMAS_OF_PARTS.contains(&catalog::text((*created).schemaname).as_str()) && !config::is_binary_upgrade() {
+        let schema = catalog::text((*created).schemaname);
+        if (schema == "coldfront_archive" || PART_SCHEMAS.contains(&&*schema)) && !config::is_binary_upgrade() {
             xact::see_last_command();
             run(c"_remove_grants", [catalog::resolve(created)]);
         }

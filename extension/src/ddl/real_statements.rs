@@ -8,10 +8,9 @@ use super::{
     detach, drops, enum_labels,
     layout::Layout,
     new_tables::OPTIONS,
-    older_views,
     plan::{Plan, edit},
     real_constraints::is_being_restored,
-    real_tables::{count_heap_part, require_shared_rows},
+    real_tables::require_shared_rows,
     restore,
 };
 use crate::{
@@ -23,6 +22,7 @@ use crate::{
     delta::{self, bulk},
     error::{Error, OrRaise},
     gucs,
+    legacy::older_views,
     pg::{catalog, compat, config, locks, node, privilege, xact},
     table,
 };
@@ -133,9 +133,9 @@ unsafe fn convert_view(alter: &pg_sys::AlterTableStmt) -> bool {
         let message = format!("coldfront: cannot convert {} at this isolation level", entry.relation());
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use READ COMMITTED.").raise();
     }
-    older_views::prepare_conversion(&entry);
+    delta::adoption::prepare(&entry);
     call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
-    Table::real_table_of(entry.cold()).and_then(count_heap_part);
+    Table::real_table_of(entry.cold()).and_then(delta::count_heap_part);
     true
 }
 

@@ -19,8 +19,7 @@ use crate::{
         table::Table,
         table_changes::{self, Change, Options},
     },
-    delta::{self, stale_snapshot},
-    engine::{session, transaction::Amount},
+    delta::{count_heap_part, stale_snapshot},
     error::{Error, OrRaise},
     gucs, mesh,
     pg::{catalog, compat, config, io, locks, privilege, xact},
@@ -175,14 +174,6 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
         call::<String>(index, CHECK_INDEX, &[]);
     }
     count_heap_part(table)
-}
-
-/// Schedules the drain of rows that were written while the table had no delta, or another one.
-pub(super) fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
-    let delta = delta::of(Table::foreign_table_of(table)?).filter(|delta| delta::has_rows(*delta))?;
-    let rows = delta::rows(delta).max(1.0) as u64;
-    session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
-    Some(())
 }
 
 fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {

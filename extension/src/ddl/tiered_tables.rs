@@ -11,13 +11,13 @@ use pgrx::{
 
 use super::{
     call::call,
-    older_views,
     plan::{Plan, edit},
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
     catalog::table::Table,
     error::{Error, OrRaise},
+    legacy::older_views,
     pg::{catalog, compat, config, node, partition, privilege, xact},
     table,
 };

@@ -11,14 +11,15 @@ use super::{
     analyze,
     layout::Layout,
     new_tables,
-    older_views::{self, has_older_members},
     plan::{Drops, Plan},
     real_statements,
 };
 use crate::{
     catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
-    gucs, mesh,
+    gucs,
+    legacy::older_views::{self, has_older_members},
+    mesh,
     pg::{
         catalog,
         node::{self, c_string},

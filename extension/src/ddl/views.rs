@@ -9,13 +9,13 @@ use pgrx::{
 
 use super::{
     call::call,
-    older_views,
     plan::{Plan, edit},
     view_changes::Pending,
 };
 use crate::{
     catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
+    legacy::older_views,
     pg::{catalog, locks, node, privilege, xact},
     txn,
 };

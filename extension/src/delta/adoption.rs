@@ -3,16 +3,29 @@
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{
-    heap_part,
+    bulk, heap_part,
     layout::{self, FILE, OWN_COLUMNS, POSITION, column_map},
-    read, row_identity,
+    lookup, read, row_identity,
     stubs::Stubs,
 };
 use crate::{
-    catalog::real_tables,
-    error::Result,
-    pg::{catalog, xact},
+    catalog::{real_tables, table::Table},
+    error::{OrRaise, Result},
+    pg::{catalog, locks, xact},
 };
+
+/// Locks a view and its tables, which no running statement of this session may use.
+pub fn prepare(entry: &Table) {
+    locks::relation_xact(entry.view());
+    for table in Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]) {
+        // SAFETY: the table is open.
+        let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
+        catalog::with_relation(table, pg_sys::AccessExclusiveLock, check);
+    }
+    if let Some(delta) = lookup::of(entry.cold()) {
+        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
+    }
+}
 
 /// The table has no indexes, and the caller has locked all three relations. The changes keep their numbers.
 pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) -> Result<()> {

@@ -4,12 +4,12 @@
 use std::{cell::RefCell, collections::HashSet};
 
 use coldfront_core::{ident::TableRef, sqlstate};
-use pgrx::{Spi, pg_extern, pg_sys};
+use pgrx::{Spi, pg_sys};
 
 use super::search;
 use crate::{
-    catalog::{embedded, extension_version, lake_state},
-    error::{Error, OrRaise, Result},
+    catalog::{embedded, lake_state},
+    error::{Error, Result},
     pg::{catalog, privilege},
 };
 
@@ -35,15 +35,4 @@ pub fn refuse_drained_rows(table: &TableRef, foreign_table: pg_sys::Oid, delta: 
     }
     CHECKED.with_borrow_mut(|checked| checked.insert(delta));
     Ok(())
-}
-
-/// The installation script of 0.2.0 needs this symbol and the next. Both only ask for the update.
-#[pg_extern]
-fn _is_behind(_table_ref: &str) -> bool {
-    extension_version::check().map(|()| false).or_raise()
-}
-
-#[pg_extern]
-fn _catch_up(_table_ref: &str) {
-    extension_version::check().or_raise();
 }

@@ -55,9 +55,10 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{
+    catalog::table::Table,
     engine::{
         session,
-        transaction::{Drain, Transaction},
+        transaction::{Amount, Drain, Transaction},
     },
     error::{Error, Result},
     pg::catalog,
@@ -177,4 +178,12 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
 /// Like [`drain::run`], but first settles the transaction's bulk writes.
 pub fn drain_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     Ok(bulk::before_drain(delta)? + drain::run(foreign_table, delta)?)
+}
+
+/// Schedules the drain of rows that were written while the table had no delta, or another one.
+pub fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
+    let delta = of(Table::foreign_table_of(table)?).filter(|delta| has_rows(*delta))?;
+    let rows = rows(delta).max(1.0) as u64;
+    session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
+    Some(())
 }

@@ -3,7 +3,8 @@
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{dump, former_names, older_views},
+    ddl::{dump, former_names},
+    legacy::older_views,
     pg::config,
 };
 

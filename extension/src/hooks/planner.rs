@@ -4,8 +4,9 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::{identity, older_views, replication},
+    ddl::{identity, replication},
     deparse::time_travel,
+    legacy::older_views,
     pg::{compat, planner},
     pushdown::{
         self, Candidates, cursor, custom_path, placeholder, raw_calls,

@@ -5,13 +5,13 @@ use std::cell::RefCell;
 use coldfront_core::{frame::Scope, ident::TableRef, lake_names::PreparedStatements, quote, sqlstate, write::Action};
 use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
 
-use super::older_sql;
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
     convert::{nested, text_rows},
     engine::{heap_catalog, query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     gucs,
+    legacy::older_sql,
     pg::{catalog, io, locks, privilege, xact},
     txn::{self, joint},
 };

@@ -9,7 +9,6 @@ mod engine;
 mod handler;
 mod heap_part;
 mod history;
-mod older_sql;
 mod publication;
 mod replication;
 mod row_hash;

@@ -1,102 +1,13 @@
 //! SQL functions behind `coldfront.create_iceberg_table`: types, names, partition terms.
 
-use std::ffi::{CStr, CString};
-
-use coldfront_core::{ident::TableRef, partition, quote, sqlstate, types::ColumnType, write::Column};
-use pgrx::{JsonB, PgSqlErrorCode, PgTryBuilder, iter::TableIterator, name, pg_extern, pg_sys};
+use coldfront_core::{ident::TableRef, partition, quote};
+use pgrx::{JsonB, iter::TableIterator, name, pg_extern};
 use serde_json::json;
 
 use crate::{
-    convert::{self, nested::Storage},
-    error::{Error, OrRaise, Result},
-    pg::catalog,
+    convert::declared::{columns, name_column, partition_terms, resolve, typed},
+    error::OrRaise,
 };
-
-/// A declared type, resolved.
-struct Resolved {
-    /// The type name as PostgreSQL formats it.
-    declared: String,
-    ty: ColumnType,
-    storage: Storage,
-    /// Dimensions of a `vector(n)`.
-    dimensions: Option<u32>,
-}
-
-/// Parses a type name into its OID and typmod.
-fn parse(text: &str, c_text: &CStr) -> Result<(pg_sys::Oid, i32)> {
-    PgTryBuilder::new(|| {
-        let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
-        // SAFETY: the C string and the output pointers are valid. An unknown type raises an error.
-        unsafe { pg_sys::parseTypeString(c_text.as_ptr(), &raw mut type_oid, &raw mut typmod, std::ptr::null_mut()) };
-        Ok((type_oid, typmod))
-    })
-    // The parser's own error would quote a statement that the user did not write.
-    .catch_when(PgSqlErrorCode::ERRCODE_SYNTAX_ERROR, |_| {
-        Err(Error::refused(
-            "42601",
-            format!("coldfront: \"{text}\" is not the name of a type"),
-            "Specify other column properties with the keys not_null, default and generated.",
-        ))
-    })
-    .catch_when(PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT, |_| {
-        Err(Error::value(sqlstate::UNDEFINED_OBJECT, format!("coldfront: type \"{text}\" does not exist")))
-    })
-    .execute()
-}
-
-/// Resolves a type's text: `vector(n)` and `halfvec(n)` by name, everything else by PostgreSQL's own parser.
-fn resolve(text: &str) -> Result<Resolved> {
-    if let Some(dimensions) = vector_dimensions(text) {
-        return Ok(Resolved {
-            declared: "real[]".into(),
-            ty: ColumnType::Float4Array,
-            storage: Storage::floats(),
-            dimensions: dimensions?,
-        });
-    }
-    let c_text = CString::new(text)
-        .map_err(|_| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: type name contains a NUL character"))?;
-    // SAFETY: `parse` returns the OID of an existing type, whose formatted name is a palloc'd C string.
-    let (type_oid, typmod, declared) = unsafe {
-        let (type_oid, typmod) = parse(text, &c_text)?;
-        (
-            type_oid,
-            typmod,
-            catalog::text(pg_sys::format_type_extended(type_oid, typmod, pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN as u16)),
-        )
-    };
-    let types = convert::column_type(type_oid, typmod).and_then(|ty| match ty {
-        ColumnType::Float4Array | ColumnType::Vector { .. } => Ok((ty, Storage::floats())),
-        // Other engines can read an array of several dimensions better as text than as a list with a trailer.
-        _ if text.contains("][") => Ok((ty, Storage::Scalar(ty))),
-        _ => Ok((ty, Storage::of(type_oid, typmod)?)),
-    });
-    let (ty, storage) = types.map_err(|why| {
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("coldfront: type {declared} is not supported: {why}"),
-            why.hint(),
-        )
-    })?;
-    Ok(Resolved { declared, ty, storage, dimensions: None })
-}
-
-/// `Some` for the two vector types of pgvector, which need not be installed.
-fn vector_dimensions(text: &str) -> Option<Result<Option<u32>>> {
-    let text = text.trim().to_ascii_lowercase();
-    let rest = text.strip_prefix("vector").or_else(|| text.strip_prefix("halfvec"))?.trim();
-    if rest.is_empty() {
-        return Some(Ok(None));
-    }
-    let inner = rest.strip_prefix('(')?.strip_suffix(')')?;
-    Some(match inner.trim().parse::<u32>() {
-        Ok(n) if (1..=16_000).contains(&n) => Ok(Some(n)),
-        _ => Err(Error::value(
-            sqlstate::INVALID_PARAMETER,
-            format!("coldfront: \"{inner}\" is not a valid number of dimensions"),
-        )),
-    })
-}
 
 #[pg_extern]
 fn _iceberg_storage_type(declared: &str) -> String {
@@ -105,7 +16,7 @@ fn _iceberg_storage_type(declared: &str) -> String {
 
 /// Returns the Iceberg type of a PostgreSQL type, in the format of table metadata.
 #[pg_extern]
-pub fn _iceberg_type(declared: &str) -> JsonB {
+fn _iceberg_type(declared: &str) -> JsonB {
     JsonB(resolve(declared).or_raise().storage.iceberg())
 }
 
@@ -113,20 +24,6 @@ pub fn _iceberg_type(declared: &str) -> JsonB {
 fn _table_definition(names: Vec<String>, types: Vec<String>, partition_by: Vec<String>, keys: Vec<String>) -> JsonB {
     let columns = columns(&names, &types, &[partition_by.as_slice(), keys.as_slice()].concat());
     JsonB(json!({"columns": columns, "partition_by": partition_terms(&partition_by, names, &types)}))
-}
-
-/// Returns the columns of a new table. Iceberg can neither partition nor sort by a nested column, so an array or a
-/// composite type that one of the `keys` names is stored as text.
-pub fn columns(names: &[String], types: &[String], keys: &[String]) -> Vec<Column> {
-    // A sort key is a column that may be followed by keywords.
-    let prefixes = keys.iter().flat_map(|key| key.match_indices(' ').map(|(at, _)| &key[..at]).chain([key.as_str()]));
-    let keys: Vec<String> = prefixes.filter_map(|key| Some(partition::parse(key)?.column)).collect();
-    let column = |(name, text): (&String, &String)| {
-        let Resolved { ty, storage, .. } = resolve(text).map_err(|error| name_column(error, name)).or_raise();
-        let is_text = keys.contains(name) && matches!(ty, ColumnType::AsText { .. });
-        Column { name: name.clone(), r#type: if is_text { "string".into() } else { storage.iceberg() } }
-    };
-    names.iter().zip(types).map(column).collect()
 }
 
 /// Returns each column's PostgreSQL type name, storage type and vector dimensions. Errors name the column.
@@ -145,33 +42,6 @@ fn _column_types(
         rows.push((i as i32 + 1, resolved.declared, resolved.storage.sql(), dimensions));
     }
     TableIterator::new(rows)
-}
-
-fn name_column(error: Error, column: &str) -> Error {
-    match error {
-        Error::Refused { sqlstate, message, detail, hint } => {
-            let rest = message.strip_prefix("coldfront: ").unwrap_or(&message).to_owned();
-            Error::Refused { sqlstate, message: format!("coldfront: column \"{column}\": {rest}"), detail, hint }
-        }
-        other => other,
-    }
-}
-
-fn typed(names: Vec<String>, types: &[String]) -> Vec<(String, ColumnType)> {
-    let columns = names.into_iter().zip(types).map(|(name, text)| Ok((name, resolve(text)?.ty)));
-    columns.collect::<Result<_>>().or_raise()
-}
-
-pub fn partition_terms(terms: &[String], names: Vec<String>, types: &[String]) -> Vec<String> {
-    let columns = typed(names, types);
-    for term in partition::left_out(terms, &columns) {
-        pgrx::warning!(
-            "coldfront: the table is not partitioned by {term}, because other programs compute uuid buckets differently"
-        );
-    }
-    partition::checked(terms, &columns)
-        .map_err(|e| Error::refused(e.sqlstate, format!("coldfront: {e}"), e.hint))
-        .or_raise()
 }
 
 /// Returns CHECK conditions that exclude the values that the engine would assign to the wrong partition.

@@ -1,7 +1,7 @@
 //! SQL functions that the archiver uses to change a tiered table.
 
 use coldfront_core::sqlstate;
-use pgrx::{Spi, pg_extern, pg_guard, pg_sys};
+use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
     catalog::{table::Table, tier_tree},
@@ -108,21 +108,4 @@ pub(super) fn require_ownership(table: pg_sys::Oid) {
 
 fn failed(error: pgrx::spi::Error) -> Error {
     Error::value(sqlstate::INTERNAL, format!("coldfront: could not execute internal statement: {error}"))
-}
-
-#[unsafe(no_mangle)]
-pub extern "C" fn pg_finfo_coldfront_need_parents() -> &'static pg_sys::Pg_finfo_record {
-    &crate::sqlfn::VERSION_1
-}
-
-/// The triggers with which release 0.2.0 enforced foreign keys. Its scripts and dumps name this function.
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_need_parents(_info: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    Error::refused(
-        sqlstate::NOT_IN_PREREQUISITE_STATE,
-        "coldfront: cannot check a foreign key of a tiered table that is still a view",
-        crate::ddl::older_views::CONVERSION_HINT,
-    )
-    .raise()
 }

@@ -5,8 +5,11 @@ use coldfront_core::quote;
 use pgrx::{JsonB, pg_extern};
 use serde_json::{Value, json};
 
-use super::tables;
-use crate::convert::nested::engine_type;
+use crate::{
+    catalog::extension_version,
+    convert::{declared, nested::engine_type},
+    error::OrRaise,
+};
 
 /// Release 0.2.0 declares this function. It listed the columns by which DuckDB's Iceberg extension pruned incorrectly.
 #[pg_extern]
@@ -16,22 +19,33 @@ fn _lake_misplaced(_table_ref: &str) -> Vec<String> {
 
 #[pg_extern]
 fn _nested_type(declared: &str) -> Option<JsonB> {
-    Some(tables::_iceberg_type(declared)).filter(|ty| ty.0.is_object())
+    Some(JsonB(declared::resolve(declared).or_raise().storage.iceberg())).filter(|ty| ty.0.is_object())
 }
 
 #[pg_extern]
 fn _lake_definition(names: Vec<String>, types: Vec<String>, keys: Vec<String>) -> String {
-    let columns = tables::columns(&names, &types, &keys).into_iter();
+    let columns = declared::columns(&names, &types, &keys).into_iter();
     columns.map(|it| format!("{} {}", quote::ident(&it.name), engine_type(&it.r#type))).collect::<Vec<_>>().join(", ")
 }
 
 #[pg_extern]
 fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>) -> String {
-    let terms = tables::partition_terms(&terms, names, &types).join(", ");
+    let terms = declared::partition_terms(&terms, names, &types).join(", ");
     if terms.is_empty() { terms } else { format!(" PARTITIONED BY ({terms})") }
 }
 
 /// Translates the action with which release 0.3.0 adds a list or a struct.
 pub fn current_actions(actions: Value) -> Value {
     actions[0].get("add_nested").map(|column| json!([{"alter_schema": [{"add": column}]}])).unwrap_or(actions)
+}
+
+/// The installation script of 0.2.0 needs this symbol and the next. Both only ask for the update.
+#[pg_extern]
+fn _is_behind(_table_ref: &str) -> bool {
+    extension_version::check().map(|()| false).or_raise()
+}
+
+#[pg_extern]
+fn _catch_up(_table_ref: &str) {
+    extension_version::check().or_raise();
 }

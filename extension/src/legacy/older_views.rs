@@ -7,21 +7,20 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::call::call;
 use crate::{
     catalog::{
         extension_version,
         table::{Kind, Table},
     },
-    delta::{self, bulk},
+    delta,
     engine::session,
     error::{Error, OrRaise},
     mesh,
-    pg::{catalog, locks, node, privilege, xact},
+    pg::{catalog, node, privilege, xact},
 };
 
 /// What to do about a tiered table that is still a view.
-pub const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a restore, wait for the background worker, \
+const CONVERSION_HINT: &str = "Run ALTER EXTENSION coldfront UPDATE. After a restore, wait for the background worker, \
                                    or convert the table with ALTER TABLE … SET ACCESS METHOD iceberg.";
 
 /// Raises the error for a tiered table that is still a view.
@@ -75,24 +74,13 @@ pub fn base_table(entry: &Table) -> Option<pg_sys::Oid> {
     Table::real_table_of(entry.cold()).or_else(|| {
         extension_version::check().or_raise();
         is_convertible.then_some(())?;
-        prepare_conversion(entry);
-        call::<()>(entry.view(), "SELECT coldfront._add_base_table($1::pg_catalog.regclass)", &[]);
+        delta::adoption::prepare(entry);
+        let convert = "SELECT coldfront._for_owner($1, '_add_base_table')";
+        privilege::as_bootstrap_superuser(|| Spi::run_with_args(convert, &[entry.view().into()]))
+            .expect("the statement is valid");
         xact::see_last_command();
-        Table::real_table_of(entry.cold()).inspect(|table| _ = super::real_tables::count_heap_part(*table))
+        Table::real_table_of(entry.cold()).inspect(|table| _ = delta::count_heap_part(*table))
     })
-}
-
-/// Locks a view and its tables, which no running statement of this session may use.
-pub fn prepare_conversion(entry: &Table) {
-    locks::relation_xact(entry.view());
-    for table in Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]) {
-        // SAFETY: the table is open.
-        let check = |opened| unsafe { pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr()) };
-        catalog::with_relation(table, pg_sys::AccessExclusiveLock, check);
-    }
-    if let Some(delta) = delta::of(entry.cold()) {
-        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
-    }
 }
 
 /// A cheap test of whether a statement might change or lock the rows of such a view.
@@ -137,10 +125,27 @@ fn is_older(table: pg_sys::Oid) -> bool {
 }
 
 /// Whether a member of the mesh could not apply the definition of a real table.
-pub(super) fn has_older_members() -> bool {
+pub fn has_older_members() -> bool {
     let ask = || Spi::get_one("SELECT coldfront._has_older_members()");
     mesh::is_member() && {
         extension_version::check().or_raise();
         privilege::as_bootstrap_superuser(ask) == Ok(Some(true))
     }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_need_parents() -> &'static pg_sys::Pg_finfo_record {
+    &pg_sys::Pg_finfo_record { api_version: 1 }
+}
+
+/// The triggers with which release 0.2.0 enforced foreign keys. Its scripts and dumps name this function.
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn coldfront_need_parents(_info: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        "coldfront: cannot check a foreign key of a tiered table that is still a view",
+        CONVERSION_HINT,
+    )
+    .raise()
 }
