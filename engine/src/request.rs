@@ -20,6 +20,7 @@ pub struct Request {
     /// Whether the request ignores cancellation.
     protected: bool,
     cancelled: AtomicBool,
+    asked_to_stop: AtomicBool,
     answered: AtomicBool,
     target: Mutex<Option<Interrupter>>,
 }
@@ -36,7 +37,15 @@ impl Request {
 
     fn make(seq: u32, protected: bool) -> Arc<Self> {
         let (cancelled, answered, target) = (AtomicBool::default(), AtomicBool::default(), Mutex::default());
-        Arc::new(Self { seq, began: Instant::now(), protected, cancelled, answered, target })
+        Arc::new(Self {
+            seq,
+            began: Instant::now(),
+            protected,
+            cancelled,
+            asked_to_stop: false.into(),
+            answered,
+            target,
+        })
     }
 
     /// Makes one DuckDB call that [`Request::cancel`] may interrupt.
@@ -80,6 +89,15 @@ impl Request {
 
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
+    }
+
+    /// Asks a protected request to stop waiting for the lake. Unlike a canceled one, it still reports its outcome.
+    pub fn ask_to_stop(&self) {
+        self.asked_to_stop.store(true, Ordering::Release);
+    }
+
+    pub fn is_asked_to_stop(&self) -> bool {
+        self.asked_to_stop.load(Ordering::Acquire)
     }
 
     pub fn is_protected(&self) -> bool {

@@ -183,6 +183,7 @@ class Gate:
 
 
 def _response(status: int) -> bytes:
-    body = b'{"error": {"message": "put in by a test", "type": "TestFault", "code": %d}}' % status
+    kind = b"CommitFailedException" if status == 409 else b"TestFault"
+    body = b'{"error": {"message": "put in by a test", "type": "%s", "code": %d}}' % (kind, status)
     head = b"HTTP/1.1 %d Fault\r\nContent-Type: application/json\r\nContent-Length: %d\r\nConnection: close\r\n\r\n"
     return head % (status, len(body)) + body

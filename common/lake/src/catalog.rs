@@ -14,7 +14,7 @@ use crate::embedded::catalog::{Embedded, Pointers};
 use crate::error::{LakeError, Result};
 use crate::metadata::{Loaded, Refs};
 use crate::net::Profile;
-use crate::rest::{Client, OnSend};
+use crate::rest::{Client, Sender};
 pub use crate::rest::{TableCommit, TableId};
 use crate::store::Stores;
 
@@ -148,12 +148,12 @@ impl Catalog {
     ///
     /// After [`LakeError::InDoubt`] the commit may have been applied, and after [`LakeError::PartlyCommitted`] a part of
     /// it was. After any other error nothing was applied, and nothing will be.
-    pub async fn commit(&self, tables: &[TableCommit], on_send: OnSend<'_>) -> Result<()> {
+    pub async fn commit(&self, tables: &[TableCommit], sender: &dyn Sender) -> Result<()> {
         if !tables.is_empty() && !tables.iter().any(TableCommit::stands_alone) && self.commits_together().await? {
-            return self.client.commit_transaction(tables, on_send).await;
+            return self.client.commit_transaction(tables, sender).await;
         }
         for (applied, commit) in tables.iter().enumerate() {
-            self.commit_one(commit, on_send).await.map_err(|error| match applied {
+            self.commit_one(commit, sender).await.map_err(|error| match applied {
                 0 => error,
                 _ => LakeError::PartlyCommitted { applied, source: Box::new(error) },
             })?;
@@ -173,17 +173,17 @@ impl Catalog {
         }
     }
 
-    async fn commit_one(&self, commit: &TableCommit, on_send: OnSend<'_>) -> Result<Bytes> {
+    async fn commit_one(&self, commit: &TableCommit, sender: &dyn Sender) -> Result<Bytes> {
         if let Some(committer) = self.committer.as_ref().filter(|_| commit.adds_snapshot()) {
-            on_send();
+            sender.on_send();
             return committer.commit(commit).await.map(|()| Bytes::new());
         }
-        let Some(embedded) = &self.embedded else { return self.client.commit_table(commit, on_send).await };
+        let Some(embedded) = &self.embedded else { return self.client.commit_table(commit, sender).await };
         let text = json!([commit.requirements, commit.updates]).to_string();
         let (requirements, updates): (Vec<_>, Vec<_>) =
             self.client.parse(&commit.table.to_string(), text.as_bytes())?;
         self.client.requests.fetch_add(1, Relaxed);
-        on_send();
+        sender.on_send();
         Ok(embedded.commit(&commit.table, &requirements, &updates).await?.into())
     }
 

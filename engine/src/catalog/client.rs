@@ -8,6 +8,7 @@ use std::time::Instant;
 use axum::http::Method;
 use bytes::Bytes;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::error::answer::Outcome;
 use coldfront_lake::rest::acknowledged::TableVersion;
 use coldfront_lake::{LakeError, percent};
 use serde::Deserialize;
@@ -100,7 +101,9 @@ async fn fetch(lake: &LakeCatalog, id: &TableId, known: Option<&Head>) -> Result
             Ok(brief) if serde_json::from_slice(&brief).is_ok_and(|name: StateName| name == known.name) => {
                 unchanged = Some(known.clone());
             }
-            Err(error @ LakeError::Unreachable { .. }) => return Err(error),
+            Err(error @ (LakeError::Unreachable { .. } | LakeError::Status { outcome: Outcome::Retry, .. })) => {
+                return Err(error);
+            }
             _ => {}
         }
     }
@@ -119,7 +122,7 @@ pub fn check_warehouse(lake: &LakeCatalog) -> Result<(), LakeError> {
     let what = format!("warehouse \"{}\"", client.warehouse());
     let result =
         run(lake, async { client.get(format!("{}/namespaces?pageSize=1", client.base_path().await?), &what).await });
-    if let Err(error @ LakeError::NotFound { .. }) = &result {
+    if let Err(error @ (LakeError::NotFound { .. } | LakeError::NoWarehouse { .. })) = &result {
         lake.problems.record(ProblemKind::NoWarehouse, error.message());
     }
     result.map(drop)
@@ -144,7 +147,7 @@ pub fn create_namespace(lake: &LakeCatalog, name: &str) -> Result<(), LakeError>
             found => found,
         };
         match outcome {
-            Ok(_) | Err(LakeError::Status { status: 409, .. }) => Ok(()),
+            Ok(_) | Err(LakeError::Status { outcome: Outcome::LostRace, .. }) => Ok(()),
             Err(error) => Err(error),
         }
     })
@@ -161,12 +164,13 @@ pub fn stage_table(lake: &LakeCatalog, table: &TableId, request: &Value) -> Resu
     })
 }
 
-/// Waits for a catalog operation, and logs the start and the end of an outage.
+/// Waits for a catalog operation.
 pub fn run<T>(lake: &LakeCatalog, operation: impl Future<Output = Result<T, LakeError>>) -> Result<T, LakeError> {
     note_outage(lake, runtime::handle().block_on(operation))
 }
 
-fn note_outage<T>(lake: &LakeCatalog, result: Result<T, LakeError>) -> Result<T, LakeError> {
+/// Logs the start and the end of an outage.
+pub fn note_outage<T>(lake: &LakeCatalog, result: Result<T, LakeError>) -> Result<T, LakeError> {
     let problems = &lake.problems;
     match &result {
         Err(error @ LakeError::Unreachable { .. }) => problems.record(ProblemKind::Unreachable, error.message()),

@@ -12,10 +12,11 @@ mod table_uuid;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::http::{Response, StatusCode};
+use axum::http::Response;
 use coldfront_core::frame::{Lake, TableIdentity};
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::{Catalog, TableId};
+use coldfront_lake::error::answer::Answer;
 use coldfront_lake::error::rest::ConfigError;
 pub use coldfront_lake::error::rest::SendError as UpstreamError;
 pub use coldfront_lake::rest::Request as UpstreamRequest;
@@ -83,12 +84,12 @@ impl LakeCatalog {
         self.client().address()
     }
 
-    /// Classifies and describes a response with status 401 or 403; `said` is the catalog's own message.
-    pub fn rejection(&self, status: StatusCode, said: String) -> (ProblemKind, String) {
+    /// Classifies and describes a response with status 401 or 403.
+    pub fn rejection(&self, answer: &Answer) -> (ProblemKind, String) {
         if self.embedded.is_some() {
-            return (ProblemKind::StoreForbidden, said);
+            return (ProblemKind::StoreForbidden, self.client().said(answer));
         }
-        let error = self.client().error(status.as_u16(), "this request", said);
+        let error = self.client().error(answer, "this request");
         let kind = match error {
             LakeError::Anonymous { .. } => ProblemKind::Anonymous,
             LakeError::Unauthorized { .. } => ProblemKind::Unauthorized,

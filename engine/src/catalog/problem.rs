@@ -24,6 +24,8 @@ pub enum ProblemKind {
     Behind,
     /// The table of this name does not have the expected UUID.
     OtherTable,
+    /// The catalog refuses a valid request until its settings change.
+    Refusing,
     /// The catalog responded to a valid request with this error status.
     Failing(u16),
 }

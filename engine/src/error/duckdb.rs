@@ -156,7 +156,11 @@ fn catalog_error(error: &Error, at: &ErrorContext<'_>) -> Option<Failure> {
     }
     let detail = at.plain(body(&error.message).0);
     match lake.problem_since(at.since) {
-        Some(problem) => Some(from_problem(problem.kind, &problem.message, Some(detail))),
+        Some(problem) => {
+            // DuckDB's text would report the gateway's status in place of the catalog's.
+            let is_complete = matches!(problem.kind, ProblemKind::Failing(_) | ProblemKind::Refusing);
+            Some(from_problem(problem.kind, &problem.message, (!is_complete).then_some(detail)))
+        }
         None => Some(from_rejection(error, detail)),
     }
 }
@@ -185,6 +189,7 @@ pub(super) fn from_problem(kind: ProblemKind, message: &str, detail: Option<Stri
         ProblemKind::NoWarehouse => (sqlstate::UNDEFINED_OBJECT, "Check coldfront.warehouse, or create the warehouse."),
         ProblemKind::Behind => (sqlstate::IO_ERROR, "The statement may be retried once the replicas have caught up."),
         ProblemKind::OtherTable => (sqlstate::NOT_IN_PREREQUISITE_STATE, super::OTHER_TABLE_HINT),
+        ProblemKind::Refusing => (sqlstate::NOT_IN_PREREQUISITE_STATE, super::REFUSED_HINT),
         ProblemKind::Failing(_) => {
             (sqlstate::IO_ERROR, "See the catalog's log for details. The statement may be retried.")
         }

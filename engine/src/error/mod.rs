@@ -12,6 +12,7 @@ use coldfront_core::frame::{Failure, Lake};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
+use coldfront_lake::error::answer::Outcome;
 
 use duckdb::from_problem;
 pub use duckdb::{ErrorContext, from_duckdb};
@@ -34,6 +35,15 @@ pub fn protocol(message: impl Into<String>) -> Failure {
 pub fn no_table(table: &TableRef) -> Failure {
     let message = format!("Iceberg table \"{}\".\"{}\" does not exist", table.namespace, table.name);
     failure(sqlstate::UNDEFINED_TABLE, message)
+}
+
+/// The error for a table that a REST catalog does not show.
+pub fn table_not_shown(table: &TableRef, said: &str) -> Failure {
+    Failure {
+        detail: Some(format!("The catalog responded: {said}.")),
+        hint: Some(NOT_SHOWN_HINT.into()),
+        ..no_table(table)
+    }
 }
 
 /// The error for a change that is based on an outdated state of its table.
@@ -68,36 +78,49 @@ const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated t
                                 coldfront.warehouse to their original values for this relation. If its rows were moved to this table on purpose, \
                                 SELECT coldfront.take_over(schema, table) binds the relation to it.";
 
+const NOT_SHOWN_HINT: &str =
+    "If it exists, check that the warehouse is active and that the catalog's privileges let these credentials see it.";
+const REFUSED_HINT: &str = "The catalog will refuse this request until the cause is removed.";
+
 /// Translates the failure of a catalog request that the engine itself sent.
 pub fn from_catalog(error: &LakeError) -> Failure {
-    let state = match error {
-        LakeError::Unreachable { .. } => sqlstate::UNABLE_TO_CONNECT,
-        LakeError::Unauthorized { .. } | LakeError::Anonymous { .. } => sqlstate::INVALID_AUTHORIZATION,
-        LakeError::NotFound { .. } => sqlstate::UNDEFINED_TABLE,
-        LakeError::OtherTable { .. } => sqlstate::NOT_IN_PREREQUISITE_STATE,
-        LakeError::Forbidden { .. } => sqlstate::INSUFFICIENT_PRIVILEGE,
-        LakeError::Conflict { .. } => sqlstate::SERIALIZATION_FAILURE,
-        LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. } => sqlstate::RESOLUTION_UNKNOWN,
-        _ => sqlstate::IO_ERROR,
-    };
-    let hint = match error {
-        LakeError::Unreachable { .. } => Some(CATALOG_HINT.to_owned()),
-        LakeError::OtherTable { .. } => Some(OTHER_TABLE_HINT.to_owned()),
+    let (state, hint) = match error {
+        LakeError::Unreachable { .. } => (sqlstate::UNABLE_TO_CONNECT, Some(CATALOG_HINT)),
         LakeError::Unauthorized { .. } | LakeError::Anonymous { .. } => {
-            Some("Set the credentials with coldfront.set_catalog_secret.".to_owned())
+            (sqlstate::INVALID_AUTHORIZATION, Some("Set the credentials with coldfront.set_catalog_secret."))
         }
-        LakeError::Status { .. } => Some("See the catalog's log. The statement can be retried.".to_owned()),
-        _ => None,
+        LakeError::NoWarehouse { .. } => return no_warehouse(error),
+        LakeError::NotFound { .. } => (sqlstate::UNDEFINED_TABLE, Some(NOT_SHOWN_HINT)),
+        LakeError::OtherTable { .. } => (sqlstate::NOT_IN_PREREQUISITE_STATE, Some(OTHER_TABLE_HINT)),
+        LakeError::Forbidden { .. } => (sqlstate::INSUFFICIENT_PRIVILEGE, None),
+        LakeError::Conflict { .. } => (sqlstate::SERIALIZATION_FAILURE, None),
+        LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. } => (sqlstate::RESOLUTION_UNKNOWN, None),
+        LakeError::Status { status, outcome, .. } => match (outcome, status) {
+            (Outcome::Refused, 400) => (sqlstate::INVALID_PARAMETER, Some(REFUSED_HINT)),
+            (Outcome::Refused, 413) => (
+                sqlstate::NOT_IN_PREREQUISITE_STATE,
+                Some("Raise the limit on the size of a request in the catalog, or in a proxy in front of it."),
+            ),
+            (Outcome::Refused, _) => (sqlstate::NOT_IN_PREREQUISITE_STATE, Some(REFUSED_HINT)),
+            (Outcome::LostRace, _) => (sqlstate::SERIALIZATION_FAILURE, None),
+            (Outcome::Retry, _) => (sqlstate::IO_ERROR, Some("The statement can be retried later.")),
+            (Outcome::Applied | Outcome::Unknown, _) => {
+                (sqlstate::IO_ERROR, Some("See the catalog's log. The statement can be retried."))
+            }
+        },
+        _ => (sqlstate::IO_ERROR, None),
     };
-    Failure { hint, ..failure(state, error.message()) }
+    Failure { hint: hint.map(str::to_owned), ..failure(state, error.message()) }
 }
 
 /// Translates the failure to stage a new table.
 pub fn from_creation(error: &LakeError, lake: &Lake) -> Failure {
     let refused = |state, said| failure(state, format!("the Iceberg catalog refused the request: {said}"));
     match error {
-        LakeError::Status { status: 400, said, .. } => refused(sqlstate::INVALID_PARAMETER, said),
-        LakeError::Status { status: 409, said, .. } => refused(sqlstate::DUPLICATE_TABLE, said),
+        LakeError::Status { status: 400, outcome: Outcome::Refused, said, .. } => {
+            refused(sqlstate::INVALID_PARAMETER, said)
+        }
+        LakeError::Status { outcome: Outcome::LostRace, said, .. } => refused(sqlstate::DUPLICATE_TABLE, said),
         LakeError::NotFound { said, .. } => refused(sqlstate::UNDEFINED_SCHEMA, said),
         LakeError::Status { said, .. } if lake.is_embedded() => from_problem(ProblemKind::StoreFailing, said, None),
         LakeError::Forbidden { said, .. } if lake.is_embedded() => {
@@ -115,12 +138,24 @@ pub fn from_embedded(error: &embedded::Refusal) -> Failure {
 /// Translates a commit that failed or whose outcome is unknown.
 pub fn from_commit(error: &LakeError) -> Failure {
     match error {
-        LakeError::Conflict { .. } | LakeError::Status { status: 409, .. } => conflict(&error.message()),
+        LakeError::Conflict { .. } | LakeError::Status { outcome: Outcome::LostRace, .. } => conflict(&error.message()),
         LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. } => {
             let hint = "The lake may have the changes. Check for them before you retry the transaction.";
             Failure { hint: Some(hint.into()), ..from_catalog(error) }
         }
         _ => from_catalog(error),
+    }
+}
+
+/// Translates the failure of a commit that does not decide its transaction, which therefore is not in doubt.
+pub fn from_step(error: &LakeError) -> Failure {
+    match error {
+        LakeError::InDoubt { what, cause } => Failure {
+            hint: Some("See the catalog's log. The statement can be retried.".into()),
+            ..failure(sqlstate::IO_ERROR, format!("a change to {what} was not confirmed: {cause}"))
+        },
+        LakeError::PartlyCommitted { source, .. } => from_step(source),
+        _ => from_commit(error),
     }
 }
 
@@ -144,6 +179,7 @@ pub fn refusal(table: &TableRef, refusal: Refusal) -> Failure {
             let detail = format!("{server} has changed rows of {table} and has not published its commit yet.");
             Failure { hint: Some(hint.into()), ..conflict(&detail) }
         }
+        Refusal::Diverged(Standing::Pending) => conflict(&format!("The last commit to {table} is not published yet.")),
         Refusal::Diverged(standing) => {
             let (what, detail) = match standing {
                 Standing::Ahead => (

@@ -133,9 +133,11 @@ impl Instance {
         let head = match self.objects.wait(is_canceled, load)? {
             Ok(head) => head,
             // A missing warehouse shows only when something is looked up in it.
-            Err(LakeError::NotFound { .. }) => match client::check_warehouse(lake) {
-                Err(cause @ LakeError::NotFound { .. }) => return Err(error::no_warehouse(&cause)),
-                _ => return Err(error::no_table(table)),
+            Err(LakeError::NotFound { said, .. }) => match client::check_warehouse(lake) {
+                Err(cause @ (LakeError::NotFound { .. } | LakeError::NoWarehouse { .. })) => {
+                    return Err(error::no_warehouse(&cause));
+                }
+                _ => return Err(error::table_not_shown(table, &said)),
             },
             Err(cause) => return Err(error::from_catalog(&cause)),
         };

@@ -1,17 +1,18 @@
 //! What a transaction does to the metadata of one table, and the commit that publishes it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
-use coldfront_lake::metadata::now_ms;
+use coldfront_lake::metadata::{now_ms, writable};
 use iceberg::spec::{MAIN_BRANCH, Snapshot, TableMetadata, TableMetadataBuilder};
 use iceberg::{TableRequirement, TableUpdate};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::error::failure;
+use crate::error::{conflict, failure};
 
 /// The net change to one table.
 #[derive(Clone)]
@@ -48,6 +49,28 @@ impl TableChange {
             | TableUpdate::RemoveProperties { .. } => false,
             _ => true,
         })
+    }
+
+    /// Counts the snapshots and schemas, which make up the bulk of a request.
+    pub fn steps(&self) -> usize {
+        let is_step =
+            |update: &&TableUpdate| matches!(update, TableUpdate::AddSnapshot { .. } | TableUpdate::AddSchema { .. });
+        self.updates.iter().filter(is_step).count()
+    }
+
+    /// Returns the final value of each property that the change sets or removes.
+    pub fn properties(&self) -> Properties<'_> {
+        let mut properties = Properties::new();
+        for update in &self.updates {
+            match update {
+                TableUpdate::SetProperties { updates } => {
+                    properties.extend(updates.iter().map(|(key, value)| (key, Some(value))))
+                }
+                TableUpdate::RemoveProperties { removals } => properties.extend(removals.iter().map(|key| (key, None))),
+                _ => {}
+            }
+        }
+        properties
     }
 
     /// Moves a change that adds no snapshot to a later state of the table.
@@ -114,14 +137,27 @@ impl TableChange {
                 {
                     return None;
                 }
+                TableUpdate::SetProperties { .. } | TableUpdate::RemoveProperties { .. } => return None,
                 // The field is deprecated, but older catalogs require it.
                 TableUpdate::AddSchema { .. } => value["last-column-id"] = self.current.last_column_id().into(),
                 _ => {}
             }
             Some(value)
         });
-        dated.collect()
+        dated.chain(property_updates(self.properties())).collect()
     }
+}
+
+/// Table properties, with `None` for those to remove.
+pub type Properties<'a> = BTreeMap<&'a String, Option<&'a String>>;
+
+pub fn property_updates(properties: Properties<'_>) -> Vec<Value> {
+    let (set, removed): (Properties<'_>, Properties<'_>) =
+        properties.into_iter().partition(|(_, value)| value.is_some());
+    let removals: Vec<_> = removed.into_keys().collect();
+    let set = (!set.is_empty()).then(|| json!({"action": "set-properties", "updates": set}));
+    let remove = (!removals.is_empty()).then(|| json!({"action": "remove-properties", "removals": removals}));
+    set.into_iter().chain(remove).collect()
 }
 
 /// A table's new state, and the updates that lead to it in normalised form.
@@ -129,6 +165,9 @@ type Applied = (Arc<TableMetadata>, Vec<TableUpdate>);
 
 /// Applies updates in memory.
 pub fn apply(table: &TableRef, metadata: &TableMetadata, updates: Vec<TableUpdate>) -> Result<Applied, Failure> {
+    if writable::is_sequence_taken(metadata, &updates) {
+        return Err(conflict(&format!("Another writer has added a snapshot to {table}.")));
+    }
     build(table, metadata, |builder| updates.into_iter().try_fold(builder, |builder, update| update.apply(builder)))
 }
 

@@ -3,8 +3,12 @@
 pub mod change;
 mod progress;
 mod publisher;
+mod rebuild;
 mod request;
+mod send;
 
 pub use progress::progress;
-pub use publisher::{drop_abandoned, publish, recover, set_tag};
+pub use publisher::{drop_abandoned, publish, recover, set_tag, try_properties};
+pub use rebuild::condense;
 pub use request::{Publication, set_property};
+pub use send::{check_postponement, send_deciding, wait};

@@ -1,6 +1,5 @@
 //! Reserves tables for joint commits, and publishes those that PostgreSQL has committed. Every step can be repeated.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coldfront_core::commit::rules::{self, Reader, Refusal, Step};
@@ -10,25 +9,26 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableCommit;
-use coldfront_lake::commit::{self, rebase};
+use coldfront_lake::error::answer::Outcome;
 use coldfront_lake::metadata::Loaded;
-use iceberg::{TableRequirement, TableUpdate};
+use iceberg::TableRequirement;
 use serde_json::json;
 
-use super::change::TableChange;
+use super::change::property_updates;
+use super::rebuild::rebuild;
 use super::request::{Publication, Tags, end_reservation, remove_ref, require_tags, set_property};
+use super::send::{STEP_LIMIT, send_step, wait};
 use crate::cache::Key;
-use crate::catalog::client;
-use crate::error::{self, failure, refusal};
+use crate::error::{self, refusal};
 use crate::instance::Instance;
 use crate::instance::catalog_table::{CatalogTable, without_history};
 use crate::request::IsCanceled;
 use crate::runtime;
 
-/// A COMMIT waits this long for the catalog before it leaves the publication to the background worker.
-const SEND_LIMIT: Duration = Duration::from_secs(20);
 /// The number of times that a publication is rebuilt because other writers commit first.
 const ATTEMPTS_MAX: usize = 20;
+/// The pauses after the catalog has reported a lost race that the tables do not show.
+const RACE_PAUSES_MS: [u64; 3] = [50, 200, 800];
 
 /// Marks a commit that this engine has published as it was recorded, which saves asking the catalog.
 struct Published;
@@ -37,33 +37,34 @@ fn published_key(instance: &Instance, pointer: &Pointer) -> Key {
     instance.objects.key.child(format!("published {}", pointer.stamp().joint))
 }
 
-fn send(instance: &Instance, commits: &[TableCommit]) -> Result<Result<(), LakeError>, Failure> {
-    let lake = instance.require_catalog()?;
-    let outcome = client::run(lake, async {
-        tokio::time::timeout(SEND_LIMIT, lake.catalog().commit(commits, &|| ())).await.unwrap_or_else(|_| {
-            let cause = format!("a commit was not confirmed within {} seconds", SEND_LIMIT.as_secs());
-            Err(LakeError::Unreachable { at: lake.catalog().client().address().to_owned(), cause })
-        })
-    });
-    lake.forget_heads();
-    Ok(outcome)
-}
-
-/// Publishes a transaction, in one request unless another writer has intervened.
-pub fn publish(instance: &Instance, server: &Server, tables: &[Publication]) -> Result<(), Failure> {
-    match send(instance, &tables.iter().map(Publication::request).collect::<Vec<_>>())? {
-        Ok(()) => {
-            for pointer in tables.iter().filter_map(|table| table.pointer.as_ref()) {
-                instance.objects.cache.add_parsed(published_key(instance, pointer), Published, 0);
-            }
-            Ok(())
+/// Publishes a transaction, in one request unless another writer has intervened. Whatever takes longer than
+/// [`STEP_LIMIT`] is left to the background worker.
+pub fn publish(
+    instance: &Instance,
+    server: &Server,
+    tables: &[Publication],
+    is_canceled: IsCanceled<'_>,
+) -> Result<(), Failure> {
+    let (deadline, commits) =
+        (Instant::now() + STEP_LIMIT, tables.iter().map(Publication::request).collect::<Vec<_>>());
+    let Err(cause) = send_step(instance, &commits, is_canceled)? else {
+        for pointer in tables.iter().filter_map(|table| table.pointer.as_ref()) {
+            instance.objects.cache.add_parsed(published_key(instance, pointer), Published, 0);
         }
-        Err(cause @ LakeError::Unreachable { .. }) => Err(error::from_catalog(&cause)),
-        Err(_) => {
-            // COMMIT cannot be canceled, so a long rebase is left to the background worker.
-            let deadline = Instant::now() + SEND_LIMIT;
-            republish(instance, server, tables, &|| Instant::now() > deadline)
+        return Ok(());
+    };
+    let should_continue = match cause.outcome() {
+        Outcome::Refused | Outcome::LostRace => true,
+        Outcome::Retry => false,
+        // The stamps can show an outcome that the snapshots do not.
+        Outcome::Applied | Outcome::Unknown => {
+            !matches!(cause, LakeError::Unreachable { .. }) && super::check_postponement(instance).is_ok()
         }
+    };
+    match should_continue.then(|| republish(instance, server, tables, &|| is_canceled() || Instant::now() > deadline)) {
+        Some(Ok(())) => Ok(()),
+        Some(Err(failure)) if failure.sqlstate != sqlstate::QUERY_CANCELED => Err(failure),
+        _ => Err(error::from_step(&cause)),
     }
 }
 
@@ -76,6 +77,7 @@ fn republish(
 ) -> Result<(), Failure> {
     let mut failed: Option<(LakeError, Vec<_>)> = None;
     let mut rejected: Option<(usize, Vec<String>)> = None;
+    let (mut condenses, mut pauses) = (false, RACE_PAUSES_MS.into_iter().map(Duration::from_millis));
     for attempt in 0.. {
         let (mut due, mut heads) = (Vec::new(), Vec::new());
         for (publication, pointer) in tables.iter().filter_map(|table| Some((table, table.pointer.as_ref()?))) {
@@ -93,22 +95,34 @@ fn republish(
             runtime::handle().block_on(coldfront_lake::io::discard(&*instance.stores, &files));
         }
         // Catalogs report a lost race in several ways, so an error is final only if no table has changed.
-        if let Some((cause, before)) = failed.filter(|_| !due.is_empty())
-            && (attempt >= ATTEMPTS_MAX || (before == heads && !matches!(cause, LakeError::Conflict { .. })))
-        {
-            return Err(error::from_catalog(&cause));
+        if let Some((cause, before)) = failed.filter(|_| !due.is_empty()) {
+            let should_repeat = match cause.outcome() {
+                Outcome::Retry => false,
+                _ if before != heads => true,
+                Outcome::LostRace => pauses.next().map(std::thread::sleep).is_some(),
+                // A proxy may also drop the connection or fail if a request is too large for it.
+                Outcome::Refused | Outcome::Applied | Outcome::Unknown => {
+                    let is_reducible =
+                        due.iter().any(|(table, _, step)| *step == Step::Send && table.change.steps() > 1);
+                    is_reducible && !std::mem::replace(&mut condenses, true)
+                }
+            };
+            if !should_repeat || attempt >= ATTEMPTS_MAX {
+                return Err(error::from_step(&cause));
+            }
         }
         let (mut commits, mut written) = (Vec::new(), Vec::new());
         for (publication, found, step) in due {
             let head = found.loaded(instance.require_catalog()?.catalog())?;
-            let change = rebuild(instance, &found, head, &publication.change, step, is_canceled)?;
+            let step = if condenses && publication.change.steps() > 1 { Step::Rebase } else { step };
+            let change = rebuild(instance, &found.name, &head.metadata, &publication.change, step, is_canceled)?;
             written.extend_from_slice(&change.files);
             let joint = publication.pointer.as_ref().map(|pointer| pointer.stamp().joint);
             let is_ours = found.head.tag.is_some_and(|tag| Some(tag.joint) == joint) || change.is_exclusive();
             let reservation = found.reservation(head).filter(|_| is_ours);
             commits.push(Publication { change, reservation, ..publication.clone() }.request());
         }
-        let Err(cause) = send(instance, &commits)? else { break };
+        let Err(cause) = send_step(instance, &commits, is_canceled)? else { break };
         rejected = cause.is_refusal().then_some((commits.len(), written));
         failed = Some((cause, heads));
     }
@@ -117,43 +131,6 @@ fn republish(
 
 fn step(found: &CatalogTable, pointer: &Pointer, server: &Server) -> Step {
     if found.matches(pointer) { rules::publication(pointer, server, &found.head) } else { Step::Diverged }
-}
-
-/// Returns a change with the same effect that is based on `head`. Its `files` are those that a rebase has written.
-fn rebuild(
-    instance: &Instance,
-    found: &CatalogTable,
-    head: &Loaded,
-    change: &TableChange,
-    step: Step,
-    is_canceled: IsCanceled<'_>,
-) -> Result<TableChange, Failure> {
-    let is_about_rows =
-        |update: &TableUpdate| matches!(update, TableUpdate::AddSnapshot { .. } | TableUpdate::SetSnapshotRef { .. });
-    let mut updates: Vec<TableUpdate> =
-        change.updates.iter().filter(|update| !is_about_rows(update)).cloned().collect();
-    let requirements = TableChange { updates: updates.clone(), ..change.clone() }.requirements();
-    if let Err(cause) = requirements.iter().try_for_each(|required| required.check(Some(&head.metadata))) {
-        let message = format!("another program changed the definition of {} at the same time", found.name);
-        return Err(Failure {
-            detail: Some(cause.message().into()),
-            ..failure(sqlstate::NOT_IN_PREREQUISITE_STATE, message)
-        });
-    }
-    if step == Step::Send {
-        return Ok(TableChange { base: head.metadata.clone(), files: Vec::new(), ..change.clone() });
-    }
-    let reader = coldfront_lake::read::Reader::uncached(Arc::new(instance.objects.table(&head.metadata)));
-    instance.objects.wait(is_canceled, async {
-        let (mut next, mut files) = (commit::advance(head, &updates)?, Vec::new());
-        if change.changes_rows() {
-            let base = change.base.current_snapshot().map(AsRef::as_ref);
-            let rebased = rebase::rebase(&reader, &found.id(), &next, &change.current, base).await?;
-            (next, files) = (commit::advance(&next, &rebased.updates)?, rebased.written);
-            updates.extend(rebased.updates);
-        }
-        Ok(TableChange { current: next.metadata, updates, files, ..TableChange::new(head.metadata.clone()) })
-    })
 }
 
 /// Handles [`coldfront_core::commit::Protocol::Recover`].
@@ -166,7 +143,8 @@ pub fn recover(
     is_canceled: IsCanceled<'_>,
 ) -> Result<Recovered, Failure> {
     let pointer = &state.pointer;
-    if !removes_tag && instance.objects.cache.parsed::<Published>(published_key(instance, pointer)).is_some() {
+    let is_published = instance.objects.cache.parsed::<Published>(published_key(instance, pointer)).is_some();
+    if is_published && !removes_tag {
         return Ok(Recovered::Published(None));
     }
     if let Some(publication) = Publication::of_state(table, state)? {
@@ -175,7 +153,9 @@ pub fn recover(
         tracing::info!(%table, "published a commit that PostgreSQL had recorded earlier");
     }
     let found = match instance.catalog_table(table, true, is_canceled) {
-        Err(failure) if failure.sqlstate == sqlstate::UNDEFINED_TABLE => return Ok(Recovered::Diverged),
+        Err(failure) if failure.sqlstate == sqlstate::UNDEFINED_TABLE => {
+            return Ok(if is_published { Recovered::Published(None) } else { Recovered::NotShown });
+        }
         found => found?,
     };
     match step(&found, pointer, server) {
@@ -184,7 +164,7 @@ pub fn recover(
         _ => return Ok(Recovered::Pending),
     }
     if removes_tag && found.head.tag.is_some_and(|tag| server.is_or_succeeds(tag.origin)) {
-        remove_tag(instance, &found)?;
+        remove_tag(instance, &found, is_canceled)?;
     }
     // The recorded manifest list of a rebased commit belongs to no snapshot, so it is eventually removed.
     let is_rebased = pointer.snapshot.is_some_and(|id| found.outline.snapshot(id).is_none())
@@ -202,38 +182,55 @@ impl CatalogTable {
 }
 
 /// Reserves a table that has rows, provided that it is still in the state in which it was checked.
-pub fn set_tag(instance: &Instance, publication: &mut Publication, tag: Tag) -> Result<(), Failure> {
+pub fn set_tag(
+    instance: &Instance,
+    publication: &mut Publication,
+    tag: Tag,
+    is_canceled: IsCanceled<'_>,
+) -> Result<(), Failure> {
     let Some(base) = publication.change.base.current_snapshot_id() else { return Ok(()) };
     let tags = Tags::from([(Tag::NAME.to_owned(), base), (format!("{}-{:x}", Tag::NAME, tag.joint), base)]);
     let void = publication.reservation.iter().flat_map(Tags::keys).filter(|name| !tags.contains_key(*name));
     let set = |name| json!({"action": "set-snapshot-ref", "ref-name": name, "type": "tag", "snapshot-id": base});
     let mut updates: Vec<_> = void.map(remove_ref).chain(tags.keys().map(set)).collect();
     updates.push(set_property(Tag::PROPERTY, tag.to_string()));
-    match send(instance, &[TableCommit { updates, ..publication.request() }])? {
+    match send_step(instance, &[TableCommit { updates, ..publication.request() }], is_canceled)? {
         Ok(()) => publication.reservation = Some(tags),
-        Err(cause @ LakeError::Status { status: 400 | 501, .. }) => {
+        Err(cause @ LakeError::Status { status: 400 | 501, outcome: Outcome::Refused, .. }) => {
             tracing::warn!(table = %publication.table, %cause, "the catalog refused a tag, so the table is not reserved");
         }
-        // The transaction itself is not in doubt.
-        Err(LakeError::InDoubt { what, cause }) => {
-            return Err(failure(
-                sqlstate::IO_ERROR,
-                format!("could not reserve {what} in the Iceberg catalog: {cause}"),
-            ));
-        }
-        Err(cause) => return Err(error::from_commit(&cause)),
+        Err(cause) => return Err(error::from_step(&cause)),
     }
     Ok(())
 }
 
-fn remove_tag(instance: &Instance, found: &CatalogTable) -> Result<(), Failure> {
+/// Fails if the catalog refuses the properties of a joint commit, which could then never be published. One request sets
+/// them and resets them, so a rollback has nothing to undo.
+pub fn try_properties(
+    instance: &Instance,
+    publication: &Publication,
+    is_canceled: IsCanceled<'_>,
+) -> Result<(), Failure> {
+    let (mut wanted, before) = (publication.change.properties(), publication.change.base.properties());
+    wanted.retain(|key, value| !key.starts_with("coldfront.") && before.get(*key) != *value);
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let found = instance.catalog_table(&publication.table, true, is_canceled)?;
+    let present = wanted.keys().map(|key| (*key, found.outline.properties.get(*key))).collect();
+    let updates = [property_updates(wanted), property_updates(present)].concat();
+    let commit = TableCommit { updates, ..publication.request() };
+    send_step(instance, &[commit], is_canceled)?.map_err(|cause| error::from_step(&cause))
+}
+
+fn remove_tag(instance: &Instance, found: &CatalogTable, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
     let loaded = found.loaded(instance.require_catalog()?.catalog())?;
     // The mark of an empty table stays, so that [`drop_abandoned`] recognizes it.
     let Some(tagged) = found.reservation(loaded).filter(|_| found.head.snapshot.is_some()) else { return Ok(()) };
     let uuid = json!(TableRequirement::UuidMatch { uuid: loaded.metadata.uuid() });
     let requirements = [vec![uuid], require_tags(&tagged)].concat();
     let commit = TableCommit { table: found.id(), requirements, updates: end_reservation(&tagged) };
-    send(instance, &[commit])?.map_err(|cause| error::from_catalog(&cause))
+    send_step(instance, &[commit], is_canceled)?.map_err(|cause| error::from_step(&cause))
 }
 
 /// Drops a table that is still as this server created it for a joint commit. No such commit may be pending.
@@ -250,7 +247,7 @@ pub fn drop_abandoned(
     let is_unused = found.outline.snapshots.is_empty() && found.head.stamps.0.is_empty();
     if is_unused && found.head.tag.is_some_and(|tag| server.is_or_succeeds(tag.origin)) {
         let lake = instance.require_catalog()?;
-        client::run(lake, lake.catalog().client().drop_new_table(&found.id()))
+        wait(instance, is_canceled, lake.catalog().client().drop_new_table(&found.id()))?
             .map_err(|cause| error::from_catalog(&cause))?;
         lake.forget_heads();
     }

@@ -21,7 +21,10 @@ const ABANDON_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Cancels request `seq`, unless its response has already been sent.
 pub fn cancel(session: &Arc<Session>, seq: u32) {
     let Some(request) = session.requests.get(seq) else { return };
-    if request.is_protected() || request.is_cancelled() {
+    if request.is_protected() {
+        return request.ask_to_stop();
+    }
+    if request.is_cancelled() {
         return;
     }
     request.cancel();

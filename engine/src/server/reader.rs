@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io::{self, BufReader};
 use std::sync::Arc;
 
+use coldfront_core::commit::Protocol;
 use coldfront_core::frame::{self, Frame, Kind};
 
 use super::inbox::Job;
@@ -39,6 +40,7 @@ fn queue(session: &Arc<Session>, frame: Frame) {
     let request = session.requests.add(match frame.kind {
         // These cannot be cancelled, because the client must learn the outcome of the transaction.
         Kind::Commit | Kind::Rollback | Kind::Undo => Request::protected(frame.seq),
+        Kind::Protocol if matches!(frame.json(), Ok(Protocol::Publish)) => Request::protected(frame.seq),
         _ => Request::new(frame.seq),
     });
     session.inbox.push(Job { request: Some(request), frame, guest: None });

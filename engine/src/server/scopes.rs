@@ -125,7 +125,7 @@ impl Scopes {
         }
         transaction.raw().detach();
         self.keep(transaction.connection);
-        transaction.lake.commit(plan)
+        transaction.lake.commit(plan, &|| request.is_asked_to_stop())
     }
 
     /// Rolls back one transaction, whose streams must be closed.

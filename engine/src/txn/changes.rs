@@ -86,6 +86,11 @@ impl ChangeList {
         self.tables.get(table)?.as_ref()
     }
 
+    /// Replaces the net change to a table with an equivalent one. Only a commit or a rollback may follow.
+    pub fn replace(&mut self, table: TableRef, change: TableChange) {
+        self.tables.insert(table, Some(change));
+    }
+
     /// Returns the tables that the transaction has read or changed.
     pub fn names(&self) -> impl Iterator<Item = &TableRef> {
         self.pinned.keys().chain(self.tables.keys())

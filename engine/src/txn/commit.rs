@@ -5,17 +5,19 @@ use std::collections::HashSet;
 use coldfront_core::commit::{Head, Plan, Pointer, Tag, rules};
 use coldfront_core::frame::{Committed, Failure};
 use coldfront_core::ident::TableRef;
-use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableCommit};
 use serde_json::json;
 
 use super::{Change, LakeTransaction, embedded, id};
 use crate::catalog::change::Effect;
-use crate::catalog::client;
-use crate::error::{self, failure};
+use crate::error;
 use crate::publish::change::TableChange;
 use crate::publish::{self, Publication};
+use crate::request::IsCanceled;
+
+/// A change with more snapshots and schemas than this is condensed, because catalogs limit the size of a request.
+const STEPS_MAX: usize = 64;
 
 /// A commit that PostgreSQL has yet to record. If it never reports the outcome, the files that it may need are kept.
 pub enum Prepared {
@@ -38,7 +40,7 @@ impl Prepared {
     pub fn settle(self, committed: bool) {
         match self {
             Self::Embedded(commit) => commit.settle(committed),
-            Self::Rest(commit) if !committed => commit.abort(),
+            Self::Rest(commit) if !committed => commit.abort(&|| false),
             Self::Rest(_) => {}
         }
     }
@@ -50,27 +52,44 @@ impl LakeTransaction {
     }
 
     /// Uploads the remaining files and checks that the transaction can commit.
-    pub fn commit(mut self, plan: Plan) -> Result<Option<Prepared>, Failure> {
+    pub fn commit(mut self, plan: Plan, is_canceled: IsCanceled<'_>) -> Result<Option<Prepared>, Failure> {
         let instance = self.instance.clone();
         let Some(lake) = instance.catalog().filter(|_| !self.changes.all().is_empty()) else { return Ok(None) };
+        if plan.is_background {
+            publish::check_postponement(&instance)?;
+        }
+        if lake.embedded().is_none() {
+            self.condense(is_canceled)?;
+        }
         let tables = self.changes.changed_tables();
         let needed: HashSet<&str> = tables.iter().flat_map(|(_, change)| &change.files).map(String::as_str).collect();
         self.staging.retain(|url, _| needed.contains(url));
         let uploads = tables.iter().map(|(_, change)| self.staging.store_held(&change.base, &change.files));
-        instance.objects.wait(&|| false, futures::future::try_join_all(uploads))?;
+        instance.objects.wait(is_canceled, futures::future::try_join_all(uploads))?;
         if let Some(catalog) = lake.embedded() {
             let prepared = self.prepare(catalog)?;
             self.keep_new_tables();
             return Ok(Some(Prepared::Embedded(prepared)));
         }
         let mut commit = RestCommit { transaction: self, plan, tables: Vec::new(), created: Vec::new() };
-        match commit.prepare(lake.catalog()) {
+        match commit.prepare(lake.catalog(), is_canceled) {
             Ok(()) => Ok(Some(Prepared::Rest(Box::new(commit)))),
             Err(failure) => {
-                commit.abort();
+                commit.abort(is_canceled);
                 Err(failure)
             }
         }
+    }
+
+    fn condense(&mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        for table in self.changed_tables() {
+            if let Some(change) = self.changes.change_of(&table).filter(|change| change.steps() > STEPS_MAX) {
+                let io = self.staging.io(&table, &change.base, None);
+                let condensed = publish::condense(&self.instance, io, &table, change, is_canceled)?;
+                self.changes.replace(table, condensed);
+            }
+        }
+        Ok(())
     }
 
     fn keep_new_tables(&mut self) {
@@ -95,10 +114,16 @@ impl LakeTransaction {
     }
 
     /// Sends catalog changes after `applied` other steps have succeeded.
-    fn send_catalog_changes(&self, changes: &[&Change], applied: usize) -> Result<(), Failure> {
+    fn send_catalog_changes(
+        &self,
+        changes: &[&Change],
+        applied: usize,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<(), Failure> {
         let lake = self.instance.require_catalog()?;
         for (sent, change) in changes.iter().enumerate() {
-            let outcome = client::run(lake, send(lake.catalog(), change));
+            let outcome = publish::wait(&self.instance, is_canceled, send(lake.catalog(), change))
+                .unwrap_or_else(|stop| Err(LakeError::InDoubt { what: "the catalog".to_owned(), cause: stop.message }));
             self.instance.forget_tables(self.changes.names());
             outcome.map_err(|cause| after_steps(applied + sent, error::from_commit(&cause)))?;
         }
@@ -116,21 +141,27 @@ pub struct RestCommit {
 }
 
 impl RestCommit {
-    fn prepare(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+    fn prepare(&mut self, catalog: &Catalog, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
         let before = self.transaction.catalog_changes().0;
-        self.transaction.send_catalog_changes(&before, 0)?;
+        self.transaction.send_catalog_changes(&before, 0, is_canceled)?;
         let (applied, changed) = (before.len(), self.transaction.changes.changed_tables());
-        let checked = changed.into_iter().map(|(table, change)| self.check(catalog, table, change));
+        let checked = changed.into_iter().map(|(table, change)| self.check(catalog, table, change, is_canceled));
         self.tables = checked.collect::<Result<_, _>>().map_err(|failure| after_steps(applied, failure))?;
         if self.plan.is_joint {
-            self.reserve(catalog).map_err(|failure| after_steps(applied, failure))?;
+            self.reserve(catalog, is_canceled).map_err(|failure| after_steps(applied, failure))?;
             self.transaction.staging.hand_over();
             self.transaction.keep_new_tables();
         }
         Ok(())
     }
 
-    fn check(&self, catalog: &Catalog, table: &TableRef, change: &TableChange) -> Result<Publication, Failure> {
+    fn check(
+        &self,
+        catalog: &Catalog,
+        table: &TableRef,
+        change: &TableChange,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Publication, Failure> {
         let (plan, uuid) = (&self.plan, change.base.uuid().to_string());
         let planned = plan.tables.iter().find(|planned| planned.table == *table);
         let pointer = match planned.map(|planned| planned.pointer.clone()) {
@@ -141,7 +172,7 @@ impl RestCommit {
         let (drains, takes_over) = planned.map(|planned| (planned.drains, planned.takes_over)).unwrap_or_default();
         let (mut change, mut head, mut reservation, mut validity) = (change.clone(), Head::default(), None, Ok(()));
         if change.creation.is_none() {
-            let found = self.transaction.instance.catalog_table(table, true, &|| false)?;
+            let found = self.transaction.instance.catalog_table(table, true, is_canceled)?;
             let loaded = found.loaded(catalog)?;
             head = found.head.clone();
             validity = change.requirements().iter().try_for_each(|required| required.check(Some(&loaded.metadata)));
@@ -153,6 +184,7 @@ impl RestCommit {
         }
         let summary = rules::Change {
             base: change.base.current_snapshot_id(),
+            base_sequence: change.base.last_sequence_number(),
             snapshot: change.current.current_snapshot_id(),
             sequence: change.current.last_sequence_number(),
             is_exclusive: change.is_exclusive(),
@@ -166,9 +198,9 @@ impl RestCommit {
         Ok(Publication { table: table.clone(), change, pointer: planned.map(|_| next), reservation })
     }
 
-    /// Makes sure that no other ColdFront server can prevent the publication: creates the new tables without their
-    /// rows, and tags the tables whose existing rows change.
-    fn reserve(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+    /// Makes sure that neither the catalog nor another ColdFront server prevents the publication: creates the new
+    /// tables without their rows, tries out new properties, and tags the tables whose existing rows change.
+    fn reserve(&mut self, catalog: &Catalog, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
         let instance = &self.transaction.instance;
         for publication in self.tables.iter_mut().rev() {
             let pointer = publication.pointer.as_ref().ok_or_else(|| error::protocol("a table has no pointer"))?;
@@ -177,39 +209,38 @@ impl RestCommit {
                 updates.push(publish::set_property(Tag::PROPERTY, tag.to_string()));
                 let requirements = vec![json!({"type": "assert-create"})];
                 let commit = TableCommit { table: id(&publication.table), requirements, updates };
-                let created = client::run(instance.require_catalog()?, catalog.commit_table(&commit)).map_err(
-                    |cause| match cause {
-                        LakeError::InDoubt { .. } => failure(sqlstate::IO_ERROR, cause.message()),
-                        other => error::from_commit(&other),
-                    },
-                )?;
+                let created = publish::wait(instance, is_canceled, catalog.commit_table(&commit))?;
+                let created = created.map_err(|cause| error::from_step(&cause))?;
                 self.created.push(publication.table.clone());
                 (publication.change.base, publication.reservation) = (created.metadata, Some(Default::default()));
-            } else if publication.change.is_exclusive() {
-                publish::set_tag(instance, publication, tag)?;
+            }
+            publish::try_properties(instance, publication, is_canceled)?;
+            if publication.change.is_exclusive() {
+                publish::set_tag(instance, publication, tag, is_canceled)?;
             }
         }
         Ok(())
     }
 
     /// Sends the commit. This decides a lone commit, whereas PostgreSQL has already decided a joint one.
-    pub fn publish(mut self) -> Result<(), Failure> {
+    pub fn publish(mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
         let outcome = match self.plan.is_joint {
-            true => publish::publish(&self.transaction.instance, &self.plan.server, &self.tables),
-            false => self.decide(),
+            true => publish::publish(&self.transaction.instance, &self.plan.server, &self.tables, is_canceled),
+            false => self.decide(is_canceled),
         };
         let transaction = &self.transaction;
         transaction.instance.forget_tables(transaction.changes.names());
         let (before, after) = transaction.catalog_changes();
         outcome.map_err(|failure| after_steps(before.len(), failure))?;
-        transaction.send_catalog_changes(&after, before.len() + self.tables.len())
+        transaction.send_catalog_changes(&after, before.len() + self.tables.len(), is_canceled)
     }
 
-    fn decide(&mut self) -> Result<(), Failure> {
-        let (lake, staging) = (self.transaction.instance.require_catalog()?, &self.transaction.staging);
+    fn decide(&mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        let (instance, staging) = (&self.transaction.instance, &self.transaction.staging);
         self.tables.iter().for_each(|table| staging.record_table(&table.table, &table.change.base));
         let commits: Vec<TableCommit> = self.tables.iter().map(Publication::request).collect();
-        if let Err(cause) = client::run(lake, lake.catalog().commit(&commits, &|| staging.committing())) {
+        let sent = publish::send_deciding(instance, &commits, &|| staging.committing(), is_canceled);
+        if let Err(cause) = sent.inspect_err(|_| staging.rejected())? {
             if !matches!(cause, LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. }) {
                 staging.rejected();
             }
@@ -221,12 +252,13 @@ impl RestCommit {
     }
 
     /// Removes the files and the new tables. PostgreSQL removes the tags, under its lock on the table's commits.
-    fn abort(self) {
+    fn abort(self, is_canceled: IsCanceled<'_>) {
         let transaction = &self.transaction;
         transaction.staging.rejected();
         transaction.staging.roll_back();
         for table in &self.created {
-            if let Err(failure) = publish::drop_abandoned(&transaction.instance, table, &self.plan.server, &|| false) {
+            if let Err(failure) = publish::drop_abandoned(&transaction.instance, table, &self.plan.server, is_canceled)
+            {
                 tracing::warn!(%table, error = failure.message, "could not drop the table of a failed transaction");
             }
         }

@@ -111,6 +111,14 @@ fn a_commit_that_was_overtaken_is_a_conflict() {
 }
 
 #[test]
+fn a_commit_to_a_branch_is_a_conflict() {
+    let branched = r#"{"metadata":{"current-snapshot-id":5,"last-sequence-number":3,"snapshots":[{"snapshot-id":5}]}}"#;
+    for response in [failure, || Reply::Json(400, "{}")] {
+        assert_eq!(commit(&[append("t")], &[response], &[branched]), ("conflict", 1));
+    }
+}
+
+#[test]
 fn a_lagging_replica_does_not_prove_a_conflict() {
     let older = r#"{"metadata":{"current-snapshot-id":4,"snapshots":[{"snapshot-id":4}]}}"#;
     assert_eq!(commit(&[append("t")], &[lost, conflict], &[older, older, AFTER]), ("committed", 3));

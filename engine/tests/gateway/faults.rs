@@ -132,9 +132,9 @@ fn missing_tables_and_warehouses_are_told_apart_from_other_trouble() {
     let lake = register(&gateway, &catalog.lake(CatalogAuth::None));
     let at = catalog.address;
     let error = client::load_table(&lake.entry.lake, &["n"], "t").unwrap_err();
-    assert_eq!(error.to_string(), format!(r#"the Iceberg catalog at {at} has no table "n"."t": gone"#));
+    assert_eq!(error.to_string(), format!(r#"the Iceberg catalog at {at} has no table "n"."t": gone (404 X)"#));
     let before = Instant::now();
     let error = client::check_warehouse(&lake.entry.lake).unwrap_err();
-    assert_eq!(error.to_string(), format!(r#"the Iceberg catalog at {at} has no warehouse "lake": no bucket"#));
+    assert_eq!(error.to_string(), format!(r#"the Iceberg catalog at {at} has no warehouse "lake": no bucket (404 X)"#));
     assert_eq!(lake.entry.lake.problem_since(before).unwrap().kind, ProblemKind::NoWarehouse);
 }

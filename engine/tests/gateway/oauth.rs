@@ -97,7 +97,10 @@ fn credentials_that_stay_refused_are_an_error_that_says_so() {
     let lake = register(&gateway, &catalog.lake(client_credentials(None)));
     let before = Instant::now();
     let answer = Client::of(&lake).get("/v1/namespaces");
-    let expected = format!("the Iceberg catalog at {} rejected the credentials: expired", catalog.address);
+    let expected = format!(
+        "the Iceberg catalog at {} rejected the credentials: expired (401 NotAuthorizedException)",
+        catalog.address
+    );
     assert_eq!((answer.status(), answer.error()), (401, expected.clone()));
     assert_eq!(catalog.lines().len(), 4, "{:?}", catalog.lines());
     let problem = lake.entry.lake.problem_since(before).unwrap();

@@ -16,7 +16,8 @@ BEGIN
             SELECT 'error',
                    format('%s has an unpublished commit of %s, which other programs do not see and '
                           'which blocks writes to the lake: %s',
-                          v_name, date_trunc('second', s.committed_at), coalesce(nullif(e.detail, ''), e.message)),
+                          v_name, date_trunc('second', s.committed_at),
+                          coalesce(nullif(e.detail, ''), substring(e.message, 'Iceberg catalog: (.*)'), e.message)),
                    format(
                        'Remove the cause; the commit is then published automatically. Otherwise run %s, ''database'');',
                        v_call)

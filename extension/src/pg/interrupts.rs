@@ -103,6 +103,12 @@ pub fn take_cancel() -> bool {
     }
 }
 
+/// Whether a cancel or termination request has arrived, even if interrupts are held off.
+pub fn is_requested() -> bool {
+    // SAFETY: the flag is a process-local integer, which signal handlers set atomically.
+    is_terminating() || unsafe { pg_sys::QueryCancelPending != 0 }
+}
+
 /// Whether the session has been asked to terminate.
 pub fn is_terminating() -> bool {
     // SAFETY: the flags are process-local integers, which signal handlers set atomically.

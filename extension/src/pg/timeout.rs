@@ -44,3 +44,13 @@ pub fn unlimit() {
         }
     }
 }
+
+/// Whether the current statement has exceeded `statement_timeout`. PostgreSQL stops the timer before it commits, but
+/// keeps the time at which it would have fired.
+pub fn has_elapsed() -> bool {
+    // SAFETY: these only read process-local state.
+    unsafe {
+        let statement = pg_sys::GetCurrentStatementStartTimestamp()..pg_sys::GetCurrentTimestamp();
+        pg_sys::StatementTimeout > 0 && statement.contains(&get_timeout_finish_time(STATEMENT_TIMEOUT))
+    }
+}

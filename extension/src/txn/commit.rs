@@ -20,7 +20,7 @@ use crate::{
     },
     error::{Error, Result},
     mesh,
-    pg::{interrupts, locks, privilege, replication, xact},
+    pg::{interrupts, locks, privilege, replication, timeout, xact},
 };
 
 thread_local! {
@@ -76,6 +76,7 @@ fn plan(tables: &[TableRef], is_joint: bool) -> Result<Plan> {
         xid: 0,
         is_joint,
         is_synchronous: replication::is_synchronous(),
+        is_background: xact::is_background_worker(),
         node,
         peers,
         tables: Vec::new(),
@@ -177,6 +178,9 @@ fn name_tables(error: Error, names: &str) -> Error {
         Error::Engine(mut failure) if failure.sqlstate == sqlstate::SERIALIZATION_FAILURE => {
             failure.hint.get_or_insert_with(|| "Retry the transaction.".to_owned());
             Error::Engine(failure)
+        }
+        other if other.sqlstate() == sqlstate::QUERY_CANCELED && timeout::has_elapsed() => {
+            Error::value(sqlstate::QUERY_CANCELED, "canceling statement due to statement timeout")
         }
         other => other,
     }

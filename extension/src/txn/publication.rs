@@ -23,6 +23,8 @@ use crate::{
 /// How long a background worker, which cannot be interrupted meanwhile, waits for synchronous standbys.
 const STANDBY_WAIT: Duration = Duration::from_secs(3);
 const POLL_MS: i64 = 5;
+/// How long the pending commit of a table without a relation is kept while the catalog does not show that table.
+const NOT_SHOWN_MAX_US: i64 = 7 * 24 * 3600 * 1_000_000;
 
 pub fn call<T: DeserializeOwned>(request: &Protocol) -> Result<T> {
     session::with(|s| decode(&s.connection()?.call(Kind::Protocol, Kind::Done, request, Interrupts::Serve)?))
@@ -43,7 +45,13 @@ fn publish(table: &TableRef, mut state: State, removes_tag: bool) -> Result<Reco
     session::ensure_connected()?;
     let recover = |state| {
         let (table, server) = (table.clone(), server_identity::server());
-        call(&Protocol::Recover { table, state: Box::new(state), server, removes_tag })
+        call(&Protocol::Recover {
+            table,
+            state: Box::new(state),
+            server,
+            removes_tag,
+            is_background: xact::is_background_worker(),
+        })
     };
     let found = recover(State { pointer: state.pointer.clone(), ..State::default() });
     match found.map_err(|error| error.on_relation(&format!("{}.{}", table.namespace, table.name)))? {
@@ -57,6 +65,11 @@ fn publish(table: &TableRef, mut state: State, removes_tag: bool) -> Result<Reco
     recover(state).map_err(|error| match error {
         Error::Engine(failure) if !matches!(&failure.sqlstate[..2], "08" | "40" | "57") => unpublished(
             table,
+            if failure.sqlstate == sqlstate::IO_ERROR {
+                sqlstate::IO_ERROR
+            } else {
+                sqlstate::NOT_IN_PREREQUISITE_STATE
+            },
             [Some(failure.message), failure.detail].into_iter().flatten().collect::<Vec<_>>().join(": "),
         ),
         other => other,
@@ -73,7 +86,8 @@ fn await_standbys(table: &TableRef) -> Result<()> {
     let (position, began) = (replication::flush_position(), Instant::now());
     while !replication::is_confirmed(position) {
         if is_worker && began.elapsed() > STANDBY_WAIT {
-            return Err(unpublished(table, "The synchronous standbys have not confirmed the transaction.".into()));
+            let cause = "the synchronous standbys have not confirmed the transaction";
+            return Err(unpublished(table, sqlstate::NOT_IN_PREREQUISITE_STATE, cause.into()));
         }
         interrupts::serve();
         interrupts::wait_latch(POLL_MS);
@@ -81,11 +95,12 @@ fn await_standbys(table: &TableRef) -> Result<()> {
     Ok(())
 }
 
-fn unpublished(table: &TableRef, cause: String) -> Error {
+fn unpublished(table: &TableRef, sqlstate: &'static str, cause: String) -> Error {
     Error::Refused {
-        sqlstate: sqlstate::NOT_IN_PREREQUISITE_STATE,
-        message: format!("coldfront: could not publish the last commit to {table} in the Iceberg catalog"),
-        detail: Some(cause),
+        sqlstate,
+        // Workers and programs report only the message.
+        message: format!("coldfront: could not publish the last commit to {table} in the Iceberg catalog: {cause}"),
+        detail: None,
         hint: Some(
             "PostgreSQL keeps the commit and publishes it once the cause is removed. Reads are not affected.".into(),
         ),
@@ -106,6 +121,7 @@ pub fn recover(table: &TableRef, removes_tag: bool) -> Result<bool> {
     };
     match outcome {
         Recovered::Pending => return Ok(false),
+        Recovered::NotShown if was_pending && xact::now() - row.committed_at < NOT_SHOWN_MAX_US => {}
         _ if is_unregistered => lake_state::write(table, None)?,
         Recovered::Published(rebased) if was_pending => {
             row.state.pointer.pending = None;
@@ -114,7 +130,7 @@ pub fn recover(table: &TableRef, removes_tag: bool) -> Result<bool> {
             }
             lake_state::write(table, Some(row))?;
         }
-        Recovered::Published(_) | Recovered::Diverged => {}
+        Recovered::Published(_) | Recovered::Diverged | Recovered::NotShown => {}
     }
     Ok(true)
 }

@@ -33,6 +33,8 @@ pub struct Plan {
     pub xid: u64,
     pub is_joint: bool,
     pub is_synchronous: bool,
+    /// A background worker sends no commit while the catalog has asked for a pause.
+    pub is_background: bool,
     /// The numbers of this server and of the others in its mesh. The former is zero outside a mesh.
     pub node: u64,
     pub peers: Vec<u64>,
@@ -57,7 +59,7 @@ pub enum Protocol {
     Publish,
     /// Determines whether a recorded commit was published, and publishes it if `state` includes the request. With
     /// `removes_tag`, it also removes a tag that a failed transaction of this server left. Returns [`Recovered`].
-    Recover { table: TableRef, state: Box<State>, server: Server, removes_tag: bool },
+    Recover { table: TableRef, state: Box<State>, server: Server, removes_tag: bool, is_background: bool },
     /// Returns a [`Report`].
     Inspect { table: TableRef, view: Box<View> },
     /// Returns a [`crate::watermark::Progress`]. This request also works with the embedded catalog.
@@ -72,6 +74,8 @@ pub enum Recovered {
     Published(Option<(Option<i64>, String)>),
     Pending,
     Diverged,
+    /// The catalog does not show the table, which may have been dropped or may be hidden for a while.
+    NotShown,
 }
 
 /// Compares a table in the catalog with the database.

@@ -141,8 +141,9 @@ impl<'a> Reader<'a> {
 /// What a transaction does to one table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Change {
-    /// The snapshot on which the change was built, and the resulting snapshot and sequence number.
+    /// The snapshot and the sequence number on which the change was built, and the resulting ones.
     pub base: Option<i64>,
+    pub base_sequence: i64,
     pub snapshot: Option<i64>,
     pub sequence: i64,
     /// It changes existing rows or the table's definition.
@@ -182,7 +183,8 @@ pub fn check(pointer: &Pointer, head: &Head, plan: &Plan, change: &Change, id: u
     if standing != Standing::Current {
         return Err(Refusal::Diverged(standing));
     }
-    if head.snapshot != change.base {
+    // A commit to any branch takes the sequence number that a new snapshot was given.
+    if head.snapshot != change.base || (change.snapshot != change.base && head.sequence > change.base_sequence) {
         return Err(Refusal::Moved);
     }
     if let Some(tag) = head.tag.filter(|tag| change.is_exclusive && !is_void(tag, plan, change.takes_over)) {

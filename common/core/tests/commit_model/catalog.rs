@@ -3,6 +3,9 @@
 use coldfront_core::commit::rules::Link;
 use coldfront_core::commit::{Head, Stamp, Tag};
 
+/// A snapshot's ID encodes its sequence number.
+const IDS_PER_SEQUENCE_NUMBER: i64 = 100;
+
 /// The content of a table is the list of the transactions that were applied to it.
 pub type Rows = Vec<u64>;
 
@@ -32,6 +35,7 @@ pub struct Request {
 pub struct Catalog {
     pub head: Head,
     pub schema: u64,
+    pub branch_commits: usize,
     pub reservation: Reservation,
     /// The unexpired snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
@@ -44,6 +48,7 @@ impl Catalog {
         if request.required_main.is_some_and(|id| id != self.head.snapshot)
             || request.required_schema.is_some_and(|id| id != self.schema)
             || request.required_tag.is_some_and(|tag| identity(tag) != identity(self.reservation))
+            || request.snapshot.as_ref().is_some_and(|(id, _)| id / IDS_PER_SEQUENCE_NUMBER <= self.head.sequence)
         {
             return false;
         }
@@ -65,6 +70,12 @@ impl Catalog {
         self.add(self.new_id(0), None, self.rows());
     }
 
+    /// Commits to another branch, which only takes a sequence number.
+    pub fn commit_to_branch(&mut self) {
+        self.head.sequence += 1;
+        self.branch_commits += 1;
+    }
+
     fn add(&mut self, id: i64, stamp: Option<(String, Stamp)>, rows: Rows) {
         self.snapshots.push(Snapshot { id, parent: self.head.snapshot.replace(id), stamp, rows });
         self.head.sequence += 1;
@@ -72,7 +83,7 @@ impl Catalog {
 
     /// Returns an ID for a transaction's snapshot on the current head.
     pub fn new_id(&self, xid: u64) -> i64 {
-        (self.head.sequence + 1) * 100 + xid as i64
+        (self.head.sequence + 1) * IDS_PER_SEQUENCE_NUMBER + xid as i64
     }
 
     /// Removes all snapshots but the tagged one and the newest `kept`.

@@ -70,6 +70,7 @@ fn all_orders(transactions: u8, states: usize) {
             "old reader, foreign writer, expiry",
             setup(1, Budget { old_readers: 1, foreign_commits: 1, expiries: 1, ..none }),
         ),
+        ("branch, late request", setup(1, Budget { branch_commits: 1, late_requests: 1, ..none })),
         ("crash, late request", setup(1, Budget { crashes: 1, late_requests: 1, ..none })),
         ("2 servers, crash", setup(2, Budget { crashes: 1, ..none })),
         ("2 servers, late request", setup(2, Budget { late_requests: 1, ..none })),
@@ -91,6 +92,7 @@ fn random_orders(states: usize, seed: u64) {
         crashes: 2,
         late_requests: 3,
         foreign_commits: 2,
+        branch_commits: 2,
         expiries: 2,
         promotions: 2,
     };
@@ -120,6 +122,7 @@ fn each_safeguard_of_a_commit_is_needed() {
     let [one, two, three] = [1, 2, 3].map(without_faults);
     let cases = [
         (Flaw::CatalogFirst, READS_FIT, setup(1, Budget { crashes: 1, ..one })),
+        (Flaw::OnlyMainIsCompared, SETTLES, setup(1, Budget { branch_commits: 1, ..one })),
         (Flaw::NoTag, SERIAL_UPDATES, setup(2, two)),
         (Flaw::TagWithoutOwner, SERIAL_UPDATES, setup(1, Budget { crashes: 1, late_requests: 1, ..three })),
         (Flaw::NoWaitForStandby, SETTLES, setup(1, Budget { crashes: 1, promotions: 1, ..one })),

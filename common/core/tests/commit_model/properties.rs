@@ -37,7 +37,8 @@ impl State {
 
     fn fits(&self, node: usize, server: &Server, latest: &Database, snapshot: &OldReader) -> bool {
         let Some(rows) = self.read(server, latest, snapshot) else {
-            let has_expired = self.catalog.snapshots.len() < self.catalog.head.sequence as usize;
+            let has_expired =
+                self.catalog.snapshots.len() + self.catalog.branch_commits < self.catalog.head.sequence as usize;
             return has_expired;
         };
         self.row_changes().filter(|change| change.node == node).all(|Transaction { xid, changes_heap, .. }| {

@@ -2,7 +2,7 @@
 //! `extension/src/txn/{commit,publication}.rs` and `engine/src/publish/`.
 
 use coldfront_core::commit::rules::{self, Change, Reader, Step};
-use coldfront_core::commit::{Origin, Plan, Pointer, Running, Server, Standing, Tag};
+use coldfront_core::commit::{Head, Origin, Plan, Pointer, Running, Server, Standing, Tag};
 
 use crate::catalog::{Catalog, Request, Reservation, Rows};
 
@@ -15,6 +15,7 @@ pub struct Budget {
     /// Requests that are delayed or duplicated.
     pub late_requests: u8,
     pub foreign_commits: u8,
+    pub branch_commits: u8,
     pub expiries: u8,
     pub promotions: u8,
 }
@@ -27,6 +28,7 @@ pub enum Flaw {
     TagWithoutOwner,
     NoWaitForStandby,
     NoSecondInspection,
+    OnlyMainIsCompared,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -126,7 +128,13 @@ pub enum Network {
 /// Actions without a node concern the first one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    Begin { node: usize, work: Work, changes_heap: bool },
+    Begin {
+        node: usize,
+        work: Work,
+        changes_heap: bool,
+    },
+    /// Begins a joint transaction, between whose statement and check another program commits to a branch.
+    BeginAcrossBranchCommit(Work),
     Continue(usize, Network),
     Crash(usize),
     Replicate,
@@ -135,7 +143,10 @@ pub enum Action {
     Deliver(usize),
     Lose(usize),
     ForeignCommit,
-    Expire { kept: usize },
+    BranchCommit,
+    Expire {
+        kept: usize,
+    },
 }
 
 /// Returns the origin of a server's standby, which will be on the next timeline.
@@ -198,6 +209,11 @@ impl State {
         offer(budget.promotions > 0, Action::Promote);
         offer(budget.old_readers > 0, Action::TakeSnapshot);
         offer(budget.foreign_commits > 0, Action::ForeignCommit);
+        offer(budget.branch_commits > 0, Action::BranchCommit);
+        for &work in self.setup.works {
+            let can_begin = self.nodes[0].phase == Phase::Idle && budget.transactions > 0;
+            offer(can_begin && budget.branch_commits > 0, Action::BeginAcrossBranchCommit(work));
+        }
     }
 
     /// Returns the state after an action, or `None` if the action is refused or has nothing to do.
@@ -205,7 +221,16 @@ impl State {
         let mut next = self.clone();
         let budget = &mut next.setup.budget;
         match action {
-            Action::Begin { node, work, changes_heap } => next.begin(node, work, changes_heap)?,
+            Action::Begin { node, work, changes_heap } => next.begin(node, work, changes_heap, false)?,
+            Action::BeginAcrossBranchCommit(work) => {
+                spend(&mut budget.branch_commits)?;
+                next.begin(0, work, true, true)?;
+                next.catalog.commit_to_branch();
+            }
+            Action::BranchCommit => {
+                spend(&mut budget.branch_commits)?;
+                next.catalog.commit_to_branch();
+            }
             Action::Continue(node, network) => next.nodes[node].phase = next.step(node, network)?,
             Action::Crash(node) => {
                 // The old reader survives, as it does if only the engine or one session fails.
@@ -249,7 +274,7 @@ impl State {
     }
 
     /// Runs a transaction up to its check. No write lock orders the servers, since a paused holder can lose that lock.
-    fn begin(&mut self, node: usize, work: Work, changes_heap: bool) -> Option<()> {
+    fn begin(&mut self, node: usize, work: Work, changes_heap: bool, meets_branch: bool) -> Option<()> {
         spend(&mut self.setup.budget.transactions)?;
         let (xid, base) = (self.transactions.len() as u64 + 1, self.catalog.rows());
         self.transactions.push(Transaction {
@@ -269,15 +294,17 @@ impl State {
         let peers = (1..=self.setup.servers).collect();
         let plan = Plan { server: server.clone(), xid, is_joint, node: node as u64 + 1, peers, ..Plan::default() };
         let built = self.build(xid);
+        let checked = Head { sequence: head.sequence + i64::from(meets_branch), ..head.clone() };
         let change = Change {
             base: head.snapshot,
+            base_sequence: if self.has(Flaw::OnlyMainIsCompared) { checked.sequence } else { head.sequence },
             snapshot: built.as_ref().map(|(id, _)| *id).or(head.snapshot),
             sequence: head.sequence + i64::from(built.is_some()),
             is_exclusive,
             alters_schema: work == Work::AlterSchema,
             ..Change::default()
         };
-        let pointer = rules::check(&database.pointer, head, &plan, &change, xid).ok()?;
+        let pointer = rules::check(&database.pointer, &checked, &plan, &change, xid).ok()?;
         let void = self.catalog.reservation.filter(|(_, tag)| rules::is_void(tag, &plan, false));
         let request = self.request(&pointer, is_exclusive, void);
         let next = Database {

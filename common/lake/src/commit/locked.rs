@@ -6,6 +6,7 @@ use std::future::Future;
 use crate::catalog::{Catalog, TableId};
 use crate::commit::Prepared;
 use crate::error::LakeError;
+use crate::error::answer::Outcome;
 use crate::metadata::Loaded;
 use crate::read::Reader;
 
@@ -38,7 +39,7 @@ impl<'a> Commits<'a> {
         }
         match prepared.apply(self.catalog, self.table, self.reader).await {
             Ok(head) => Ok(Some(head)),
-            Err(LakeError::Conflict { .. }) if self.lost + 1 < TRIES => {
+            Err(error) if error.outcome() == Outcome::LostRace && self.lost + 1 < TRIES => {
                 self.lost += 1;
                 tracing::info!(table = %self.table, "the table was changed concurrently; retrying the commit");
                 Ok(None)

@@ -66,10 +66,10 @@ impl Prepared {
         self
     }
 
-    /// Sends the commit, and discards it if it conflicts with another one.
+    /// Sends the commit, and discards it if the catalog rejects it.
     pub async fn apply(self, catalog: &Catalog, table: &TableId, reader: &Reader) -> Result<Loaded> {
         let outcome = catalog.commit_table(&TableCommit::new(table.clone(), &self.requirements, &self.updates)?).await;
-        if matches!(outcome, Err(LakeError::Conflict { .. })) {
+        if outcome.as_ref().is_err_and(LakeError::is_refusal) {
             self.discard(reader).await;
         }
         outcome

@@ -20,9 +20,6 @@ const CONCURRENT_CHECKS: usize = 32;
 pub async fn plan(reader: &Reader, metadata: &TableMetadata, target: &Snapshot) -> Result<Change> {
     let id = target.snapshot_id();
     let refused = |reason: &str| Err(LakeError::Refused(format!("cannot restore snapshot {id} because {reason}")));
-    if target.sequence_number() > metadata.last_sequence_number() + 1 {
-        return refused("its sequence number is ahead of the table's");
-    }
     let (mut current, mut wanted) =
         (reader.current_manifests(metadata).await?, reader.manifests(metadata, target).await?);
     let mut rewritten: HashSet<String> = current.iter().map(|manifest| manifest.manifest_path.clone()).collect();

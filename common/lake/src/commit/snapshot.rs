@@ -66,7 +66,11 @@ pub(super) async fn build_unchecked(
         added.count(&new.file);
         draft.new.add(new, change.sequence)?;
     }
+    // Spec, "Sequence Numbers": all branches of a table share one sequence.
+    let mut sequence = metadata.last_sequence_number() + 1;
     for (kind, content) in change.restored {
+        // Files that the catalog has never had can have higher numbers, and later deletes must apply to them.
+        sequence = content.entries.iter().filter_map(|entry| entry.sequence_number).fold(sequence, i64::max);
         content.entries.iter().for_each(|entry| added.count(&entry.data_file));
         draft.new.restore(kind, content);
     }
@@ -82,8 +86,7 @@ pub(super) async fn build_unchecked(
     let builder = Snapshot::builder()
         .with_snapshot_id(snapshot_id)
         .with_parent_snapshot_id(metadata.current_snapshot_id())
-        // Spec, "Sequence Numbers": all branches of a table share one sequence.
-        .with_sequence_number(metadata.last_sequence_number() + 1)
+        .with_sequence_number(sequence)
         .with_timestamp_ms(now_ms().max(metadata.last_updated_ms()))
         .with_manifest_list(object_url::join(&writable::metadata_dir(metadata), &list))
         .with_summary(Summary { operation, additional_properties: fields })

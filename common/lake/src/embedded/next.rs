@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::embedded::layout::METADATA_PATH;
 use crate::embedded::{Error, Files, Result};
 use crate::error::LakeError;
+use crate::metadata::writable;
 use crate::{history, manifest};
 
 /// A metadata file that has been written but not yet committed.
@@ -46,6 +47,9 @@ impl Files {
             requirement.check(now.as_ref()).map_err(refused)?;
         }
         let base = now.or(staged).ok_or_else(|| Error::Conflict(format!("table {table} does not exist any more")))?;
+        if writable::is_sequence_taken(&base, &updates) {
+            return Err(Error::Conflict(format!("another writer has added a snapshot to table {table}")));
+        }
         let written = updates.iter().filter_map(Written::by).collect();
         let is_expiry = updates.iter().any(history::is_expiry);
         let trim = from.map(|from| self.trim(from, &base, &updates)).transpose()?.unwrap_or_default();

@@ -1,8 +1,10 @@
 //! The errors of reading and changing a lake. No message contains a credential.
 
+pub mod answer;
 pub mod rest;
 pub(crate) mod store;
 
+use answer::Outcome;
 use rest::{ConfigError, SendError};
 use store::{ErrorKind, StoreError, classify, reason};
 
@@ -16,7 +18,7 @@ const OTHER_TABLE_ADVICE: &str = "; restore the original values of coldfront.lak
 const IN_DOUBT_ADVICE: &str = "; running again is safe in either case";
 
 /// In these variants, `at` locates the catalog, `what` names the subject of the request, and `said` is the catalog's
-/// own message.
+/// own message with its status and error type.
 #[derive(Debug, thiserror::Error)]
 pub enum LakeError {
     #[error(transparent)]
@@ -29,12 +31,15 @@ pub enum LakeError {
     Unauthorized { at: String, said: String },
     #[error("the Iceberg catalog at {at} rejected the credentials for {what}: {said}{PRIVILEGES_ADVICE}")]
     Forbidden { at: String, what: String, said: String },
+    #[error("the Iceberg catalog at {at} has no warehouse \"{warehouse}\": {said}")]
+    NoWarehouse { at: String, warehouse: String, said: String },
+    /// This does not prove absence: a catalog may respond in the same way for what the client is not allowed to see.
     #[error("the Iceberg catalog at {at} has no {what}: {said}")]
     NotFound { at: String, what: String, said: String },
     #[error("{at} has another {what} in place of the one that the relation was created for{OTHER_TABLE_ADVICE}")]
     OtherTable { at: String, what: String },
     #[error("the Iceberg catalog at {at} answered {status} to a request for {what}: {said}")]
-    Status { at: String, what: String, status: u16, said: String },
+    Status { at: String, what: String, status: u16, said: String, outcome: Outcome },
     #[error("the Iceberg catalog at {at} still returns an outdated state of {what}: its read replicas lag behind")]
     Behind { at: String, what: String },
     #[error("the Iceberg catalog at {at} sent an invalid response for {what}: {cause}")]
@@ -163,18 +168,27 @@ impl LakeError {
         }
     }
 
-    /// Returns true if the catalog rejected the request, so that it has not been executed and never will be.
-    pub fn is_refusal(&self) -> bool {
+    /// Returns what became of the request to the catalog that ended with this error.
+    pub fn outcome(&self) -> Outcome {
         match self {
-            Self::Status { status, .. } => (400..500).contains(status) && *status != 408,
-            Self::Conflict { .. }
-            | Self::Aborted(_)
+            Self::Status { outcome, .. } => *outcome,
+            Self::Conflict { .. } => Outcome::LostRace,
+            Self::Aborted(_)
             | Self::Anonymous { .. }
             | Self::Unauthorized { .. }
             | Self::Forbidden { .. }
+            | Self::NoWarehouse { .. }
             | Self::NotFound { .. }
-            | Self::OtherTable { .. } => true,
-            _ => false,
+            | Self::OtherTable { .. } => Outcome::Refused,
+            _ => Outcome::Unknown,
+        }
+    }
+
+    /// Returns true if the catalog rejected the request, so that it has not been executed and never will be.
+    pub fn is_refusal(&self) -> bool {
+        match self.outcome() {
+            Outcome::Refused | Outcome::Retry | Outcome::LostRace => true,
+            Outcome::Applied | Outcome::Unknown => false,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
 
 use crate::error::{LakeError, Result};
@@ -27,6 +28,15 @@ pub fn check(what: &str, metadata: &TableMetadata) -> Result<()> {
         return Err(LakeError::Refused(format!("{what} is encrypted, which is not supported")));
     }
     Ok(())
+}
+
+/// Returns true if another commit has taken the sequence number of a new snapshot. All branches share one sequence, and
+/// no requirement can assert it.
+pub fn is_sequence_taken(metadata: &TableMetadata, updates: &[TableUpdate]) -> bool {
+    let taken = 1..=metadata.last_sequence_number();
+    updates.iter().any(
+        |update| matches!(update, TableUpdate::AddSnapshot { snapshot } if taken.contains(&snapshot.sequence_number())),
+    )
 }
 
 /// Returns the reason if no file of the table may be deleted. `gc.enabled = false` means that another table shares them.

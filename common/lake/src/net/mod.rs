@@ -120,3 +120,12 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 pub(crate) fn address(url: &reqwest::Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
 }
+
+/// Reads a `Retry-After` header, which holds either seconds or a date.
+pub(crate) fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
+    let text = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.trim();
+    text.parse().ok().map(Duration::from_secs).or_else(|| {
+        let date = chrono::DateTime::parse_from_rfc2822(text).ok()?;
+        Some((date.to_utc() - chrono::Utc::now()).to_std().unwrap_or_default())
+    })
+}

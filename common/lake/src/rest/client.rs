@@ -12,18 +12,19 @@ use http::{HeaderMap, HeaderValue, Method};
 use object_store::client::HttpRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::OnceCell;
 
 use super::acknowledged::{Acknowledged, CatchingUp, TableVersion};
 use super::auth::{Authenticator, parse_url};
-use super::config::{self, Config};
+use super::commit::Postponement;
+use super::config::KnownConfig;
 use super::delegation::StagedRequests;
 use super::lifecycle::EarlyTables;
 use super::oauth::TokenError;
 use super::options::Options;
 use super::retry::Backoff;
 use super::transport::{self, Request, Response, TransportError};
-use crate::error::rest::{ConfigError, SendError, message};
+use crate::error::answer::Answer;
+use crate::error::rest::{ConfigError, SendError};
 use crate::error::{LakeError, Result};
 use crate::net::{self, Profile};
 use crate::percent;
@@ -67,7 +68,8 @@ pub struct Client {
     pub(super) trims: super::trim::TrimSchedule,
     pub(super) staged: StagedRequests,
     secrets: Vec<String>,
-    config: OnceCell<Config>,
+    pub(super) config: KnownConfig,
+    pub(super) postponement: Postponement,
     local: Option<LocalCatalog>,
     pub(crate) requests: AtomicU64,
 }
@@ -98,7 +100,8 @@ impl Client {
             early_tables: EarlyTables::default(),
             trims: Default::default(),
             staged: StagedRequests::default(),
-            config: OnceCell::new(),
+            config: KnownConfig::default(),
+            postponement: Postponement::default(),
             local,
             requests: AtomicU64::new(0),
         });
@@ -136,9 +139,20 @@ impl Client {
         if let Some(local) = &self.local {
             return Ok(local(request).await);
         }
+        self.config.update_prefix(&mut request);
+        let response = self.send_adapted(request.clone()).await?;
+        // A change was meant for the former warehouse, so only a read is repeated.
+        if self.renew_config(&request, &response).await && request.method.is_safe() {
+            self.config.update_prefix(&mut request);
+            return self.send_adapted(request).await;
+        }
+        Ok(response)
+    }
+
+    async fn send_adapted(&self, mut request: Request) -> Result<Response, SendError> {
         let table_path = self.request_delegation(&mut request);
         let early_table = self.adapt_creation(&mut request);
-        let response = self.send_with_retries(&request).await?;
+        let response = self.send_with_retries(&request, Backoff::new(self.stores.profile)).await?;
         if let Some(table) = early_table.filter(|_| response.status().is_success()) {
             self.early_tables.record(table, response.body());
         }
@@ -148,10 +162,16 @@ impl Client {
         Ok(response)
     }
 
-    async fn send_with_retries(&self, request: &Request) -> Result<Response, SendError> {
+    pub(super) async fn send_with_retries(
+        &self,
+        request: &Request,
+        mut backoff: Backoff,
+    ) -> Result<Response, SendError> {
+        if let Some(local) = &self.local {
+            return Ok(local(request.clone()).await);
+        }
         let (http, began) = (&self.stores.http, Instant::now());
         let mut outgoing = self.outgoing(request)?;
-        let mut backoff = Backoff::new(self.stores.profile);
         let (mut renew, mut has_renewed) = (false, false);
         loop {
             self.auth.authorize(http, &mut outgoing, renew).await.map_err(|error| self.token_error(error))?;
@@ -207,25 +227,31 @@ impl Client {
     }
 
     pub(super) fn body_of(&self, response: Response, what: &str) -> Result<Bytes> {
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response.into_body());
+        match response.status().is_success() {
+            true => Ok(response.into_body()),
+            false => Err(self.error(&Answer::read(&response), what)),
         }
-        let said = message(response.body()).map_or_else(|| status.to_string(), |m| redact::mask(&m, &self.secrets));
-        Err(self.error(status.as_u16(), what, said))
     }
 
-    /// Returns the error for a response status; `said` is the catalog's own message.
-    pub fn error(&self, status: u16, what: &str, said: String) -> LakeError {
-        let (at, what) = (self.address.clone(), what.to_owned());
-        match status {
+    /// Returns the catalog's own explanation of an error, without credentials.
+    pub fn said(&self, answer: &Answer) -> String {
+        // The statuses of a local catalog mean nothing to the user.
+        let text = answer.message.clone().filter(|_| self.local.is_some()).unwrap_or_else(|| answer.to_string());
+        redact::mask(&text, &self.secrets)
+    }
+
+    /// Returns the error for a response that reports a failure.
+    pub fn error(&self, answer: &Answer, what: &str) -> LakeError {
+        let (at, what, said) = (self.address.clone(), what.to_owned(), self.said(answer));
+        match answer.status {
+            _ if answer.lacks_warehouse() => LakeError::NoWarehouse { at, warehouse: self.warehouse().into(), said },
             404 => LakeError::NotFound { at, what, said },
             401 | 403 if self.local.is_none() && matches!(self.auth, Authenticator::None) => {
                 LakeError::Anonymous { at, said }
             }
             401 | 419 => LakeError::Unauthorized { at, said },
             403 => LakeError::Forbidden { at, what, said },
-            _ => LakeError::Status { at, what, status, said },
+            status => LakeError::Status { at, what, status, said, outcome: answer.outcome() },
         }
     }
 
@@ -235,16 +261,6 @@ impl Client {
             what: what.to_owned(),
             cause: redact::mask(&error.to_string(), &self.secrets),
         })
-    }
-
-    /// Returns the catalog's configuration, which is fetched once.
-    pub(super) async fn config(&self) -> Result<&Config> {
-        let fetch = || async {
-            let what = format!("warehouse \"{}\"", self.warehouse());
-            let response = self.send(self.request(Method::GET, config::path(self.warehouse()), Bytes::new())).await?;
-            self.parse(&what, &self.body_of(response, &what)?)
-        };
-        self.config.get_or_try_init(fetch).await
     }
 
     /// Returns `/v1`, or `/v1/{prefix}` if the catalog uses a prefix.

@@ -1,9 +1,16 @@
 //! The catalog's configuration, which is fetched before any other request.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
+use http::{Method, StatusCode};
 use serde::Deserialize;
 
+use super::retry::Backoff;
+use super::{Client, Request, Response};
+use crate::error::Result;
+use crate::error::answer::Answer;
 use crate::percent;
 
 /// The endpoint that commits several tables at once.
@@ -43,6 +50,69 @@ impl Config {
     /// Returns true if the catalog can commit several tables atomically.
     pub fn commits_together(&self) -> bool {
         self.endpoints.as_ref().is_none_or(|known| known.iter().any(|endpoint| endpoint == COMMIT_TOGETHER))
+    }
+}
+
+/// The configuration in use. A prefix may contain the warehouse's ID, which changes if the warehouse is re-created.
+#[derive(Default)]
+pub(super) struct KnownConfig(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    current: Option<Arc<Config>>,
+    /// The base paths that were replaced. DuckDB keeps the one that it got when it attached the catalog.
+    former: HashSet<String>,
+}
+
+impl KnownConfig {
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Directs a read that has a former prefix to the current warehouse.
+    pub fn update_prefix(&self, request: &mut Request) {
+        let known = self.lock();
+        if let (Some(base), Some(current)) = (base_of(request), &known.current)
+            && request.method.is_safe()
+            && known.former.contains(&base)
+        {
+            request.path_and_query.replace_range(..base.len(), &current.base_path());
+        }
+    }
+}
+
+fn base_of(request: &Request) -> Option<String> {
+    request.path().split_once("/namespaces").map(|(base, _)| base.to_owned())
+}
+
+impl Client {
+    /// Returns the catalog's configuration, which is kept until the catalog no longer knows the warehouse.
+    pub(super) async fn config(&self) -> Result<Arc<Config>> {
+        let current = self.config.lock().current.clone();
+        match current {
+            Some(config) => Ok(config),
+            None => self.fetch_config().await,
+        }
+    }
+
+    async fn fetch_config(&self) -> Result<Arc<Config>> {
+        let what = format!("warehouse \"{}\"", self.warehouse());
+        let request = self.request(Method::GET, path(self.warehouse()), Bytes::new());
+        let response = self.send_with_retries(&request, Backoff::new(self.stores.profile)).await?;
+        let config: Arc<Config> = Arc::new(self.parse(&what, &self.body_of(response, &what)?)?);
+        self.config.lock().current = Some(config.clone());
+        Ok(config)
+    }
+
+    /// Fetches the configuration again if a response says that the warehouse is missing. Returns true if the warehouse
+    /// now has another prefix than the request.
+    pub(super) async fn renew_config(&self, request: &Request, response: &Response) -> bool {
+        let is_missing = response.status() == StatusCode::NOT_FOUND
+            && (Answer::read(response).lacks_warehouse() || request.path().ends_with("/namespaces"));
+        let Some(base) = base_of(request).filter(|_| is_missing) else { return false };
+        let has_moved = self.fetch_config().await.is_ok_and(|config| config.base_path() != base);
+        self.config.lock().former.extend(has_moved.then_some(base));
+        has_moved
     }
 }
 

@@ -12,6 +12,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{Client, Request, TableCommit, TableId};
+use crate::error::answer::Outcome;
 use crate::error::{LakeError, Result};
 use crate::percent;
 use crate::store::object_url;
@@ -139,7 +140,7 @@ impl Client {
             if self.metadata(to).await?["table-uuid"] != uuid {
                 let is_refusal = matches!(
                     error,
-                    LakeError::Status { status: 400 | 405 | 406 | 501, .. }
+                    LakeError::Status { outcome: Outcome::Refused, .. }
                         | LakeError::Forbidden { .. }
                         | LakeError::NotFound { .. }
                 );
@@ -165,7 +166,8 @@ impl Client {
             Ok(()) | Err(LakeError::NotFound { .. }) => return Ok(true),
             Err(error) => error,
         };
-        if !matches!(&error, LakeError::Status { status: 500, said, .. } if said == "failed to delete table") {
+        if !matches!(&error, LakeError::Status { status: 500, said, .. } if said.starts_with("failed to delete table ("))
+        {
             return Err(error);
         }
         // SeaweedFS stores a catalog entry on the directory of the same name. It cannot drop a renamed table while a

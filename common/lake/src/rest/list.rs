@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::{Client, TableId};
+use crate::error::answer::Outcome;
 use crate::error::{LakeError, Result};
 use crate::percent;
 
@@ -40,11 +41,10 @@ impl Client {
             };
             let children = match self.all_pages(&path, "namespaces").await {
                 // Catalogs without nested namespaces reject `parent`. Any other error may hide tables.
-                Err(LakeError::Status { status: 400 | 405 | 406 | 501, .. } | LakeError::NotFound { .. })
-                    if !parent.is_empty() =>
-                {
-                    Vec::new()
-                }
+                Err(
+                    LakeError::Status { status: 400 | 405 | 406 | 501, outcome: Outcome::Refused, .. }
+                    | LakeError::NotFound { .. },
+                ) if !parent.is_empty() => Vec::new(),
                 other => other?.namespaces,
             };
             for namespace in children.into_iter().filter(|n| n.len() > parent.len() && n.starts_with(&parent)) {

@@ -21,7 +21,7 @@ mod transport;
 mod trim;
 
 pub use client::{Client, LocalCatalog, TableId};
-pub use commit::{OnSend, SEND_LIMIT};
+pub use commit::{SEND_LIMIT, Sender};
 pub use table_commit::TableCommit;
 pub use transport::{Request, Response};
 

@@ -3,67 +3,81 @@
 use std::time::{Duration, Instant};
 
 use http::Method;
-use http::header::RETRY_AFTER;
 
 use super::metric;
 use super::transport::{Response, TransportError};
+use crate::error::answer::{Answer, Outcome};
 use crate::net::Profile;
 
-/// The pauses between attempts. Together they last under two seconds, which covers a quick restart of the catalog.
-const PAUSES_MS: [u64; 5] = [50, 100, 200, 400, 800];
-/// A batch program that is throttled pauses this many times longer, since giving up a commit wastes all its files.
-const THROTTLED_BATCH_FACTOR: u32 = 12;
+/// The pause doubles with each attempt, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// The retry state of one request.
 pub struct Backoff {
     profile: Profile,
     began: Instant,
-    retries: usize,
+    pause: Duration,
+    only_connects: bool,
 }
 
 impl Backoff {
     pub fn new(profile: Profile) -> Self {
-        Self { profile, began: Instant::now(), retries: 0 }
+        Self { profile, began: Instant::now(), pause: PAUSE_MIN, only_connects: false }
+    }
+
+    /// Repeats only the attempts to connect, for a caller that must see every response.
+    pub fn for_connecting(profile: Profile) -> Self {
+        Self { only_connects: true, ..Self::new(profile) }
     }
 
     /// Pauses and returns true if the request should be sent again. A request that the catalog may have executed is
     /// repeated only if it is a read. Even DELETE is not, because the second attempt would get a 404.
     pub async fn should_retry(&mut self, method: &Method, result: &Result<Response, TransportError>) -> bool {
-        let is_read = method.is_safe();
-        let cause = match result.as_ref().map(|response| response.status().as_u16()) {
-            Ok(429) => "throttled",
-            Ok(502..=504) if is_read => "status",
-            Ok(500) if is_read && self.profile == Profile::Batch => "status",
-            Err(TransportError::NotSent(_)) => "connect",
-            Err(TransportError::Lost(_)) if is_read => "lost",
-            _ => return false,
+        let answer = match result {
+            Err(TransportError::NotSent(_)) => return self.wait("connect", None).await,
+            _ if self.only_connects => return false,
+            Err(TransportError::Lost(_)) => return method.is_safe() && self.wait("lost", None).await,
+            Ok(response) => Answer::read(response),
         };
-        self.wait(cause, result.as_ref().ok().and_then(retry_after)).await
+        match answer.outcome() {
+            Outcome::Retry => self.wait("throttled", answer.retry_after).await,
+            Outcome::Unknown => method.is_safe() && self.wait("status", answer.retry_after).await,
+            Outcome::Applied | Outcome::Refused | Outcome::LostRace => false,
+        }
     }
 
     /// Pauses before the next attempt, or returns false if there should be none. `cause` labels the metric.
     pub async fn wait(&mut self, cause: &'static str, retry_after: Option<Duration>) -> bool {
-        let Some(mut pause) = PAUSES_MS.get(self.retries).copied().map(Duration::from_millis) else { return false };
-        if self.profile == Profile::Batch && cause == "throttled" {
-            pause *= THROTTLED_BATCH_FACTOR;
-        }
-        let pause = pause.max(retry_after.unwrap_or_default());
-        let last_attempt_s = match (self.profile, retry_after) {
-            (Profile::Interactive, None) => 2,
-            (Profile::Interactive, Some(_)) => 10,
-            (Profile::Batch, _) => 50,
+        self.wait_before(self.deadline(cause, retry_after), cause, retry_after).await
+    }
+
+    /// Returns the latest time for an attempt. It is soon if nothing responds, which covers only a quick restart.
+    pub(super) fn deadline(&self, cause: &str, retry_after: Option<Duration>) -> Instant {
+        let is_invited = cause == "throttled" || retry_after.is_some();
+        let seconds = match self.profile {
+            Profile::Batch if is_invited || cause == "status" => 50,
+            Profile::Interactive if is_invited => 24,
+            Profile::Interactive if cause == "status" => 7,
+            _ => 2,
         };
-        if self.began.elapsed().saturating_add(pause) > Duration::from_secs(last_attempt_s) {
+        self.began + Duration::from_secs(seconds)
+    }
+
+    /// Like [`Self::wait`], but returns false at once if the pause would end after `deadline`.
+    pub(super) async fn wait_before(
+        &mut self,
+        deadline: Instant,
+        cause: &'static str,
+        retry_after: Option<Duration>,
+    ) -> bool {
+        let pause = self.pause.max(retry_after.unwrap_or_default());
+        if pause > deadline.saturating_duration_since(Instant::now()) {
             return false;
         }
-        self.retries += 1;
+        self.pause = (2 * self.pause).min(PAUSE_MAX);
         metrics::counter!(metric::RETRIES_TOTAL, "cause" => cause).increment(1);
         tokio::time::sleep(pause).await;
         true
     }
-}
-
-/// Reads a `Retry-After` header in seconds. The form with a date is rare and is ignored.
-fn retry_after(response: &Response) -> Option<Duration> {
-    response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok().map(Duration::from_secs)
 }

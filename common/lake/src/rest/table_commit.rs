@@ -4,7 +4,7 @@
 
 use coldfront_core::commit::{Stamp, Tag};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::TableId;
 use super::acknowledged::TableVersion;
@@ -64,6 +64,15 @@ impl TableCommit {
 
     pub fn adds_snapshot(&self) -> bool {
         self.last("add-snapshot").is_some()
+    }
+
+    /// Returns the commit as it is sent. Iceberg for Java before 1.9 accepts only one snapshot in each removal.
+    pub(super) fn with_single_removals(&self) -> Self {
+        let updates = self.updates.iter().flat_map(|update| match update["snapshot-ids"].as_array() {
+            Some(ids) => ids.iter().map(|id| json!({"action": update["action"], "snapshot-ids": [id]})).collect(),
+            None => vec![update.clone()],
+        });
+        Self { table: self.table.clone(), requirements: self.requirements.clone(), updates: updates.collect() }
     }
 
     /// Returns true if sending the commit twice applies it at most once.
@@ -134,6 +143,11 @@ impl TableCommit {
             let own = self.version().last_sequence_number;
             return base.is_none_or(|base| links(metadata).any(|link| link.id == base || link.parent == Some(base)))
                 || (own > 0 && metadata["last-sequence-number"].as_i64() >= Some(own));
+        }
+        // A commit to another branch has taken the sequence number. Catalogs check it only if the snapshot has a parent.
+        let first = self.updates.iter().find_map(|update| update["snapshot"]["sequence-number"].as_i64());
+        if base.is_some() && first > Some(0) && metadata["last-sequence-number"].as_i64() >= first {
+            return true;
         }
         self.requirements.iter().any(|required| match required["ref"].as_str() {
             // The tag comes and goes, so a delayed commit could still meet that requirement.

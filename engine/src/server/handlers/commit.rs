@@ -31,11 +31,14 @@ pub fn protocol(worker: &mut Worker, request: &Request, frame: &Frame) -> Result
         }
         Protocol::Publish => {
             if let Some(Prepared::Rest(commit)) = worker.prepared.take() {
-                commit.publish()?;
+                commit.publish(&|| request.is_asked_to_stop())?;
             }
             json(Kind::Done, &())
         }
-        Protocol::Recover { table, state, server, removes_tag } => {
+        Protocol::Recover { table, state, server, removes_tag, is_background } => {
+            if is_background && state.request.is_some() {
+                publish::check_postponement(&instance)?;
+            }
             json(Kind::Done, &publish::recover(&instance, &table, &state, &server, removes_tag, &is_canceled)?)
         }
         Protocol::Inspect { table, view } => json(Kind::Done, &view::inspect(&instance, &table, &view, &is_canceled)?),

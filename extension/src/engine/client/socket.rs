@@ -13,11 +13,13 @@ use coldfront_core::frame::{self, Frame, Kind};
 
 use crate::{
     error::{Error, Result},
-    pg::interrupts,
+    pg::{interrupts, timeout},
 };
 
 /// How long to wait for the response to a cancelled request before abandoning the connection.
 const CANCEL_GRACE: Duration = Duration::from_millis(1_500);
+/// How long a request under [`Interrupts::Hold`] runs before it can be asked to stop. A healthy commit ends sooner.
+const HOLD_GRACE: Duration = Duration::from_secs(1);
 /// Interval between connection attempts while the engine starts.
 pub const CONNECT_RETRY_MS: i64 = 20;
 
@@ -26,7 +28,8 @@ pub const CONNECT_RETRY_MS: i64 = 20;
 pub enum Interrupts {
     /// Cancel the request and raise the interrupt's error.
     Serve,
-    /// Defer interrupts, because the outcome must be known, as for a commit.
+    /// Defer interrupts, because the outcome must be known, as for a commit. After an interrupt or `statement_timeout`,
+    /// the engine is only asked to stop waiting for the lake.
     Hold,
 }
 
@@ -101,6 +104,7 @@ impl Socket {
 
     fn fill(&mut self, buffer: &mut [u8], mode: Interrupts, seq: u32) -> Result<()> {
         let mut cancelled_at: Option<Instant> = None;
+        let mut held_since = (mode == Interrupts::Hold).then(Instant::now);
         let mut filled = 0;
         while filled < buffer.len() {
             match self.stream.read(&mut buffer[filled..]) {
@@ -120,7 +124,13 @@ impl Socket {
                         interrupts::serve();
                         return Err(lost(&io::Error::other("the engine did not respond to a cancel request")));
                     }
-                    let timeout = if cancelled_at.is_some() { 50 } else { -1 };
+                    if held_since.is_some_and(|since| since.elapsed() > HOLD_GRACE)
+                        && (interrupts::is_requested() || timeout::has_elapsed())
+                    {
+                        held_since = None;
+                        self.try_send(&frame::encode(Kind::Cancel, seq, &[]));
+                    }
+                    let timeout = if cancelled_at.or(held_since).is_some() { 50 } else { -1 };
                     interrupts::wait_socket(self.stream.as_raw_fd(), interrupts::Ready::Read, timeout);
                 }
                 Err(e) => return Err(self.fail(&e)),

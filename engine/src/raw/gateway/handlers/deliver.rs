@@ -10,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, LOCATION};
 use axum::http::{HeaderName, Response, StatusCode};
 use coldfront_core::redact;
-use coldfront_lake::error::rest::message;
+use coldfront_lake::error::answer::{Answer, Outcome};
 
 use crate::catalog::UpstreamError;
 use crate::catalog::error_model::error;
@@ -44,6 +44,18 @@ pub async fn deliver(entry: &Entry, route: &Route, result: Result<Response<Body>
     if status == StatusCode::NOT_FOUND && matches!(route, Route::Config | Route::Namespaces) {
         return no_warehouse(entry, response).await;
     }
+    if status.is_client_error() && !matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND) {
+        return refused(entry, response).await;
+    }
+    response
+}
+
+/// Records a permanent refusal, which DuckDB's message does not distinguish from a lost race.
+async fn refused(entry: &Entry, response: Response<Body>) -> Response<Body> {
+    let (response, answer) = read(response).await;
+    if answer.outcome() == Outcome::Refused && entry.lake.embedded().is_none() {
+        entry.lake.problems.record(ProblemKind::Refusing, entry.lake.client().error(&answer, "raw SQL").message());
+    }
     response
 }
 
@@ -73,9 +85,7 @@ fn missing(entry: &Entry, route: &Route, problem: &UpstreamError) -> Response<Bo
 
 async fn rejected(entry: &Entry, response: Response<Body>) -> Response<Body> {
     let status = response.status();
-    let (_, reason) = read(entry, response).await;
-    let reason = reason.unwrap_or_else(|| status.to_string());
-    let (kind, text) = entry.lake.rejection(status, reason);
+    let (kind, text) = entry.lake.rejection(&read(response).await.1);
     let exception = match kind {
         ProblemKind::Anonymous | ProblemKind::Unauthorized => "NotAuthorizedException",
         _ => "ForbiddenException",
@@ -86,7 +96,8 @@ async fn rejected(entry: &Entry, response: Response<Body>) -> Response<Body> {
 
 async fn failing(entry: &Entry, response: Response<Body>) -> Response<Body> {
     let status = response.status();
-    let (mut response, reason) = read(entry, response).await;
+    let (mut response, answer) = read(response).await;
+    let reason = answer.message.as_ref().map(|_| entry.lake.client().said(&answer));
     let at = entry.lake.address();
     let text = match &reason {
         Some(reason) if entry.lake.embedded().is_some() => reason.clone(),
@@ -98,7 +109,7 @@ async fn failing(entry: &Entry, response: Response<Body>) -> Response<Body> {
         None => ProblemKind::Failing(status.as_u16()),
     };
     entry.lake.problems.record(kind, text.clone());
-    if reason.is_none() {
+    if reason.is_none() || answer.error_type.is_none() {
         // The body is empty or a proxy's error page, which an Iceberg client cannot parse.
         response = error(status, "ServiceFailureException", &text);
     }
@@ -120,16 +131,16 @@ fn redirected(entry: &Entry, response: &Response<Body>) -> Response<Body> {
 }
 
 async fn no_warehouse(entry: &Entry, response: Response<Body>) -> Response<Body> {
-    let (response, reason) = read(entry, response).await;
+    let (response, answer) = read(response).await;
     let (at, warehouse) = (entry.lake.address(), entry.lake.client().warehouse());
-    let reason = reason.unwrap_or_else(|| StatusCode::NOT_FOUND.to_string());
+    let reason = entry.lake.client().said(&answer);
     let text = format!("the Iceberg catalog at {at} has no warehouse \"{warehouse}\": {reason}");
     entry.lake.problems.record(ProblemKind::NoWarehouse, text);
     response
 }
 
-/// Buffers an error response. Returns it with its message, if any, in which credentials are masked.
-async fn read(entry: &Entry, response: Response<Body>) -> (Response<Body>, Option<String>) {
+/// Buffers an error response.
+async fn read(response: Response<Body>) -> (Response<Body>, Answer) {
     let (mut parts, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, ERROR_BODY_MAX_BYTES).await.unwrap_or_else(|_| {
         parts.headers.remove(CONTENT_ENCODING);
@@ -139,6 +150,7 @@ async fn read(entry: &Entry, response: Response<Body>) -> (Response<Body>, Optio
     if !bytes.is_empty() {
         parts.headers.insert(CONTENT_LENGTH, bytes.len().into());
     }
-    let reason = message(&bytes).map(|text| redact::mask(&text, entry.lake.client().secrets()));
-    (Response::from_parts(parts, Body::from(bytes)), reason)
+    let response = Response::from_parts(parts, bytes);
+    let answer = Answer::read(&response);
+    (response.map(Body::from), answer)
 }
