@@ -25,17 +25,28 @@ CREATE OR REPLACE FUNCTION coldfront._column_actions(p_database jsonb, p_lake js
                                   jsonb_build_object('action', 'add-schema',
                                                      'schema', ours || jsonb_build_object('fields', fields))),
                '{"metadata": {"action": "set-current-schema", "schema-id": -1}}'::jsonb)
-           || CASE WHEN p_keeps_lake THEN '[]'
-                   ELSE jsonb_build_array(
-                       jsonb_build_object('metadata',
-                                          jsonb_build_object('action', 'set-default-spec',
-                                                             'spec-id', p_database -> 'default-spec-id')),
-                       jsonb_build_object(
-                           'metadata',
-                           jsonb_build_object('action', 'set-default-sort-order',
-                                              'sort-order-id', p_database -> 'default-sort-order-id'))) END
       FROM current, merged
      WHERE fields <> theirs -> 'fields' AND ours IS NOT NULL;
+$$;
+
+-- Returns the actions that give a table the partitioning and the sort order of p_database, if its columns change or
+-- the catalog lacks them.
+CREATE OR REPLACE FUNCTION coldfront._layout_actions(p_database jsonb, p_lake jsonb, p_changes_columns boolean)
+    RETURNS jsonb
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    WITH part (name, list, id) AS (VALUES ('spec', 'partition-specs', 'spec-id'),
+                                          ('sort-order', 'sort-orders', 'order-id')),
+         missing (id, action) AS (
+             SELECT item -> id, jsonb_build_object('action', 'add-' || name, name, item)
+               FROM part, jsonb_array_elements(p_database -> list) AS item
+              WHERE NOT p_lake -> list @> jsonb_build_array(jsonb_build_object(id, item -> id)))
+    SELECT jsonb_agg(jsonb_build_object('metadata', action) ORDER BY id NULLS LAST)
+      FROM (TABLE missing
+            UNION ALL
+            SELECT NULL, jsonb_build_object('action', 'set-default-' || name,
+                                            name || '-id', p_database -> ('default-' || name || '-id'))
+              FROM part
+             WHERE p_changes_columns OR EXISTS (TABLE missing)) AS actions;
 $$;
 
 -- Moves the undrained rows with numbers below p_below to an ordinary table for review. The original has drained them
@@ -133,7 +144,7 @@ DECLARE
 BEGIN
     BEGIN
         PERFORM coldfront._publish_pending(v_ref);
-    EXCEPTION WHEN object_not_in_prerequisite_state OR serialization_failure THEN
+    EXCEPTION WHEN object_not_in_prerequisite_state OR serialization_failure OR io_error THEN
         -- Only an explicit choice replaces or discards an acknowledged commit.
         IF p_keep IS NULL THEN
             RAISE;
@@ -143,6 +154,10 @@ BEGIN
     PERFORM coldfront._set_rows_aside(p_entry, 9223372036854775807) WHERE v_legacy;
     IF coalesce(v_found ->> 'standing', 'current') = 'current' THEN
         RETURN;
+    ELSIF v_found ->> 'standing' = 'pending' AND p_keep IS NULL THEN
+        -- The catalog did not show the table a moment ago.
+        RAISE EXCEPTION 'coldfront: the last commit to % is not published yet', v_name
+            USING ERRCODE = '40001', HINT = 'Retry the transaction.';
     END IF;
     -- Whoever recovers to a target wants the rows of that time. In a mesh, that would undo the commits of other
     -- servers. The hot rows of a table that is tiered by rows fit only the cold rows of the same time.
@@ -154,11 +169,17 @@ BEGIN
     v_actions := coldfront._column_actions(v_found -> 'database', v_found -> 'lake', p_keep = 'lake');
     IF p_keep = 'lake' THEN
         PERFORM coldfront._set_rows_aside(p_entry, (v_found ->> 'drained_below')::bigint);
+        PERFORM coldfront._write_lake_table(v_ref, v_actions);
         RAISE NOTICE 'coldfront: % now has the cold rows that the catalog has', v_name;
     ELSIF v_found -> 'database' = 'null' THEN
         RAISE EXCEPTION 'coldfront: the state of % that this database had has expired', v_name
             USING ERRCODE = '55000', HINT = 'Keep the rows of the lake instead.';
     ELSE
+        -- The definition comes first, because the files of an unpublished commit may depend on it.
+        PERFORM coldfront._write_lake_table(
+                    v_ref, coalesce(v_actions, '[]')
+                           || coldfront._layout_actions(v_found -> 'database', v_found -> 'lake',
+                                                        v_actions IS NOT NULL));
         PERFORM coldfront._write_lake_table(
                     v_ref,
                     jsonb_build_array(CASE WHEN s IS NULL THEN '"truncate"'
@@ -166,7 +187,6 @@ BEGIN
            FROM jsonb_extract_path(v_found, 'database', 'snapshots', '0') AS s;
         RAISE NOTICE 'coldfront: the catalog now has the cold rows of % that this database has', v_name;
     END IF;
-    PERFORM coldfront._write_lake_table(v_ref, v_actions);
     PERFORM coldfront._set_duplicates_aside(p_entry) WHERE p_keep = 'lake';
 END
 $$;
