@@ -1,4 +1,5 @@
-"""A proxy for a REST catalog that holds or rejects chosen requests. Unlike `Gate`, it lets all other requests through."""
+"""A proxy for a REST catalog that holds or rejects chosen requests. Unlike `Gate`, it lets all other requests through,
+within the limits of `catalog_rules.py`."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from cloud import Request, Response, Stub, as_json, forward
+from catalog_rules import Rules, error
+from cloud import Request, Response, Stub, forward
 from stack import wait_until
 from waiting import patience
 
@@ -68,7 +70,10 @@ class CatalogProxy(Stub):
     def __init__(self, port: int) -> None:
         self.port, self.lock = port, threading.Lock()
         self.traps: list[Trap] = []
-        self.rejections: list[tuple[Match, int]] = []
+        self.rejections: list[tuple[Match, Response]] = []
+        self.rules = Rules(has_own_prefix=True)
+        # Is called "before" and "after" the catalog gets a request, and may return a response in place of the catalog's.
+        self.interfere: Callable[[Request, str], Response | None] | None = None
         self.commits_in_flight: set[int] = set()
         super().__init__(self._respond)
         self.seen = deque(maxlen=1000)
@@ -78,12 +83,17 @@ class CatalogProxy(Stub):
         return self.traps[-1]
 
     def reject(self, match: Match, status: int) -> None:
-        self.rejections.append((match, status))
+        self.answer(match, error(status, "CommitFailedException" if status == 409 else "TestFault", "rejected by the test"))
+
+    def answer(self, match: Match, response: Response) -> None:
+        self.rejections.append((match, response))
 
     def reset(self) -> None:
         """Drops the requests that are held, and lets all later ones through."""
         with self.lock:
             traps, self.traps, self.rejections = self.traps, [], []
+            self.interfere = None
+            self.rules.reset()
         for trap in traps:
             trap.drop()
 
@@ -99,10 +109,17 @@ class CatalogProxy(Stub):
     def _respond(self, request: Request) -> Response:
         if len(request.body) < int(request.headers.get("Content-Length", 0)):
             raise ConnectionAbortedError
+        interfere = self.interfere or (lambda *_: None)
+        if early := interfere(request, "before"):
+            return early
+        response = self.rules.respond(request, self._forward)
+        return interfere(request, "after") or response
+
+    def _forward(self, request: Request) -> Response:
         with self.lock:
-            for match, status in self.rejections:
+            for match, response in self.rejections:
                 if match(request):
-                    return as_json({"error": {"message": "rejected by the test", "type": "TestFault", "code": status}}, status)
+                    return response
             trap = next((trap for trap in self.traps if trap.request is None and trap.match(request)), None)
             if trap:
                 trap.request = request

@@ -6,11 +6,14 @@ import json
 import re
 import threading
 import uuid
+from collections.abc import Callable
+from functools import partial
 from urllib.parse import parse_qsl, quote, unquote
 
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from catalog_rules import Rules, error
 from cloud import KEY, REGION, SECRET, Cloud, Request, Response, Stub, as_json
 from pyiceberg.catalog import MetastoreCatalog
 from pyiceberg.exceptions import CommitFailedException
@@ -32,6 +35,18 @@ def require(condition: object, status: int, message: str) -> None:
         raise Refusal(status, message)
 
 
+def with_errors(handle: Callable[[Request], Response | None], request: Request) -> Response | None:
+    try:
+        return handle(request)
+    except Refusal as refusal:
+        status, message = refusal.args
+        return error(status, message if message.endswith("Exception") else "RESTException", message)
+    except CommitFailedException as cause:
+        return error(409, "CommitFailedException", str(cause))
+    except ValueError as cause:
+        return error(400, "BadRequestException", str(cause))
+
+
 class Catalog(Stub):
     """A catalog without authentication that vends credentials for each table."""
 
@@ -44,6 +59,7 @@ class Catalog(Stub):
         self.namespaces: set[str] = set()
         self.tables: dict[tuple[str, str], TableMetadata] = {}
         self.config: dict[str, str] = {}
+        self.rules = Rules()
         super().__init__(self._respond)
 
     def authenticate(self, request: Request) -> Response | None:
@@ -66,14 +82,8 @@ class Catalog(Stub):
         return sorted(tuple(row.values()) for row in DataScan(self.tables["public", name], io).to_arrow().to_pylist())
 
     def _respond(self, request: Request) -> Response:
-        try:
-            with self.lock:
-                return self.authenticate(request) or self._route(request)
-        except Refusal as refusal:
-            status, message = refusal.args
-        except (CommitFailedException, ValueError) as error:
-            status, message = 400 if isinstance(error, ValueError) else 409, str(error)
-        return as_json({"error": {"message": message, "type": message, "code": status}}, status)
+        with self.lock:
+            return with_errors(self.authenticate, request) or self.rules.respond(request, partial(with_errors, self._route))
 
     def _route(self, request: Request) -> Response:
         if request.path == "/v1/config":
