@@ -11,10 +11,12 @@ import random
 import threading
 import time
 from collections import Counter
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 import psycopg
+import pyarrow as pa
 import requests
 from probe import describe
 from pyiceberg.exceptions import CommitFailedException, RESTError
@@ -31,6 +33,9 @@ TOTAL = WRITERS * len(TABLES) * ACCOUNTS_PER_TABLE * OPENING_BALANCE
 HOT = datetime.now(UTC).replace(day=15, hour=0, minute=0, second=0, microsecond=0)
 COLD = HOT - timedelta(days=122)
 RETRYABLE = ("40001", "40P01")
+# The errors that a misbehaving catalog may cause in addition.
+CATALOG_ERRORS = ("08007", "42704", "42P01", "55000", "58030")
+BRANCH = "audit"
 _ids = itertools.count(1)
 
 
@@ -49,8 +54,9 @@ Change = tuple[Account | None, Account | None]
 class Round:
     """What the clients of one round share with the thread that kills."""
 
-    def __init__(self) -> None:
-        # Until this is set, any error other than a serialization failure counts as a failure.
+    def __init__(self, tolerated: tuple[str, ...] = RETRYABLE) -> None:
+        self.tolerated = tolerated
+        # Until this is set, any other error counts as a failure.
         self.ending = threading.Event()
         self.commit_started = threading.Event()
         self.counts: Counter[str] = Counter()
@@ -128,7 +134,7 @@ class Writer(Owner):
             self.is_committing = False
 
     def run(self, db: psycopg.Connection, current: Round) -> None:
-        while not current.ending.is_set():
+        while not current.ending.is_set() and self.in_doubt is None:
             first = self.chance.choice([*WRITE_PATHS, "plain_lake", "tiered_lake"])
             second = self.chance.choice(["heap", "heap", first, self.chance.choice(TABLES)])
             self.transfer(db, self.plan(*self.chance.sample([first, second], 2)), current)
@@ -149,6 +155,16 @@ class ForeignWriter(Owner):
         self.accounts.add(account)
         current.counts["foreign appends"] += 1
 
+    def commit_to_branch(self, table: Table, current: Round) -> None:
+        """Adds an account that no reader of the main branch may see. The branch is removed again, so that its snapshots expire."""
+        account = Account(table.name()[-1], next(_ids), COLD, self.number, 1)
+        with suppress(CommitFailedException, RESTError):
+            if head := table.refresh().current_snapshot():
+                table.manage_snapshots().create_branch(head.snapshot_id, BRANCH).commit()
+                table.append(pa.Table.from_pylist([account._asdict()], table.schema().as_arrow()), branch=BRANCH)
+                current.counts["branch commits"] += 1
+                table.manage_snapshots().remove_branch(BRANCH).commit()
+
 
 def apply(db: psycopg.Connection, old: Account | None, new: Account | None) -> psycopg.Cursor:
     if old is None:
@@ -159,7 +175,7 @@ def apply(db: psycopg.Connection, old: Account | None, new: Account | None) -> p
 
 
 def tolerate(error: psycopg.Error, current: Round) -> None:
-    assert error.sqlstate in RETRYABLE or current.ending.is_set(), f"an error without a kill: {describe(error)}"
+    assert error.sqlstate in current.tolerated or current.ending.is_set(), f"an error without a kill: {describe(error)}"
 
 
 def check_sums(db: psycopg.Connection, current: Round) -> None:

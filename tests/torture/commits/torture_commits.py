@@ -1,7 +1,8 @@
 """Kills processes and fails over while transactions move money between heap and lake rows.
 
 Each round starts the clients of bank.py, kills one process during a commit, and compares every account with what the
-clients were told. Nothing is repaired by hand. The run stops at the first failure, keeps its directory and exits with 1.
+clients were told. In a round of "answers", the catalog responds with random errors instead, while PyIceberg commits to a
+branch. Nothing is repaired by hand. The run stops at the first failure, keeps its directory and exits with 1.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ import psycopg
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 
 import recovery  # noqa: E402
-from bank import ALL_ACCOUNTS, WRITE_PATHS, WRITERS, Account, ForeignWriter, Round, Writer, check_sums, create_bank  # noqa: E402
+from bad_answers import BadAnswers  # noqa: E402
+from bank import ALL_ACCOUNTS, CATALOG_ERRORS, RETRYABLE, WRITE_PATHS, WRITERS, Account, ForeignWriter, Round, Writer, check_sums, create_bank  # noqa: E402
 from bare import Bare  # noqa: E402
 from catalog_proxy import CatalogProxy, is_commit, names  # noqa: E402
 from probe import wait_for_engine  # noqa: E402
@@ -34,7 +36,9 @@ from stack import LOCAL, Postgres, Stack  # noqa: E402
 from waiting import has_exited, patience, wait_until  # noqa: E402
 
 # The victims in their order. The catalog is also the object store, and takes the longest to restart.
-VICTIMS = ["server", "backend", "engine", "catalog", "engine", "server", "engine", "backend"]
+VICTIMS = ["server", "backend", "engine", "answers", "catalog", "engine", "server", "engine", "backend", "answers"]
+NEED_REST = ("catalog", "answers")
+SPOILED_COMMITS_PER_ROUND = 3
 # Compaction and expiry keep the history short, so that late rounds are as fast as early ones.
 ROUNDS_PER_COMPACTION, ROUNDS_PER_AUDIT = 15, 150
 
@@ -53,14 +57,17 @@ class Torture:
             db.execute("ALTER SYSTEM SET coldfront.drain_ms = 2000")
             db.execute("SELECT pg_reload_conf()")
         create_bank(self.site.pg, self.writers)
-        victims = [victim] if victim else [name for name in VICTIMS if self.proxy or name != "catalog"]
+        victims = [victim] if victim else [name for name in VICTIMS if self.proxy or name not in NEED_REST]
         schedule = list(itertools.islice(itertools.cycle(victims), kills))
         for _ in range(failovers):
             schedule.insert(self.chance.randint(0, len(schedule)), "primary")
         for number, victim in enumerate(schedule, 1):
             began = time.monotonic()
             print(f"round {number}: {victim}", end="", flush=True)
-            self.round(victim)
+            if victim == "answers":
+                self.round_of_answers()
+            else:
+                self.round(victim)
             self.verify()
             if number % ROUNDS_PER_AUDIT == 0 or number == len(schedule):
                 self.audit()
@@ -100,6 +107,32 @@ class Torture:
             for client in clients:
                 client.result(patience(240))
         self.counts += current.counts
+
+    def round_of_answers(self) -> None:
+        current, deadline = Round(RETRYABLE + CATALOG_ERRORS), time.monotonic() + patience(60)
+        table = recovery.iceberg_table(self.site, self.chance.choice(list(WRITE_PATHS)))
+
+        def run(client: Callable[[psycopg.Connection, Round], None]) -> None:
+            with closing(self.site.connect(user="teller")) as db:
+                client(db, current)
+
+        answers = BadAnswers(self.proxy, self.chance.random())
+        writers, reader = [self.pool.submit(run, writer.run) for writer in self.writers], self.pool.submit(run, check_sums)
+        try:
+            self.foreign.commit_to_branch(table, current)
+            while answers.counts["to commits"] < SPOILED_COMMITS_PER_ROUND and not any(map(Future.done, writers)):
+                assert time.monotonic() < deadline, "the writers make no progress"
+                time.sleep(0.02)
+        finally:
+            current.ending.set()
+        for client in [*writers, reader]:
+            client.result(patience(240))
+        self.proxy.reset()
+        self.counts += current.counts + answers.counts + Counter(["answers"])
+        with self.site.connect() as db:
+            for name in WRITE_PATHS:
+                db.execute(f"UPDATE {name} SET balance = balance WHERE owner = 0")
+                recovery.drain(db, name)
 
     def aim(self, moment: str, current: Round, clients: list[Future], standby: Postgres | None) -> None:
         """Returns at the moment to kill: at a random time in a COMMIT, in its wait for the standby, or at its request to the catalog."""
@@ -186,23 +219,26 @@ class Torture:
         self.verify()
 
     def summary(self) -> str:
-        kills = {victim: self.counts[victim] for victim in VICTIMS if self.counts[victim]}
+        kills = {victim: self.counts[victim] for victim in VICTIMS if self.counts[victim] and victim != "answers"}
         by_victim = ", ".join(f"{count} {victim}" for victim, count in kills.items())
         others = ", ".join(f"{self.counts[name]} {name}" for name in ("during a commit", "commits", "in doubt", "foreign appends", "sums"))
+        if self.counts["answers"]:
+            answers = ", ".join(f"{self.counts[name]} {name}" for name in ("bad answers", "to commits", "after applying", "branch commits"))
+            others += f", {self.counts['answers']} rounds of answers ({answers})"
         return f"{sum(kills.values())} kills ({by_victim}), {self.counts['primary']} failovers, {others}"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--catalog", choices=["rest", "embedded"], default="rest")
-    parser.add_argument("--rounds", type=int, default=1000, help="the number of kills")
+    parser.add_argument("--rounds", type=int, default=1000, help="the number of kills and rounds of answers")
     parser.add_argument("--failovers", type=int, help="the number of failovers (default: one for every 20 kills with a REST catalog)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--victim", choices=sorted(set(VICTIMS)), help="the process to kill in every round (default: each in turn)")
     options = parser.parse_args()
     is_rest = options.catalog == "rest"
-    if not is_rest and (options.failovers or options.victim == "catalog"):
-        parser.error("failovers and kills of the catalog require --catalog rest")
+    if not is_rest and (options.failovers or options.victim in NEED_REST):
+        parser.error("failovers and faults of the catalog require --catalog rest")
     failovers = options.rounds // 20 * is_rest if options.failovers is None else options.failovers
     logging.getLogger("pyiceberg").setLevel(logging.ERROR)
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
