@@ -21,7 +21,7 @@ FROM ${PACKAGE} AS package
 
 FROM postgres:18-bookworm
 RUN --mount=type=bind,from=package,target=/package \
-    apt-get update && apt-get install -y --no-install-recommends ca-certificates \
+    apt-get update && apt-get install -y --no-install-recommends ca-certificates tini \
         /package/coldfront_*.deb "/package/postgresql-$PG_MAJOR-coldfront_"*.deb && rm -rf /var/lib/apt/lists/*
 COPY --chmod=755 docker/initdb.sh /docker-entrypoint-initdb.d/10-coldfront.sh
 COPY --chmod=755 docker/entrypoint.sh /usr/local/bin/coldfront-entrypoint.sh
@@ -30,5 +30,6 @@ RUN echo "shared_preload_libraries = 'coldfront'" >>"/usr/share/postgresql/$PG_M
 USER postgres
 # Only the server is checked, because a lake outage is no reason to restart it. A new member of a mesh is healthy once it has joined.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD pg_isready --quiet --host=127.0.0.1 && test ! -e "$PGDATA/coldfront.join"
-ENTRYPOINT ["coldfront-entrypoint.sh"]
+# As process 1, the server would inherit every orphan, and would restart if one of them was killed.
+ENTRYPOINT ["tini", "-s", "--", "coldfront-entrypoint.sh"]
 CMD ["postgres", "-c", "shared_preload_libraries=coldfront"]

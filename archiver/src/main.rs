@@ -30,6 +30,7 @@ use settings::Settings;
 const KEPT_BUFFER_BYTES: i32 = 8 * 1024 * 1024;
 
 fn main() -> ExitCode {
+    coldfront_core::core_files::prevent();
     let cli = Cli::parse();
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
     let log = coldfront_telemetry::log::start("archiver");

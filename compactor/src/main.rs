@@ -33,6 +33,7 @@ use cli::{Cli, Command};
 use error::Result;
 
 fn main() -> ExitCode {
+    coldfront_core::core_files::prevent();
     let cli = Cli::parse();
     let log = coldfront_telemetry::log::start("compactor");
     let start = || -> Result<ExitCode> {

@@ -19,6 +19,7 @@ Examples:
 
 Exit codes:
   0  stopped by SIGTERM or SIGINT
+  1  stopped immediately by SIGQUIT
   2  invalid arguments or configuration
   3  the state directory, the socket or a port cannot be used
   4  another engine uses the same state directory or socket";

@@ -37,6 +37,7 @@ const EXIT_IN_USE: u8 = 4;
 const OPEN_FILES_ADVISED: u64 = 16_384;
 
 fn main() -> ExitCode {
+    coldfront_core::core_files::prevent();
     exempt_gateway_from_proxy();
     let cli = Cli::parse();
     if let Err(error) = coldfront_telemetry::log::start("engine") {
@@ -139,6 +140,10 @@ fn raise_open_file_limit() {
 
 /// Requests SIGTERM for when the parent exits, and checks that it has not exited already.
 fn end_with_parent() -> anyhow::Result<()> {
+    // The supervisor has chosen the signal already.
+    if rustix::process::parent_process_death_signal()?.is_some() {
+        return Ok(());
+    }
     let parent = rustix::process::getppid();
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("could not set the parent-death signal")?;

@@ -19,7 +19,7 @@ LONG = {
 # The one place that knows PostgreSQL's major versions.
 KNOW_VERSIONS = {"extension/src/pg/compat.rs"}
 # Where C interfaces are spoken to.
-UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "engine/src/duckdb/", "extension/src/")
+UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "common/core/src/core_files.rs", "engine/src/duckdb/", "extension/src/")
 NOT_IN_A_BACKEND = {"iceberg", "parquet", "object_store", "libduckdb-sys", "duckdb", "tokio", "reqwest", "hyper"}
 
 

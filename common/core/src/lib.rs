@@ -9,6 +9,7 @@ pub mod case_mapping;
 pub mod commit;
 pub mod config;
 pub mod conninfo;
+pub mod core_files;
 pub mod cpu_yield;
 pub mod epoch;
 pub mod files;

@@ -3,9 +3,9 @@
 use std::{
     ffi::CStr,
     fs, io,
-    os::unix::{fs::DirBuilderExt, process::CommandExt},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use pgrx::pg_sys;
@@ -21,7 +21,7 @@ pub fn engine() -> io::Result<Command> {
     }
     let configured = gucs::engine_path();
     let path = if configured.is_empty() { in_bindir("coldfront-engine") } else { configured.into() };
-    let mut command = base(path);
+    let mut command = Command::new(path);
     // An allocator preloaded for the server would free memory that the engine's own allocator handed out.
     command.env_remove("LD_PRELOAD");
     // The working directory is the data directory, which keeps the socket's path short.
@@ -54,7 +54,7 @@ pub fn engine() -> io::Result<Command> {
 
 /// Builds the command `coldfront-<name> serve`. The program connects to this server unless a DSN specifies another.
 pub fn serve(name: &str) -> io::Result<Command> {
-    let mut command = base(in_bindir(&format!("coldfront-{name}")));
+    let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
     let config = gucs::config_file();
     if !config.is_empty() {
         command.arg("--config").arg(config);
@@ -75,7 +75,7 @@ pub fn serve(name: &str) -> io::Result<Command> {
 
 /// Builds the command `coldfront-<name> auto`, which ignores all configuration that is meant for the operator's runs.
 pub fn auto(name: &str, database: &str, host: &str, role: &str) -> Command {
-    let mut command = base(in_bindir(&format!("coldfront-{name}")));
+    let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
     let prefix = format!("COLDFRONT_{}_", name.to_uppercase());
     for (variable, _) in std::env::vars_os() {
         if ["PG", "COLDFRONT_CONFIG", &prefix].iter().any(|start| variable.to_string_lossy().starts_with(start)) {
@@ -89,21 +89,6 @@ pub fn auto(name: &str, database: &str, host: &str, role: &str) -> Command {
     command.env("PGOPTIONS", "-c search_path=pg_catalog,pg_temp").env(format!("{prefix}LOG"), "warn");
     // Writers queue behind a program that waits for a lock.
     command.env(format!("{prefix}LOCK_WAIT_S"), "3").env(format!("{prefix}JOBS"), "1").arg("auto");
-    command
-}
-
-fn base(path: PathBuf) -> Command {
-    let mut command = Command::new(path);
-    command.stdin(Stdio::null());
-    // SAFETY: both calls are async-signal-safe. They keep the program from inheriting the server's files and sockets,
-    // and terminate it if the supervisor exits for any reason.
-    unsafe {
-        command.pre_exec(|| {
-            libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int);
-            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM);
-            Ok(())
-        });
-    }
     command
 }
 

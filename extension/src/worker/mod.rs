@@ -6,6 +6,7 @@
 //! down. It never connects to a database. If the supervisor is killed, the kernel signals its children to exit too.
 
 mod attempt;
+mod children;
 mod commands;
 mod drains;
 mod maintenance;

@@ -11,7 +11,7 @@ use std::{
 use coldfront_core::account;
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 
-use super::{attempt::try_transaction, commands, reload_config};
+use super::{attempt::try_transaction, children, commands, reload_config};
 use crate::pg::{auth, locks};
 
 pub const ROLE: &str = "coldfront_auto_maintenance";
@@ -29,7 +29,7 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             set_login(Some(&verifier))?;
             command.env("PGPASSWORD", password);
         }
-        let ended = command.spawn().map(|child| watch(child, is_wanted));
+        let ended = children::spawn(&mut command).map(|child| watch(child, is_wanted));
         if matches!(ended, Ok(None)) {
             end_sessions(name)?;
         }

@@ -13,7 +13,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::commands;
+use super::{children, commands};
 use crate::gucs::{starts_engine, supervises};
 
 /// A service that has run this long has started successfully, which resets its backoff.
@@ -152,7 +152,7 @@ impl Service {
     }
 
     fn start(&mut self) {
-        match (self.command)().and_then(|mut command| Ok((command.spawn()?, Box::new(command)))) {
+        match (self.command)().and_then(|mut command| Ok((children::spawn(&mut command)?, Box::new(command)))) {
             Ok((child, command)) => {
                 pgrx::log!("coldfront: {} started, process {}", self.name, child.id());
                 self.state = State::Running { child, command, since: Instant::now() };
