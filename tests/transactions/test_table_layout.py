@@ -1,8 +1,13 @@
 """The options partition_by and sort_by on both kinds of catalog. PyIceberg reads the result."""
 
+import uuid
+
 import pytest
 import test_lake_writes
 from probe import fails
+from pyiceberg.expressions import EqualTo
+from pyiceberg.transforms import BucketTransform
+from pyiceberg.types import UUIDType
 
 pytestmark = pytest.mark.coldfront
 server, t = test_lake_writes.server, test_lake_writes.t
@@ -44,7 +49,7 @@ def test_invalid_options_change_nothing(t):
     t.create("id int, u uuid, f real[]")
     for state, options in {
         "42703": ["sort_by = 'x'", "partition_by = 'x'", "partition_by = 'id', sort_by = 'x'"],
-        "22023": ["sort_by = 'id first'", "sort_by = 'f'", "partition_by = 'month(id)'", "partition_by = 'id, id'"],
+        "22023": ["sort_by = 'id first'", "sort_by = 'f'", "partition_by = 'month(id)'", "partition_by = 'id, id'", "uuid_buckets"],
         "0A000": ["partition_by = 'bucket(2, u)'", "partition_by = 'truncate(9, id)'"],
     }.items():
         for option in options:
@@ -70,3 +75,28 @@ def test_dropping_a_column_of_the_layout(t, option):
     t.db.execute("ALTER TABLE t DROP k")
     t.db.execute("INSERT INTO t VALUES (2, 'b'); UPDATE t SET v = 'c'")
     t.check([(1, "c"), (2, "c")])
+
+
+@pytest.mark.parametrize("columns", ["u uuid, id bigint", "u uuid, id text"])
+def test_buckets_of_a_uuid_are_those_of_the_specification(t, columns):
+    keys = [uuid.uuid5(uuid.NAMESPACE_OID, str(n)) for n in range(8)]
+    t.db.execute(f"CREATE TABLE t ({columns}) USING iceberg WITH (uuid_buckets, partition_by = 'bucket(4, u)')")
+    t.db.execute("INSERT INTO t SELECT unnest(%s)", [keys[:4]])
+    t.db.execute(f"SELECT coldfront.set_write_path('{t.schema}', 't', 'lake')")
+    assert layout(t) == ([(1, "bucket[4]")], [])
+    t.db.execute("ALTER TABLE t SET (partition_by = 'bucket(64, u)', uuid_buckets = true)")
+    t.db.execute("INSERT INTO t SELECT unnest(%s)", [keys[4:]])
+    table = t.iceberg()
+    for key, count in zip(keys, [4] * 4 + [64] * 4, strict=True):
+        assert BucketTransform(count).transform(UUIDType())(key) in [task.file.partition[0] for task in table.scan(EqualTo("u", key)).plan_files()]
+        assert t.rows(f"SELECT u FROM t WHERE u = '{key}'") == [(key,)]
+        assert t.rows(f"SELECT u FROM coldfront.typed_scan('{t.ref}') AS r({columns}) WHERE id IS NULL AND u = '{key}'") == [(key,)]
+    t.db.execute(f"UPDATE t SET id = '900' WHERE u = '{keys[1]}'")
+    assert t.rows(f"SELECT r['u']::uuid FROM iceberg_scan('{t.ref}') r WHERE r['id'] = '900'") == [(keys[1],)]
+    fails(t.db, f"SELECT coldfront.raw_query('INSERT INTO {t.ref} (u) VALUES (uuid())')", "0A000")
+    fails(t.db, f"SELECT coldfront.raw_query('DELETE FROM {t.ref} WHERE id IS NULL')", "0A000")
+    t.db.execute(f"DELETE FROM t WHERE u = '{keys[0]}'")
+    assert t.rows("SELECT count(*) FROM t") == [(7,)] and len(t.iceberg().scan().to_arrow()) == 7
+    # Like a restore, a rewrite of the column applies the terms that it has read from the lake.
+    t.db.execute("ALTER TABLE t ALTER u TYPE uuid USING md5(u::text)::uuid")
+    assert [transform for _, transform in layout(t)[0]] == ["bucket[64]"]

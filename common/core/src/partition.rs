@@ -4,6 +4,9 @@
 
 use crate::{quote, sqlstate, types::ColumnType};
 
+/// The transform `bucket`, for a user who accepts that it also applies to a `uuid` column.
+pub const ICEBERG_BUCKET: &str = "iceberg_bucket";
+
 /// Why a term was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -25,6 +28,11 @@ pub struct Term {
 }
 
 impl Term {
+    /// Returns the name of the transform in Iceberg's metadata.
+    pub fn iceberg_transform(&self) -> Option<&str> {
+        self.transform.as_deref().map(|name| if name == ICEBERG_BUCKET { "bucket" } else { name })
+    }
+
     /// Renders the term for the engine. The column is always quoted, because its name may be a DuckDB keyword.
     fn sql(&self) -> String {
         let column = quote::ident(&self.column);
@@ -51,9 +59,17 @@ pub fn smallest_values(terms: &[String], columns: &[(String, ColumnType)]) -> Ve
     terms.iter().filter_map(|text| parse(text)).filter_map(smallest).collect()
 }
 
-/// DuckDB's buckets for `uuid` differ from Iceberg's, so raw SQL and other users of DuckDB would miss rows.
+/// DuckDB's buckets for `uuid` differ from Iceberg's, so other users of DuckDB would miss rows.
 fn is_left_out(term: &Term, ty: ColumnType) -> bool {
     term.transform.as_deref() == Some("bucket") && ty == ColumnType::Uuid
+}
+
+/// Rewrites a `bucket` term so that it is not left out for a `uuid` column.
+pub fn with_uuid_buckets(text: &str) -> String {
+    match parse(text).filter(|term| term.transform.as_deref() == Some("bucket")) {
+        Some(term) => Term { transform: Some(ICEBERG_BUCKET.into()), ..term }.sql(),
+        None => text.to_owned(),
+    }
 }
 
 /// Terms that [`checked`] leaves out.
@@ -86,7 +102,7 @@ pub fn checked(terms: &[String], columns: &[(String, ColumnType)]) -> Result<Vec
 }
 
 fn check(text: &str, term: &Term, ty: ColumnType) -> Result<()> {
-    let transform = term.transform.as_deref().unwrap_or("");
+    let transform = term.iceberg_transform().unwrap_or("");
     let allowed = match transform {
         // Engines disagree about the partitions of NaN and of negative zero. PyIceberg finds no rows by a uuid partition.
         "" => !matches!(

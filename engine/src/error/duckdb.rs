@@ -59,6 +59,11 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
             "more than one row returned by a subquery used as an expression",
         );
     }
+    if !quotes_data && text.contains("Cannot use this transform type") {
+        let message = "raw SQL cannot change a table with uuid buckets or a void partition field";
+        let hint = "Use an ordinary PostgreSQL statement.";
+        return Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) };
+    }
     if is_disk_full(error, at) {
         return disk_full(text, at);
     }

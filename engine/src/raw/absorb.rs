@@ -83,6 +83,10 @@ fn absorb_snapshots(
     for update in updates {
         let TableUpdate::AddSnapshot { snapshot } = update else { continue };
         let metadata = lake.table(table, is_canceled)?;
+        // The manifest of such files may not even be readable, if the gateway has hidden a partition field.
+        if snapshot.summary().additional_properties.get("added-data-files").is_some_and(|count| count != "0") {
+            require_valid_partitions(table, &metadata)?;
+        }
         let reader = Reader::uncached(lake.staging.io(table, &metadata, None));
         let found = objects.wait(is_canceled, difference(&reader, &metadata, parent.as_ref(), &snapshot))?;
         lake.staging.has_raw_rows.store(true, Relaxed);

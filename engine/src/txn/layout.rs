@@ -38,14 +38,15 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
 /// Returns the partition fields of a new table. They are named as in tables that DuckDB creates.
 pub(super) fn first_spec(table: &TableRef, schema: &Schema, terms: &[String]) -> Result<Vec<Value>, Failure> {
     let fields = terms.iter().zip(1000..).map(|(text, id)| {
-        let (source, _, transform) = resolve(table, schema, text)?;
-        let name = format!("{}_{}_{}", transform.to_string().replace(['[', ']'], "_"), source.name, source.id);
+        let (source, kind, transform) = resolve(table, schema, text)?;
+        let prefix = transform.to_string().replace(['[', ']'], "_").replace("bucket", &kind);
+        let name = format!("{prefix}_{}_{}", source.name, source.id);
         Ok(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}))
     });
     fields.collect()
 }
 
-/// Returns the column of a partition term, the name of its transform, and the transform.
+/// Returns the column of a partition term, the name of its transform as written, and the transform.
 fn resolve<'a>(
     table: &TableRef,
     schema: &'a Schema,
@@ -53,15 +54,18 @@ fn resolve<'a>(
 ) -> Result<(&'a NestedFieldRef, String, Transform), Failure> {
     let term = partition::parse(text).ok_or_else(|| invalid(table, format!("invalid partition term \"{text}\"")))?;
     let source = column(table, schema, &term.column)?;
-    let kind = term.transform.as_deref().unwrap_or("identity");
+    let kind = term.iceberg_transform().unwrap_or("identity");
     let transform = term.argument.map_or(kind.to_owned(), |argument| format!("{kind}[{argument}]"));
     let transform = transform.parse::<Transform>().map_err(|cause| invalid(table, cause))?;
     // DuckDB prunes uuid buckets incorrectly.
-    if let (Transform::Bucket(_), Some(PrimitiveType::Uuid)) = (transform, source.field_type.as_primitive_type()) {
-        let message = format!("cannot partition existing table {table} by {text} of type {}", source.field_type);
+    if term.transform.as_deref() == Some("bucket")
+        && source.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid)
+    {
+        let message =
+            format!("cannot partition existing table {table} by {text} of type uuid without the option uuid_buckets");
         return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
     }
-    Ok((source, kind.to_owned(), transform))
+    Ok((source, term.transform.as_deref().unwrap_or(kind).to_owned(), transform))
 }
 
 pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {

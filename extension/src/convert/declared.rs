@@ -130,7 +130,8 @@ pub fn partition_terms(terms: &[String], names: Vec<String>, types: &[String]) -
     let columns = typed(names, types);
     for term in partition::left_out(terms, &columns) {
         pgrx::warning!(
-            "coldfront: the table is not partitioned by {term}, because other programs compute uuid buckets differently"
+            "coldfront: the table is not partitioned by {term}, because other programs compute uuid buckets differently; \
+             the option uuid_buckets overrides this"
         );
     }
     partition::checked(terms, &columns)

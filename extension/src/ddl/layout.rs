@@ -1,6 +1,6 @@
-//! The options `partition_by` and `sort_by` of CREATE TABLE and ALTER TABLE.
+//! The options `partition_by` and `sort_by` of CREATE TABLE and ALTER TABLE, and `uuid_buckets`, which qualifies the first.
 
-use coldfront_core::sqlstate;
+use coldfront_core::{partition, sqlstate};
 use pgrx::{Spi, pg_sys};
 
 use crate::{
@@ -16,28 +16,41 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Takes the two options out of a list, and returns the rest.
+    /// Takes the options out of a list, and returns the rest.
     ///
     /// # Safety
     /// The list holds DefElem nodes.
     pub unsafe fn take(&mut self, options: *mut pg_sys::List, is_reset: bool) -> *mut pg_sys::List {
         // SAFETY: the name of a DefElem is a C string.
         unsafe {
-            let mut others = Vec::new();
+            let (mut others, mut uuid_buckets) = (Vec::new(), None);
             for option in node::members::<pg_sys::DefElem>(options) {
                 let value = || if is_reset { Vec::new() } else { terms(&catalog::text(pg_sys::defGetString(option))) };
                 let is_plain = (*option).defnamespace.is_null() && (!is_reset || (*option).arg.is_null());
                 match catalog::text((*option).defname).as_str() {
                     "partition_by" if is_plain => self.partition_by = Some(value()),
                     "sort_by" if is_plain => self.sort_by = Some(value()),
+                    "uuid_buckets" if is_plain => uuid_buckets = Some(!is_reset && pg_sys::defGetBoolean(option)),
                     _ => others.push(option),
                 }
+            }
+            match (uuid_buckets, &mut self.partition_by) {
+                (Some(true), Some(terms)) => {
+                    terms.iter_mut().for_each(|term| *term = partition::with_uuid_buckets(term))
+                }
+                (Some(_), None) => Error::refused(
+                    sqlstate::INVALID_PARAMETER,
+                    "coldfront: option uuid_buckets requires partition_by",
+                    "Specify both options in the same list.",
+                )
+                .raise(),
+                _ => {}
             }
             node::list(others)
         }
     }
 
-    /// Takes the two options out of the SET and RESET commands of a statement.
+    /// Takes the options out of the SET and RESET commands of a statement.
     ///
     /// # Safety
     /// The statement is a copy that may be changed.

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
+use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::quote;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Inventory, Verdict};
 use futures::TryStreamExt;
-use iceberg::spec::{NullOrder, SortDirection, TableMetadata, Transform};
+use iceberg::spec::{NullOrder, PrimitiveType, SortDirection, TableMetadata, Transform};
 use serde_json::{Value, json};
 
 use crate::catalog::LakeCatalog;
@@ -35,10 +36,13 @@ pub fn load(lake: &LakeCatalog, table: &str, location: Option<&str>) -> Result<A
 
 pub fn layout(metadata: &TableMetadata) -> Value {
     let term = |column: i32, transform: Transform| {
+        let is_uuid =
+            metadata.current_schema().field_by_id(column)?.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid);
         let column = quote::ident(metadata.current_schema().name_by_field_id(column)?);
         match transform {
             Transform::Void | Transform::Unknown => None,
             Transform::Identity => Some(column),
+            Transform::Bucket(count) if is_uuid => Some(format!("{ICEBERG_BUCKET}({count}, {column})")),
             Transform::Bucket(count) => Some(format!("bucket({count}, {column})")),
             Transform::Truncate(width) => Some(format!("truncate({width}, {column})")),
             _ => Some(format!("{transform}({column})")),

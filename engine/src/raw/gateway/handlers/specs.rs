@@ -4,6 +4,7 @@
 //! it, a read fails or aborts the process. Such a field is presented as the `void` transform of another column. DuckDB
 //! finds no value for it in any file, and so prunes nothing by it.
 
+use coldfront_core::partition::ICEBERG_BUCKET;
 use serde_json::Value;
 
 use super::head::{Object, number, parsed};
@@ -33,7 +34,29 @@ pub fn shown(metadata: &Object) -> Option<Vec<Value>> {
             }
         }
     }
+    hide_uuid_buckets(metadata, &mut specs);
     Some(specs)
+}
+
+/// DuckDB looks for a `uuid` in another bucket than Iceberg puts it into, so it must not prune by such a field either.
+/// It then cannot delete rows, so this applies only to the fields of the option `uuid_buckets`, which their names mark.
+fn hide_uuid_buckets(metadata: &Object, specs: &mut [Value]) -> Option<()> {
+    let fields = specs.iter_mut().filter_map(|spec| spec.get_mut("fields")?.as_array_mut()).flatten();
+    for field in fields.filter(|field| field["name"].as_str().is_some_and(|name| name.contains(ICEBERG_BUCKET))) {
+        let (schemas, current): (Vec<Value>, _) =
+            (parsed(metadata, "schemas")?, number(metadata, "current-schema-id")?);
+        let schema = schemas.iter().find(|schema| schema["schema-id"] == current)?;
+        if column(schema, field["source-id"].as_i64()?)?["type"] == "uuid" {
+            let own = field["source-id"].clone();
+            replace(field, "uuid", schema)?;
+            // Conditions on an incompatible substitute fail. That is better than missing rows, but only for the uuid.
+            let substitute = &column(schema, field["source-id"].as_i64()?)?["type"];
+            if !compatible_types("int").iter().chain(STRING_TYPES).any(|ty| substitute == ty) {
+                field["source-id"] = own;
+            }
+        }
+    }
+    Some(())
 }
 
 /// The column, or field of a column, with this id.
