@@ -136,7 +136,7 @@ def test_declarations_of_typed_rows(db):
 def test_a_text_cast_of_a_jsonb_column_is_not_compared_silently(db, events):
     warnings = []
     db.add_notice_handler(lambda notice: warnings.append(notice.message_hint))
-    for source in f"iceberg_scan('{events}') r", f"duckdb.query('FROM {events}') AS t(r)":
+    for source in f"coldfront.iceberg_scan('{events}') r", f"coldfront.query('FROM {events}') AS t(r)":
         count = f"SELECT count(*) FROM {source} WHERE "
         for condition in "r['status']::text = 'done'", "'done' <> r['status']::varchar", "r['status']::text IN ('done', 'new')":
             assert "typed_scan" in fails(db, count + condition, "22P02").diag.message_hint

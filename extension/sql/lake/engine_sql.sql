@@ -45,33 +45,54 @@ CREATE OR REPLACE FUNCTION coldfront._iceberg_async_active() RETURNS boolean
 COMMENT ON FUNCTION coldfront._iceberg_async_active IS
     'Returns true if INSERT and COPY upload their files before they take the write lock';
 
-CREATE OR REPLACE FUNCTION coldfront._owns_schema(p_schema text) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_depend AS d
-                     JOIN pg_extension AS e ON e.oid = d.refobjid AND e.extname = 'coldfront'
-                    WHERE d.classid = 'pg_namespace'::regclass AND d.objid = to_regnamespace(p_schema)
-                      AND d.refclassid = 'pg_extension'::regclass);
-$$;
-
 -- Provide the same functions under pg_duckdb's names, unless pg_duckdb is installed.
 DO $$
+DECLARE
+    v_returned_jsonb boolean := EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('duckdb.query(text)')
+                                           AND prorettype = 'jsonb'::regtype);
+    v_statement      text;
 BEGIN
     IF NOT coldfront._owns_schema('duckdb') THEN
         RETURN;
     END IF;
 
+    -- Before release 0.4.0, two functions returned jsonb. Views keep calling them under new names, also in dumps.
+    IF v_returned_jsonb THEN
+        ALTER FUNCTION duckdb.query(text) RENAME TO jsonb_query;
+        ALTER FUNCTION pg_catalog.iceberg_scan(text) SET SCHEMA duckdb;
+        ALTER FUNCTION duckdb.iceberg_scan(text) RENAME TO jsonb_scan;
+    END IF;
+    CREATE OR REPLACE FUNCTION duckdb.jsonb_query(query text) RETURNS SETOF jsonb
+        LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
+    COMMENT ON FUNCTION duckdb.jsonb_query IS 'coldfront.query()';
+    CREATE OR REPLACE FUNCTION duckdb.jsonb_scan(table_name text) RETURNS SETOF jsonb
+        LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
+    COMMENT ON FUNCTION duckdb.jsonb_scan IS 'coldfront.iceberg_scan()';
+
     CREATE OR REPLACE FUNCTION duckdb.raw_query(query text) RETURNS void
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'raw_query_wrapper';
     COMMENT ON FUNCTION duckdb.raw_query IS 'coldfront.raw_query()';
-    CREATE OR REPLACE FUNCTION duckdb.query(query text) RETURNS SETOF jsonb
+    CREATE OR REPLACE FUNCTION duckdb.query(query text) RETURNS SETOF duckdb.value
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
-    COMMENT ON FUNCTION duckdb.query IS 'coldfront.query()';
-    CREATE OR REPLACE FUNCTION iceberg_scan(table_name text) RETURNS SETOF jsonb
+    COMMENT ON FUNCTION duckdb.query IS 'Returns the rows of an engine query; use r[''col''] to access a column';
+    CREATE OR REPLACE FUNCTION iceberg_scan(table_name text) RETURNS SETOF duckdb.value
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
-    COMMENT ON FUNCTION iceberg_scan IS 'coldfront.iceberg_scan()';
+    COMMENT ON FUNCTION iceberg_scan IS 'Returns the rows of an Iceberg table; use r[''col''] to access a column';
 
     GRANT USAGE ON SCHEMA duckdb TO coldfront_admin;
-    REVOKE EXECUTE ON FUNCTION duckdb.raw_query(text), duckdb.query(text), iceberg_scan(text) FROM PUBLIC;
-    GRANT EXECUTE ON FUNCTION duckdb.raw_query(text), duckdb.query(text), iceberg_scan(text) TO coldfront_admin;
+    REVOKE EXECUTE ON FUNCTION duckdb.raw_query(text), duckdb.query(text), iceberg_scan(text), duckdb.jsonb_query,
+        duckdb.jsonb_scan FROM PUBLIC;
+    GRANT EXECUTE ON FUNCTION duckdb.raw_query(text), duckdb.query(text), iceberg_scan(text), duckdb.jsonb_query,
+        duckdb.jsonb_scan TO coldfront_admin;
+    -- Whoever could call the old functions can call the new ones.
+    FOR v_statement IN
+        SELECT format('GRANT EXECUTE ON FUNCTION %s(text) TO %s %s', f.new, g.grantee::regrole,
+                      CASE WHEN g.is_grantable THEN 'WITH GRANT OPTION' END)
+          FROM (VALUES ('duckdb.jsonb_query', 'duckdb.query'), ('duckdb.jsonb_scan', 'iceberg_scan')) AS f (old, new)
+          JOIN pg_proc AS p ON p.oid = f.old::regproc, aclexplode(p.proacl) AS g
+         WHERE v_returned_jsonb AND g.grantee <> 0
+    LOOP
+        EXECUTE v_statement;
+    END LOOP;
 END
 $$;

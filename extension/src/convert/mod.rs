@@ -5,6 +5,7 @@
 pub mod column_types;
 pub mod declared;
 mod domains;
+pub mod engine_value;
 pub mod nested;
 pub mod read;
 pub mod row;

@@ -1,4 +1,5 @@
-//! The parse analysis hook, which redirects writes from a foreign table to its real table.
+//! The parse analysis hook, which redirects writes from a foreign table to its real table, and completes
+//! statements that use the rows of raw SQL.
 
 use pgrx::pg_sys;
 
@@ -6,6 +7,7 @@ use crate::{
     ddl::{dump, former_names},
     legacy::older_views,
     pg::config,
+    pushdown::raw_calls::values,
 };
 
 static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
@@ -20,6 +22,7 @@ unsafe extern "C-unwind" fn analyzed(
         if let Some(previous) = PREVIOUS {
             previous(pstate, query, jumble);
         }
+        values::after_analysis(query);
         if config::has_dump_settings() {
             dump::observe_query(pstate);
         }

@@ -50,7 +50,7 @@ unsafe extern "C-unwind" fn plan(
         // table itself.
         let (inlined, level) = match time_travel::may_have_calls(query) {
             true => {
-                raw_calls::check_text_casts(query, params);
+                raw_calls::prepare(query, params);
                 (table_functions::inline(query, params), time_travel::begin(query))
             }
             false => (Inlined::NONE, 0),
@@ -131,7 +131,7 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
         }
         if placeholder::is_pushed_query(&*entry) {
             custom_path::replace_paths(root, rel, entry);
-        } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && !(*rel).baserestrictinfo.is_null() {
+        } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION {
             raw_calls::push_conditions(root, rel, entry);
         } else if real_tables::may_be_open() && is_table(&*entry) {
             table::paths::replace(root, rel, entry);

@@ -1,11 +1,16 @@
 //! Conditions on the functions that return the rows of raw engine SQL.
 //!
-//! Conditions on `typed_scan()` and `typed_query()` are passed to the call, and PostgreSQL checks them again. The rows of
-//! `iceberg_scan()` and `query()` are `jsonb`, so conditions on them are only examined for a common mistake.
+//! Conditions on `typed_scan()` and `typed_query()` are passed to the call, and PostgreSQL checks them again. The calls of
+//! `iceberg_scan()` and `duckdb.query()` declare no columns, so they get a [`request`] instead.
+
+mod operands;
+pub mod request;
+mod uses;
+pub mod values;
 
 use coldfront_core::types::ColumnType;
 use pgrx::{
-    IntoDatum, PgLogLevel, PgSqlErrorCode, pg_guard,
+    PgLogLevel, PgSqlErrorCode, pg_guard,
     pg_sys::{self, Node, NodeTag as Tag, panic::ErrorReport},
 };
 
@@ -21,9 +26,13 @@ use crate::{
         node::{self, Step},
     },
 };
+use operands::{depends_on_plan, text};
+
+/// The functions that return each row as one value.
+const ROW_FUNCTIONS: &[&str] = &["iceberg_scan", "query", "jsonb_scan", "jsonb_query"];
 
 /// Returns the call if the node is a call of one of these functions of the extension.
-unsafe fn own_call(found: *mut Node, names: [&str; 2]) -> Option<*mut pg_sys::FuncExpr> {
+unsafe fn own_call(found: *mut Node, names: &[&str]) -> Option<*mut pg_sys::FuncExpr> {
     // SAFETY: the cast follows a check of the tag, and the called function exists.
     unsafe {
         let call: *mut pg_sys::FuncExpr = node::cast(found, Tag::T_FuncExpr)?;
@@ -48,7 +57,15 @@ pub unsafe extern "C-unwind" fn push_conditions(
     // SAFETY: the planner owns the function entry and its call. Each cast follows a check of the tag.
     unsafe {
         let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else { return };
-        let Some(call) = own_call((*function).funcexpr, ["typed_scan", "typed_query"]) else { return };
+        if let Some(call) = own_call((*function).funcexpr, ROW_FUNCTIONS) {
+            // coldfront.query() always runs its query as it is written.
+            let is_verbatim = own_call(call.cast(), &["query"]).is_some() && (*call).funcresulttype == pg_sys::JSONBOID;
+            if !is_verbatim && !(*entry).funcordinality {
+                uses::add_request(root, rel, call);
+            }
+            return;
+        }
+        let Some(call) = own_call((*function).funcexpr, &["typed_scan", "typed_query"]) else { return };
         let [source, given] = node::members::<Node>((*call).args)[..] else { return };
         let is_free = node::cast::<pg_sys::Const, _>(given, Tag::T_Const).is_some_and(|given| (*given).constisnull);
         if !is_free || (*entry).funcordinality {
@@ -78,24 +95,6 @@ pub unsafe extern "C-unwind" fn push_conditions(
     }
 }
 
-/// A value from another plan node would make the query run again whenever it changes.
-unsafe fn depends_on_plan(clause: *mut Node) -> bool {
-    // SAFETY: the clause is valid, and the cast follows a check of the tag.
-    unsafe {
-        pg_sys::contain_subplans(clause)
-            || node::walk(clause, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
-                Some(parameter) if (*parameter).paramkind != pg_sys::ParamKind::PARAM_EXTERN => Step::Found,
-                _ => Step::Into,
-            })
-    }
-}
-
-fn text(value: &str) -> *mut Node {
-    let (datum, collation) = (value.into_datum().expect("a string is not NULL"), pg_sys::DEFAULT_COLLATION_OID);
-    // SAFETY: the datum is a text value in the planner's memory context.
-    unsafe { pg_sys::makeConst(pg_sys::TEXTOID, -1, collation, -1, datum, false, false).cast() }
-}
-
 /// Returns an expression that yields the SQL of a piece when the statement runs.
 unsafe fn as_text(piece: &Piece, values: &[*mut Node]) -> Option<*mut Node> {
     // SAFETY: the values are valid expressions, and the function gets an argument of a type that it can render.
@@ -120,17 +119,20 @@ unsafe fn as_text(piece: &Piece, values: &[*mut Node]) -> Option<*mut Node> {
 }
 
 /// Reports comparisons such as `r['status']::text = 'done'` in a statement that reads `jsonb` rows from the engine. The
-/// cast keeps the quotes of a JSON string, so they would silently find nothing.
+/// cast keeps the quotes of a JSON string, so they would silently find nothing. Also applies [`values::adapt`].
 #[pg_guard]
-pub unsafe extern "C-unwind" fn check_text_casts(statement: *mut pg_sys::Query, params: pg_sys::ParamListInfo) {
+pub unsafe extern "C-unwind" fn prepare(statement: *mut pg_sys::Query, params: pg_sys::ParamListInfo) {
     let (mut has_call, mut comparisons) = (false, Vec::new());
-    // SAFETY: the planner owns the tree, which is only read.
+    // SAFETY: the planner owns the tree.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            has_call |= own_call(found, ["iceberg_scan", "query"]).is_some();
+            has_call |= own_call(found, ROW_FUNCTIONS).is_some();
             comparisons.extend(compared_with_cast(found));
             Step::Into
         });
+        if has_call {
+            values::adapt(statement);
+        }
     }
     for (function, operand) in comparisons.into_iter().filter(|_| has_call) {
         // SAFETY: the operand is an expression of the statement.
@@ -143,7 +145,7 @@ pub unsafe extern "C-unwind" fn check_text_casts(statement: *mut pg_sys::Query, 
                 Error::refused("22P02", format!("{message}, so it can never equal an unquoted one"), hint).raise()
             }
             Some(values) if values.iter().all(|value| value.starts_with(['"', '[', '{'])) => {}
-            _ => ErrorReport::new(PgSqlErrorCode::ERRCODE_WARNING, message, "check_text_casts")
+            _ => ErrorReport::new(PgSqlErrorCode::ERRCODE_WARNING, message, "prepare")
                 .set_hint(hint)
                 .report(PgLogLevel::WARNING),
         }

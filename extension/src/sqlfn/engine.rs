@@ -3,16 +3,16 @@
 use std::cell::RefCell;
 
 use coldfront_core::{frame::Scope, ident::TableRef, lake_names::PreparedStatements, quote, sqlstate, write::Action};
-use pgrx::{AnyElement, JsonB, iter::SetOfIterator, pg_extern, pg_sys};
+use pgrx::{JsonB, pg_extern, pg_sys};
 
 use crate::{
     catalog::{embedded, lake, registry::parse_table_ref},
-    convert::{nested, text_rows},
+    convert::text_rows,
     engine::{heap_catalog, query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     gucs,
     legacy::older_sql,
-    pg::{catalog, io, locks, privilege, xact},
+    pg::{catalog, locks, privilege, xact},
     txn::{self, joint},
 };
 
@@ -207,37 +207,6 @@ fn raw_query(sql: &str) {
 pub fn read_scope() -> Scope {
     let in_transaction = xact::uses_transaction_snapshot() || session::with(|s| s.txn.write_count() > 0);
     if in_transaction { Scope::Write } else { Scope::Read(0) }
-}
-
-#[pg_extern]
-fn query(sql: &str) -> SetOfIterator<'static, AnyElement> {
-    rows_as_json(&heap_catalog::resolve(sql).or_raise(), true)
-}
-
-#[pg_extern]
-fn _scan_lake(sql: &str) -> SetOfIterator<'static, AnyElement> {
-    rows_as_json(sql, false)
-}
-
-fn rows_as_json(sql: &str, is_raw: bool) -> SetOfIterator<'static, AnyElement> {
-    let scope = read_scope();
-    let plain = format!("SELECT * FROM ({sql}) AS q");
-    let rows = match collect(&plain, scope, is_raw, usize::MAX, text_rows::objects) {
-        Ok(Some(rows)) => rows,
-        Err(error) if scope == Scope::Write || error.sqlstate() != sqlstate::FEATURE_NOT_SUPPORTED => error.raise(),
-        // The engine can convert every type to JSON, though not always exactly.
-        _ => {
-            let wrapped = format!("SELECT {} FROM ({sql}) AS q", nested::to_json("q"));
-            let texts = collect(&wrapped, scope, is_raw, usize::MAX, text_rows::rows).or_raise().unwrap_or_default();
-            texts.into_iter().flatten().map(text_rows::Value::text).collect()
-        }
-    };
-    SetOfIterator::new(rows.into_iter().filter_map(|json| io::jsonb(&json)))
-}
-
-#[pg_extern]
-fn iceberg_scan(table: &str) -> SetOfIterator<'static, AnyElement> {
-    query(&format!("SELECT * FROM {}", quoted_path(table).or_raise()))
 }
 
 /// Quotes the parts of a dotted name; parts may be quoted already.

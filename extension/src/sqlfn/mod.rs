@@ -6,6 +6,8 @@ mod delta;
 mod describe;
 mod dump;
 mod engine;
+mod engine_rows;
+mod engine_values;
 mod handler;
 mod heap_part;
 mod history;

@@ -1,0 +1,102 @@
+-- The type of the rows of iceberg_scan() and duckdb.query(), and of r['column']. It compares and casts as the column's
+-- type, and is jsonb for every other purpose. See extension/src/convert/engine_value.rs.
+
+CREATE OR REPLACE FUNCTION coldfront._owns_schema(p_schema text) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_depend AS d
+                     JOIN pg_extension AS e ON e.oid = d.refobjid AND e.extname = 'coldfront'
+                    WHERE d.classid = 'pg_namespace'::regclass AND d.objid = to_regnamespace(p_schema)
+                      AND d.refclassid = 'pg_extension'::regclass);
+$$;
+
+DO $$
+DECLARE
+    c_native   constant text := 'CREATE FUNCTION duckdb.%s RETURNS %s LANGUAGE c %s STRICT PARALLEL SAFE '
+                                'AS ''MODULE_PATHNAME'', ''coldfront_value_%s''';
+    c_of_jsonb constant text := 'CREATE FUNCTION duckdb._jsonb_%1$s(%2$s) RETURNS %3$s '
+                                'LANGUAGE internal IMMUTABLE STRICT PARALLEL SAFE AS ''jsonb_%1$s''';
+    -- The planner inlines these. Their bodies are resolved now, so they do not depend on search_path.
+    c_inlined  constant text := 'CREATE FUNCTION duckdb._%1$s(%3$s, %4$s) RETURNS %6$s '
+                                'LANGUAGE sql STABLE STRICT PARALLEL SAFE RETURN $1::%5$s %2$s $2::%5$s; '
+                                'CREATE OPERATOR %2$s (FUNCTION = duckdb._%1$s, LEFTARG = %3$s, RIGHTARG = %4$s)';
+    c_value    constant text := 'duckdb.value';
+    c_pair     constant text := 'duckdb.value, duckdb.value';
+    c_compared constant text[] := '{int2,int4,int8,numeric,float8,text,bool,timestamptz,time,interval,uuid,bytea}';
+    v_type     text;
+    v_common   text;
+    v          record;
+BEGIN
+    IF NOT coldfront._owns_schema('duckdb') OR to_regtype(c_value) IS NOT NULL THEN
+        RETURN;
+    END IF;
+
+    CREATE TYPE duckdb.value;
+    EXECUTE format(c_native, '_in(cstring)', c_value, 'IMMUTABLE', 'in');
+    EXECUTE format(c_native, '_out(duckdb.value)', 'cstring', 'IMMUTABLE', 'out');
+    EXECUTE format(c_native, '_recv(internal)', c_value, 'IMMUTABLE', 'recv');
+    EXECUTE format(c_native, '_coldfront_subscripts(internal)', 'internal', 'IMMUTABLE', 'subscripts');
+    EXECUTE format(c_of_jsonb, 'send', c_value, 'bytea');
+    CREATE TYPE duckdb.value (INPUT = duckdb._in, OUTPUT = duckdb._out, RECEIVE = duckdb._recv,
+                              SEND = duckdb._jsonb_send, SUBSCRIPT = duckdb._coldfront_subscripts, LIKE = jsonb);
+    COMMENT ON TYPE duckdb.value IS 'A row of iceberg_scan() or duckdb.query(), or one of its columns';
+    EXECUTE format(c_native, '_or_null(duckdb.value)', c_value, 'IMMUTABLE', 'or_null');
+
+    EXECUTE format(c_native, '_to_jsonb(duckdb.value)', 'jsonb', 'IMMUTABLE', 'to_jsonb');
+    CREATE CAST (duckdb.value AS jsonb) WITH FUNCTION duckdb._to_jsonb AS IMPLICIT;
+    EXECUTE format(c_native, '_to_json(duckdb.value, integer, boolean)', 'json', 'IMMUTABLE', 'to_json');
+    CREATE CAST (duckdb.value AS json) WITH FUNCTION duckdb._to_json AS ASSIGNMENT;
+    FOR v_type IN SELECT prefix || name FROM unnest(c_compared || '{float4,varchar,bpchar,date,timestamp}') AS name,
+                                             unnest(ARRAY['', '_']) AS prefix
+                  UNION ALL SELECT 'name' LOOP
+        EXECUTE format(c_native, format('_to_%s(duckdb.value)', v_type), v_type, 'STABLE', 'cast');
+        EXECUTE format('CREATE CAST (duckdb.value AS %1$s) WITH FUNCTION duckdb._to_%1$s AS ASSIGNMENT', v_type);
+    END LOOP;
+
+    EXECUTE format(c_native, '_support(internal)', 'internal', 'IMMUTABLE', 'support');
+    FOR v IN SELECT * FROM (VALUES ('eq', '=', '=', 'eq'), ('ne', '<>', '<>', 'neq'),
+                                   ('lt', '<', '>', 'scalarlt'), ('le', '<=', '>=', 'scalarle'),
+                                   ('gt', '>', '<', 'scalargt'), ('ge', '>=', '<=', 'scalarge'))
+                           AS o (name, sign, commutator, estimator) LOOP
+        -- A literal without a type is a value too, and takes the type of the column with which it is compared.
+        EXECUTE format(c_native, format('_%s(%s)', v.name, c_pair), 'boolean', 'STABLE SUPPORT duckdb._support',
+                       v.name);
+        EXECUTE format('CREATE OPERATOR %s (FUNCTION = duckdb._%s, LEFTARG = duckdb.value, RIGHTARG = duckdb.value, '
+                       'COMMUTATOR = %s, RESTRICT = %ssel %s)', v.sign, v.name, v.commutator, v.estimator,
+                       CASE v.name WHEN 'ne' THEN ', NEGATOR = =' END);
+        -- Sorting and grouping need operators that never return NULL, and use those of jsonb.
+        EXECUTE format(c_of_jsonb, v.name, c_pair, 'boolean');
+        EXECUTE format('CREATE OPERATOR *%s (FUNCTION = duckdb._jsonb_%s, LEFTARG = duckdb.value, '
+                       'RIGHTARG = duckdb.value, COMMUTATOR = *%s %s)', v.sign, v.name, v.commutator,
+                       CASE v.name WHEN 'eq' THEN ', HASHES, MERGES' END);
+        FOREACH v_type IN ARRAY c_compared LOOP
+            -- A cast to an integer would round the column.
+            v_common := CASE WHEN v_type IN ('int2', 'int4', 'int8') THEN 'numeric' ELSE v_type END;
+            EXECUTE format(c_inlined, v.name, v.sign, c_value, v_type, v_common, 'boolean');
+            EXECUTE format(c_inlined, v.name, v.sign, v_type, c_value, v_common, 'boolean');
+        END LOOP;
+    END LOOP;
+    FOR v IN SELECT * FROM (VALUES ('like', '~~'), ('not_like', '!~~'), ('ilike', '~~*'), ('not_ilike', '!~~*'))
+                           AS o (name, sign) LOOP
+        EXECUTE format(c_inlined, v.name, v.sign, c_value, 'text', 'text', 'boolean');
+    END LOOP;
+    -- Without this operator, r || '{}' would concatenate text.
+    EXECUTE format(c_inlined, 'concat', '||', c_value, c_value, 'jsonb', 'jsonb');
+
+    EXECUTE format(c_of_jsonb, 'cmp', c_pair, 'integer');
+    CREATE OPERATOR CLASS duckdb.value_ops DEFAULT FOR TYPE duckdb.value USING btree AS
+        OPERATOR 1 *<, OPERATOR 2 *<=, OPERATOR 3 *=, OPERATOR 4 *>=, OPERATOR 5 *>, FUNCTION 1 duckdb._jsonb_cmp;
+    EXECUTE format(c_of_jsonb, 'hash', c_value, 'integer');
+    CREATE OPERATOR CLASS duckdb.value_ops DEFAULT FOR TYPE duckdb.value USING hash AS
+        OPERATOR 1 *=, FUNCTION 1 duckdb._jsonb_hash;
+    -- PostgreSQL compares row constructors only with the operators of some B-tree class.
+    EXECUTE format(c_native, format('_cmp(%s)', c_pair), 'integer', 'STABLE', 'cmp');
+    CREATE OPERATOR CLASS duckdb.row_comparison_ops FOR TYPE duckdb.value USING btree AS
+        OPERATOR 1 <, OPERATOR 2 <=, OPERATOR 3 =, OPERATOR 4 >=, OPERATOR 5 >, FUNCTION 1 duckdb._cmp;
+
+    -- Every reader of a view needs these functions, whatever the default privileges are.
+    FOR v IN SELECT oid::regprocedure AS function FROM pg_proc
+              WHERE c_value::regtype = ANY (proargtypes) AND proacl IS NOT NULL LOOP
+        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO PUBLIC', v.function);
+    END LOOP;
+END
+$$;

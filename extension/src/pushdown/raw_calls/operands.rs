@@ -1,0 +1,38 @@
+//! Examines and builds the operands of conditions.
+
+use pgrx::{
+    IntoDatum,
+    pg_sys::{self, Node, NodeTag as Tag},
+};
+
+use crate::pg::{
+    io,
+    node::{self, Step},
+};
+
+/// A value from another plan node would make the query run again whenever it changes.
+pub unsafe fn depends_on_plan(clause: *mut Node) -> bool {
+    // SAFETY: the clause is valid, and the cast follows a check of the tag.
+    unsafe {
+        pg_sys::contain_subplans(clause)
+            || node::walk(clause, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
+                Some(parameter) if (*parameter).paramkind != pg_sys::ParamKind::PARAM_EXTERN => Step::Found,
+                _ => Step::Into,
+            })
+    }
+}
+
+pub fn text(value: &str) -> *mut Node {
+    let (datum, collation) = (value.into_datum().expect("a string is not NULL"), pg_sys::DEFAULT_COLLATION_OID);
+    // SAFETY: the datum is a text value in the planner's memory context.
+    unsafe { pg_sys::makeConst(pg_sys::TEXTOID, -1, collation, -1, datum, false, false).cast() }
+}
+
+pub unsafe fn constant_text(found: *mut Node) -> Option<String> {
+    // SAFETY: the cast follows a check of the tag, and the constant is read as its own type.
+    unsafe {
+        let constant = &*node::cast::<pg_sys::Const, _>(found, Tag::T_Const)?;
+        (constant.consttype == pg_sys::TEXTOID && !constant.constisnull)
+            .then(|| io::with_text(constant.constvalue, str::to_owned))
+    }
+}

@@ -1,0 +1,245 @@
+//! The parts of the behavior of `duckdb.value` that its casts and operators cannot provide.
+
+use std::{cell::Cell, ptr::null_mut};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Node, NodeTag as Tag, Oid},
+};
+
+use super::operands::{constant_text, depends_on_plan};
+use crate::{
+    convert::engine_value::{Value, is_type},
+    pg::{
+        catalog,
+        node::{self, Step},
+    },
+};
+
+thread_local! {
+    /// Whether the session has ever parsed a subscript of a value. Other sessions need not search their statements.
+    static IS_USED: Cell<bool> = const { Cell::new(false) };
+}
+
+pub fn note_use() {
+    IS_USED.set(true);
+}
+
+/// Completes the analysis of a statement. Its result columns become `jsonb`, so that no client, table or view gets the type.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn after_analysis(statement: *mut pg_sys::Query) {
+    // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
+    unsafe {
+        let utility = (*statement).utilityStmt;
+        if utility.is_null() {
+            if IS_USED.get() {
+                adapt(statement);
+            }
+            return convert_results(statement);
+        }
+        let view = node::cast::<pg_sys::CreateTableAsStmt, _>(utility, Tag::T_CreateTableAsStmt)
+            .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
+        for query in [pg_sys::UtilityContainsQuery(utility), view].into_iter().filter(|query| !query.is_null()) {
+            after_analysis(query);
+        }
+    }
+}
+
+unsafe fn convert_results(query: *mut pg_sys::Query) {
+    // SAFETY: the lists hold target entries, and those of a set operation are Vars in the order of its columns.
+    unsafe {
+        let is_select = (*query).commandType == pg_sys::CmdType::CMD_SELECT;
+        for entry in
+            node::members::<pg_sys::TargetEntry>(if is_select { (*query).targetList } else { (*query).returningList })
+        {
+            let target = match pg_sys::exprType((*entry).expr.cast()) {
+                ty if (*entry).resjunk || ty.to_u32() < pg_sys::FirstNormalObjectId => continue,
+                ty if is_type(ty) => pg_sys::JSONBOID,
+                ty if is_type(pg_sys::get_element_type(ty)) => pg_sys::JSONBARRAYOID,
+                _ => continue,
+            };
+            let reference = (*entry).ressortgroupref;
+            let clauses = |list| node::members::<pg_sys::SortGroupClause>(list).into_iter();
+            if let Some(set) = (*query).setOperations.cast::<pg_sys::SetOperationStmt>().as_mut() {
+                // The planner casts the inputs of a set operation to its types.
+                let (at, mut types) = ((*entry).resno as usize - 1, node::oids(set.colTypes));
+                (types[at], (*(*entry).expr.cast::<pg_sys::Var>()).vartype) = (target, target);
+                set.colTypes = node::oid_list(types);
+                clauses(set.groupClauses).skip(at).take(1).for_each(|clause| use_jsonb_operators(&mut *clause));
+            } else {
+                if reference != 0 && !((*query).groupClause.is_null() && (*query).windowClause.is_null()) {
+                    // Grouping and windows keep the original expression, from which other results may be computed.
+                    let key = node::copy(entry);
+                    (*query).targetList = pg_sys::lappend((*query).targetList, key.cast());
+                    ((*key).resno, (*key).resjunk, (*key).resname) =
+                        ((*(*query).targetList).length as i16, true, null_mut());
+                    let entries = node::members::<pg_sys::TargetEntry>((*query).targetList);
+                    (*entry).ressortgroupref = entries.iter().fold(0, |last, it| last.max((**it).ressortgroupref)) + 1;
+                }
+                (*entry).expr = cast((*entry).expr.cast(), target).cast();
+            }
+            for clause in clauses((*query).sortClause).chain(clauses((*query).distinctClause)) {
+                if (*clause).tleSortGroupRef == reference {
+                    (*clause).tleSortGroupRef = (*entry).ressortgroupref;
+                    use_jsonb_operators(&mut *clause);
+                }
+            }
+        }
+    }
+}
+
+fn use_jsonb_operators(clause: &mut pg_sys::SortGroupClause) {
+    for operator in [&mut clause.eqop, &mut clause.sortop] {
+        if operator.to_u32() >= pg_sys::FirstNormalObjectId {
+            // SAFETY: the operator exists.
+            *operator = jsonb_operator(unsafe { catalog::text(pg_sys::get_opname(*operator)) }.trim_start_matches('*'));
+        }
+    }
+}
+
+fn jsonb_operator(name: &str) -> Oid {
+    // SAFETY: the list holds String nodes.
+    unsafe {
+        let name = node::list(["pg_catalog", name].map(|part| pg_sys::makeString(node::c_string(part))));
+        pg_sys::OpernameGetOprid(name, pg_sys::JSONBOID, pg_sys::JSONBOID)
+    }
+}
+
+unsafe fn cast(value: *mut Node, target: Oid) -> *mut Node {
+    let (context, form) = (pg_sys::CoercionContext::COERCION_EXPLICIT, pg_sys::CoercionForm::COERCE_EXPLICIT_CAST);
+    // SAFETY: `value` is a valid expression, and the callers ask only for casts that exist.
+    unsafe { pg_sys::coerce_to_target_type(null_mut(), value, pg_sys::exprType(value), target, -1, context, form, -1) }
+}
+
+/// Returns the argument if the node is a call of the type's function `name`.
+///
+/// # Safety
+/// `found` is a valid node.
+pub unsafe fn argument_of(found: *mut Node, name: &str) -> Option<*mut Node> {
+    // SAFETY: the cast follows a check of the tag, and the called function exists.
+    unsafe {
+        let call: *mut pg_sys::FuncExpr = node::cast(found, Tag::T_FuncExpr)?;
+        let [argument] = node::members::<Node>((*call).args)[..] else { return None };
+        let ty = pg_sys::exprType(argument);
+        (is_type(ty) && (*call).funcid == function(name, ty)).then_some(argument)
+    }
+}
+
+/// Finds a function of one value, which requires no privilege on the schema.
+fn function(name: &str, ty: Oid) -> Oid {
+    // SAFETY: the keys have the types of the cache's index.
+    unsafe {
+        pg_sys::GetSysCacheOid(
+            pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32,
+            pg_sys::Anum_pg_proc_oid as i16,
+            node::c_string(name).into(),
+            pg_sys::buildoidvector(&raw const ty, 1).into(),
+            pg_sys::get_func_namespace(pg_sys::get_typsubscript(ty, null_mut())).into(),
+            pg_sys::Datum::null(),
+        )
+    }
+}
+
+/// Makes tests for NULL see a NULL column, which is a JSON null, and checks literals. A second call changes nothing.
+/// The planner calls this too, because the parser has no hook for rules and for BEGIN ATOMIC.
+///
+/// # Safety
+/// The caller owns the tree.
+pub unsafe fn adapt(statement: *mut pg_sys::Query) {
+    let mut compared = std::collections::HashSet::new();
+    // SAFETY: each cast follows a check of the tag, and a DistinctExpr is an OpExpr.
+    unsafe {
+        node::walk(statement.cast(), &mut |found, _| {
+            match (*found).type_ {
+                Tag::T_NullTest => {
+                    let test = found.cast::<pg_sys::NullTest>();
+                    (*test).arg = or_null((*test).arg.cast()).cast();
+                }
+                Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
+                    let operator = found.cast::<pg_sys::OpExpr>();
+                    let [left, right] = node::members::<Node>((*operator).args)[..] else { return Step::Into };
+                    compared.extend([left, right]);
+                    if (*found).type_ == Tag::T_DistinctExpr && pg_sys::exprType(left) != pg_sys::exprType(right) {
+                        (*operator).args = node::list([or_null(left), or_null(right)]);
+                    } else if (*operator).opresulttype == pg_sys::BOOLOID {
+                        (*operator).args = node::list([keep_quotes(left, &[right]), keep_quotes(right, &[left])]);
+                    }
+                }
+                Tag::T_ScalarArrayOpExpr => {
+                    let operator = found.cast::<pg_sys::ScalarArrayOpExpr>();
+                    if let [left, right] = node::members::<Node>((*operator).args)[..]
+                        && let Some(array) = node::cast::<pg_sys::ArrayExpr, _>(right, Tag::T_ArrayExpr)
+                    {
+                        let elements = node::members::<Node>((*array).elements);
+                        (*operator).args = node::list([keep_quotes(left, &elements), right]);
+                        compared.extend(elements);
+                    }
+                }
+                Tag::T_RowCompareExpr => {
+                    let rows = &*found.cast::<pg_sys::RowCompareExpr>();
+                    compared.extend([rows.largs, rows.rargs].into_iter().flat_map(|row| node::members::<Node>(row)));
+                }
+                // Outside a comparison a value behaves as jsonb, so coalesce(r['a'], 'none') must fail like it.
+                Tag::T_Const if !compared.contains(&found) => {
+                    let constant = &*found.cast::<pg_sys::Const>();
+                    if !constant.constisnull && is_type(constant.consttype) {
+                        Value::new(constant.constvalue).to_jsonb();
+                    }
+                }
+                _ => {}
+            }
+            Step::Into
+        });
+    }
+}
+
+unsafe fn or_null(operand: *mut Node) -> *mut Node {
+    // SAFETY: the operand is a valid expression, and the function takes and returns a value.
+    unsafe {
+        let ty = pg_sys::exprType(operand);
+        match is_type(ty) && argument_of(operand, "_or_null").is_none() {
+            true => node::call(function("_or_null", ty).to_u32(), ty, &[operand]),
+            false => operand,
+        }
+    }
+}
+
+/// Lets `r['a']::text = '"word"'`, which was written for jsonb, still compare the JSON.
+unsafe fn keep_quotes(operand: *mut Node, others: &[*mut Node]) -> *mut Node {
+    // SAFETY: all operands are valid expressions.
+    unsafe {
+        let is_quoted = |other: &*mut Node| constant_text(*other).is_some_and(|text| text.starts_with('"'));
+        let inner =
+            node::cast::<pg_sys::RelabelType, _>(operand, Tag::T_RelabelType).map_or(operand, |it| (*it).arg.cast());
+        match argument_of(inner, "_to_text").or_else(|| argument_of(inner, "_to_varchar")) {
+            Some(value) if others.iter().all(is_quoted) => {
+                let json = cast(cast(value, pg_sys::JSONBOID), pg_sys::TEXTOID);
+                pg_sys::exprSetCollation(json, pg_sys::exprCollation(operand));
+                json
+            }
+            _ => operand,
+        }
+    }
+}
+
+/// Turns a comparison of two columns into that of `jsonb`, which has the same result, but can hash and merge.
+///
+/// # Safety
+/// `request` is a request to the support function of a comparison.
+pub unsafe fn simplify(request: *mut Node) -> Option<*mut pg_sys::Expr> {
+    const OPERATORS: [(&str, &str); 2] = [("_eq", "="), ("_ne", "<>")];
+    // SAFETY: the cast follows a check of the tag, and a comparison has two values as its arguments.
+    unsafe {
+        let call = (*node::cast::<pg_sys::SupportRequestSimplify, _>(request, Tag::T_SupportRequestSimplify)?).fcall;
+        let name = catalog::text(pg_sys::get_func_name((*call).funcid));
+        let operator = jsonb_operator(OPERATORS.iter().find(|(function, _)| *function == name)?.1);
+        let [left, right] = node::members::<Node>((*call).args)[..] else { return None };
+        [left, right].into_iter().all(|it| pg_sys::contain_var_clause(it) || depends_on_plan(it)).then(|| {
+            let [left, right] = [left, right].map(|operand| cast(operand, pg_sys::JSONBOID).cast());
+            let clause =
+                pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, left, right, Oid::INVALID, Oid::INVALID);
+            pg_sys::set_opfuncid(clause.cast());
+            clause
+        })
+    }
+}
