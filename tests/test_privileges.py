@@ -151,12 +151,14 @@ def test_what_public_may_run_is_a_short_list(superuser):
     allowed = superuser.execute(
         "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = p.oid"
         " JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid"
-        " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE') ORDER BY 1"
+        " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE')"
+        # The casts, operators and handlers of duckdb.value only compute.
+        " AND NOT (p.pronamespace = 'duckdb'::regnamespace AND p.proargtypes::oid[] && '{duckdb.value,cstring,internal}'::regtype[]::oid[]) ORDER BY 1"
     ).fetchall()
     as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
-        "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)",
+        "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)", "table_head(regclass)", "served_table_watermark(regclass)",
     ]  # fmt: skip
     history = [
         "snapshots(regclass)", "as_of(anyelement,timestamp with time zone)", "at_snapshot(anyelement,bigint)", "_table_states(oid)",

@@ -95,7 +95,8 @@ END
 $$;
 
 -- These check the caller's privileges on the table.
-GRANT EXECUTE ON FUNCTION coldfront.table_watermark(regclass), coldfront.at_least(regclass, bigint) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront.table_watermark(regclass), coldfront.at_least(regclass, bigint),
+    coldfront.table_head, coldfront.served_table_watermark TO PUBLIC;
 
 -- The loopback and remote connections are superuser sessions, so only superusers may use them directly.
 REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text),

@@ -41,6 +41,16 @@ CREATE OR REPLACE FUNCTION coldfront.table_watermark(p_relation regclass) RETURN
 COMMENT ON FUNCTION coldfront.table_watermark IS
     'Returns a number that covers the committed cold rows of a relation and is valid on all servers';
 
+CREATE OR REPLACE FUNCTION coldfront.table_head(p_relation regclass) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'table_head_wrapper';
+COMMENT ON FUNCTION coldfront.table_head IS
+    'Returns the table watermark at which this server would read a relation now, without waiting for a drain';
+
+CREATE OR REPLACE FUNCTION coldfront.served_table_watermark(p_relation regclass) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'served_table_watermark_wrapper';
+COMMENT ON FUNCTION coldfront.served_table_watermark IS
+    'Returns the table watermark at which this session last read a relation, or NULL if it has not read it';
+
 CREATE OR REPLACE FUNCTION coldfront.at_least(p_relation regclass, watermark bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_at_least_number_wrapper';
 COMMENT ON FUNCTION coldfront.at_least(regclass, bigint) IS

@@ -52,8 +52,11 @@ pub fn begin_epochs() -> Result<()> {
         if table_uuid::registered_at(&table).is_some() {
             xact::with_snapshot(|| {
                 txn::lock_table(&table);
-                let epoch = lake::progress(&table, true)?.head.epoch + 1;
-                let action = Action::SetProperties(HashMap::from([(EPOCH_PROPERTY.to_owned(), epoch.to_string())]));
+                let head = lake::progress(&table, true)?.head;
+                let action = Action::SetProperties(HashMap::from([
+                    (EPOCH_PROPERTY.to_owned(), (head.epoch + 1).to_string()),
+                    (lake::epoch_start_property(head.epoch + 1), head.sequence.to_string()),
+                ]));
                 write::apply(&table, vec![action], Write::Unseen, xact::writing_command())
             })?;
         }

@@ -19,7 +19,7 @@ use crate::{
     error::{OrRaise, Result},
 };
 
-fn request(table: TableRef, scope: Scope) -> Result<Description> {
+pub fn request(table: TableRef, scope: Scope) -> Result<Description> {
     lake::require_configured()?;
     session::ensure_connected()?;
     session::with(|s| {

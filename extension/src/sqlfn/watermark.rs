@@ -1,16 +1,21 @@
 //! Functions that `sql/lake/watermarks.sql` binds.
 
 use coldfront_core::{
+    frame::Scope,
     ident::TableRef,
     sqlstate,
     watermark::{TableWatermark, Watermark},
 };
 use pgrx::{pg_extern, pg_sys};
 
+use super::describe;
 use crate::{
     catalog::{embedded, lake, table::Table},
     delta,
-    engine::{session, version::Version},
+    engine::{
+        session,
+        version::{Served, Version},
+    },
     error::{Error, OrRaise, Result},
     pg::{catalog, privilege, xact},
     txn::publication,
@@ -105,17 +110,51 @@ fn received() -> u64 {
 #[pg_extern]
 fn served_watermark(relation: pg_sys::Oid) -> Option<i64> {
     let (table, is_direct) = write_target(relation);
-    let served = session::with(|s| s.served.iter().find(|served| served.table == table).cloned())?;
-    if !is_direct || embedded::is_used() {
-        return Some(served.position as i64);
-    }
-    session::ensure_connected().or_raise();
-    let sequence = match served.version {
-        Version::Head => session::with(|s| s.served_sequence(&table)),
-        Version::At(id) => session::with(|s| s.snapshot_stats(&table, id)).map(|stats| stats.sequence),
+    let served = last_read(&table)?;
+    Some(if is_direct && !embedded::is_used() { served_sequence(&served).or_raise() } else { served.position as i64 })
+}
+
+fn last_read(table: &TableRef) -> Option<Served> {
+    session::with(|s| s.served.iter().find(|served| served.table == *table).cloned())
+}
+
+fn served_sequence(Served { table, version, .. }: &Served) -> Result<i64> {
+    session::ensure_connected()?;
+    match version {
+        Version::Head => session::with(|s| s.served_sequence(table)),
+        Version::At(id) => session::with(|s| s.snapshot_stats(table, *id)).map(|stats| stats.sequence),
         Version::Empty => Ok(0),
-    };
-    Some(sequence.or_raise())
+    }
+}
+
+#[pg_extern]
+fn table_head(relation: pg_sys::Oid) -> i64 {
+    watermark_at(readable_entry(relation).iceberg(), None).or_raise()
+}
+
+#[pg_extern]
+fn served_table_watermark(relation: pg_sys::Oid) -> Option<i64> {
+    let served = last_read(&readable_entry(relation).iceberg())?;
+    let sequence = served_sequence(&served).or_raise();
+    Some(watermark_at(served.table, Some(sequence)).or_raise())
+}
+
+/// Returns the table watermark of a sequence number, or else of the state that a new read would see.
+fn watermark_at(table: TableRef, sequence: Option<i64>) -> Result<i64> {
+    if session::with(|s| s.txn.has_created(&table)) {
+        return Ok(0);
+    }
+    let found = watermark::lake::progress(&table, false)?;
+    let (mut epoch, sequence) = (found.head.epoch, sequence.unwrap_or(found.visible));
+    // With the current epoch, an old state would seem to cover the later writes of its own epoch.
+    if epoch > 0 && sequence < found.head.sequence {
+        let properties = describe::request(table, Scope::Read(0))?.properties;
+        let start = |epoch| properties.get(&watermark::lake::epoch_start_property(epoch))?.parse::<i64>().ok();
+        while start(epoch).is_some_and(|start| sequence < start) {
+            epoch -= 1;
+        }
+    }
+    Ok(TableWatermark { epoch, sequence }.number())
 }
 
 #[pg_extern]

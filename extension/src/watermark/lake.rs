@@ -9,7 +9,7 @@ use coldfront_core::{
     commit::Protocol,
     ident::TableRef,
     sqlstate,
-    watermark::{Coverage, Need, Probe, Progress, TableHash, TableWatermark, Watermark},
+    watermark::{Coverage, EPOCH_PROPERTY, Need, Probe, Progress, TableHash, TableWatermark, Watermark},
 };
 use pgrx::{Spi, pg_sys};
 
@@ -38,6 +38,11 @@ struct Awaited {
     table: Option<TableRef>,
     /// The table's state when the catalog was first seen to meet the need.
     target: Option<TableWatermark>,
+}
+
+/// Names the table property that has the last sequence number before an epoch.
+pub fn epoch_start_property(epoch: i64) -> String {
+    format!("{EPOCH_PROPERTY}.{epoch}.after")
 }
 
 /// Returns a table's progress for a snapshot taken now.
@@ -128,8 +133,9 @@ pub fn reach_number(table: &TableRef, relation: &str, target: TableWatermark) ->
                 return Err(deadline.error(
                     &format!("{relation} did not reach watermark {}", target.number()),
                     format!("This server shows it at watermark {}.", shown.number()),
-                    "Pass a result of coldfront.table_watermark() for the same table. On a standby that lags, retry, \
-                     or raise coldfront.watermark_timeout_ms.",
+                    "Pass a result of coldfront.table_watermark(), table_head() or served_table_watermark() for the \
+                     same table, and not one of head(). On a standby that lags, retry, or raise \
+                     coldfront.watermark_timeout_ms.",
                 ));
             }
             pause = next_pause(pause);
