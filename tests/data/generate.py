@@ -24,7 +24,7 @@ from probe import create
 from stack import LOCAL, Postgres, Stack, wait_until
 
 # A recycled WAL segment keeps its old content, which compresses badly.
-SETTINGS = {**stored.SETTINGS, "wal_recycle": "off", "autovacuum": "off"}
+SETTINGS = {**stored.SETTINGS, "wal_recycle": "off", "autovacuum": "off", "coldfront.commit_wait": "local"}
 COLUMNS = "id bigint, ts timestamptz, v text, d double precision, n numeric(12,3), b bytea, j jsonb, u uuid"
 
 

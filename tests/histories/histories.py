@@ -37,6 +37,8 @@ from stack import LOCAL, Postgres, wait_until  # noqa: E402
 HEAD_REFRESH_MS = 500
 # Two databases drain at once, beside the apply workers of two peers.
 SETTINGS = {"max_worker_processes": "16", "coldfront.drain_ms": "2000", "coldfront.head_refresh_ms": str(HEAD_REFRESH_MS)}
+# Tokens must also cover rows that are not drained yet.
+SETTINGS["coldfront.commit_wait"] = "local"
 LAG = "200ms"
 MEMBERS = ("server 1", "server 2", "server 3")
 STANDBY = "the standby"

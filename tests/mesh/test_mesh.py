@@ -26,7 +26,7 @@ SERVERS = range(3)
 @pytest.fixture(scope="module")
 def mesh(request):
     failed = request.session.testsfailed
-    with Mesh(SCRATCH / f"mesh-{os.getpid()}", len(SERVERS)) as mesh:
+    with Mesh(SCRATCH / f"mesh-{os.getpid()}", len(SERVERS), **{"coldfront.commit_wait": "local"}) as mesh:
         yield mesh
         mesh.stack.keep = request.session.testsfailed > failed
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.coldfront
 
 @pytest.fixture(scope="module")
 def mesh():
-    with Mesh(SCRATCH / f"mesh-real-{os.getpid()}", 2, **{"coldfront.drain_ms": "1h"}) as mesh:
+    with Mesh(SCRATCH / f"mesh-real-{os.getpid()}", 2, **{"coldfront.drain_ms": "1h", "coldfront.commit_wait": "local"}) as mesh:
         for server in range(2):
             with mesh.connect(server) as db:
                 db.execute("CREATE ROLE app; GRANT CREATE ON SCHEMA public TO app")

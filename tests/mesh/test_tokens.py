@@ -26,6 +26,7 @@ from router import Router  # noqa: E402
 
 pytestmark = pytest.mark.coldfront
 SETTINGS = {"coldfront.drain_ms": "0", "coldfront.head_refresh_ms": "10min", "coldfront.watermark_timeout_ms": "60s", "max_prepared_transactions": "2"}
+SETTINGS["coldfront.commit_wait"] = "local"
 EPOCH = 10**12
 NAMES = itertools.count(1)
 
@@ -290,6 +291,54 @@ def test_table_watermarks_and_epochs(servers, a, b, admin, path, other_path):
     admin.execute(f"REVOKE ALL ON {t} FROM app")
     for call in (watermark, f"SELECT coldfront.at_least('{t}', 1)", "SELECT coldfront._request_drains('{}')"):
         fails(a, call, "42501")
+
+
+@pytest.mark.parametrize("path", ["wal", "lake"])
+def test_writes_and_reads_report_one_scale(servers, a, b, admin, path):
+    t = servers.table(path)
+    watermark, head, served = (f"SELECT coldfront.{name}('{t}')" for name in ("table_watermark", "table_head", "served_table_watermark"))
+    assert value(b, served) is None
+    a.execute(f"INSERT INTO {t} VALUES (1)")
+    first = value(a, watermark)
+    assert ids(a, t) == [1] and value(a, head) == value(a, served) == first
+    assert ids(b, t) == [] and value(b, served) < first
+    b.execute(f"SELECT coldfront.at_least('{t}', {value(a, head)})")
+    assert ids(b, t) == [1] and value(b, head) == value(b, served) == first
+    admin.execute(f"INSERT INTO {t} VALUES (2)")
+    second = value(admin, watermark)
+    admin.execute("SELECT coldfront.set_write_path('public', %s, %s)", [t, "lake" if path == "wal" else "wal"])
+    assert value(a, served) == first < second < EPOCH < value(a, head)
+    assert ids(a, t) == [1, 2] and value(a, served) == value(a, watermark)
+
+
+def test_a_new_mesh_keeps_what_it_has_acknowledged(servers, a, admin):
+    t = servers.table()
+
+    def reaches_lake(prefix: str = "") -> bool:
+        before = value(admin, f"SELECT coldfront.table_watermark('{t}')")
+        a.execute(f"{prefix} INSERT INTO {t} VALUES (1)")
+        return value(admin, f"SELECT coldfront.table_head('{t}')") > before
+
+    def set_standby(name: str) -> None:
+        admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
+        admin.execute("SELECT pg_reload_conf()")
+        wait_until("the reload", lambda: value(a, "SHOW synchronous_standby_names") == name)
+
+    problems = "SELECT count(*) FROM coldfront.check() WHERE part = 'durability'"
+    for db in a, admin:
+        db.execute("SELECT set_config(name, boot_val, false) FROM pg_settings WHERE name = 'coldfront.commit_wait'")
+    assert reaches_lake() and value(admin, problems) == 0
+    assert not reaches_lake("SET LOCAL coldfront.commit_wait = 'local';")
+    try:
+        set_standby("heir")
+        assert not reaches_lake()
+        assert reaches_lake("SET LOCAL synchronous_commit = local;")
+    finally:
+        set_standby("")
+    # A mesh that an earlier release formed lacks the publication, and does not get it from a repeated join.
+    admin.execute("DROP PUBLICATION coldfront_durable")
+    admin.execute("SELECT coldfront.mesh_join(%s, %s)", servers.mesh.names()[1])
+    assert not reaches_lake() and value(admin, problems) == 1
 
 
 def test_check_reports_writes_that_only_one_server_has(servers, admin):

@@ -24,6 +24,11 @@ BEGIN
            FROM coldfront.tiered_views
           WHERE coldfront._delta(foreign_table) IS NOT NULL;
         CREATE PUBLICATION coldfront_claims FOR TABLE coldfront.claims;
+        -- This publishes nothing. It marks a mesh in which coldfront.commit_wait = 'auto' waits for the lake, which
+        -- one that was formed before release 0.4.0 does not.
+        IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_durable') THEN
+            CREATE PUBLICATION coldfront_durable;
+        END IF;
     END IF;
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
         -- Only inserts are published, because each server deletes these rows independently.
@@ -141,6 +146,11 @@ BEGIN
     PERFORM coldfront._lock_link(v_node);
     PERFORM coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront.ensure_replicated()', '10 min');
     PERFORM coldfront._loopback('SELECT coldfront.ensure_replicated()');
+    -- A new member of an older mesh behaves like the others.
+    IF NOT EXISTS (SELECT FROM coldfront._mesh_links()) AND coldfront._ask_peer(
+            p_name, p_dsn, 'SELECT count(*) FROM pg_publication WHERE pubname = ''coldfront_durable''') = '0' THEN
+        PERFORM coldfront._loopback('DROP PUBLICATION IF EXISTS coldfront_durable');
+    END IF;
     -- The comment in the statement keeps it out of the log.
     PERFORM coldfront._loopback(format('/* mesh_join */ ALTER SUBSCRIPTION coldfront_%s CONNECTION %L', v_node, p_dsn))
        FROM coldfront._mesh_addresses() WHERE node = v_node AND dsn <> p_dsn;
@@ -298,7 +308,7 @@ BEGIN
         PERFORM coldfront._mesh_part(v_peer.node);
     END LOOP;
     IF NOT EXISTS (SELECT FROM coldfront._mesh_links()) THEN
-        DROP PUBLICATION IF EXISTS coldfront_claims, coldfront_news;
+        DROP PUBLICATION IF EXISTS coldfront_claims, coldfront_news, coldfront_durable;
     END IF;
 END
 $$;

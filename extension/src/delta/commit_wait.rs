@@ -4,15 +4,16 @@
 //! As with synchronous replication, the transaction has already committed, however the wait ends. The wait starts after
 //! the transaction has released its locks, because the drain needs them, and is abandoned if drains keep failing.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use super::shmem::{self, Wait};
 use crate::{
+    engine::{session, transaction::Transaction},
     error::{Error, Result},
-    gucs,
+    gucs::{self, CommitWait},
     pg::interrupts,
     watermark::Deadline,
 };
@@ -23,11 +24,43 @@ const POLL_MS: i64 = 5;
 thread_local! {
     /// Deltas that the transaction which just committed has written to.
     static WRITTEN: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
+    static IS_WANTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Decides whether the commit waits, while the catalogs can still be read.
+pub fn before_commit() {
+    IS_WANTED.set(match gucs::commit_wait() {
+        CommitWait::Auto => {
+            session::try_with(|s| s.txn.delta_writes().iter().any(|(delta, _)| is_undrained(&s.txn, *delta)))
+                == Some(true)
+                && mesh_needs_lake()
+        }
+        chosen => chosen == CommitWait::Lake,
+    });
+}
+
+/// Whether a transaction has written rows to a delta that it has not drained itself.
+pub fn is_undrained(transaction: &Transaction, delta: pg_sys::Oid) -> bool {
+    let mut drains = transaction.drains().iter().filter(|drain| drain.relation == delta.to_u32());
+    !drains.any(|drain| transaction.delta_writes().contains(&(delta, drain.own_writes)))
+}
+
+/// Whether the mesh promises to keep what it acknowledges to a client, and no standby gets this commit first.
+fn mesh_needs_lake() -> bool {
+    // SAFETY: the settings belong to this process, and the system cache lookup runs in a transaction.
+    unsafe {
+        let names = pg_sys::SyncRepStandbyNames;
+        let has_standby = names.as_ref().is_some_and(|first| *first != 0)
+            && pg_sys::synchronous_commit > pg_sys::SyncCommitLevel::SYNCHRONOUS_COMMIT_LOCAL_FLUSH as i32;
+        !has_standby
+            && pg_sys::MyBackendType == pg_sys::BackendType::B_BACKEND
+            && pg_sys::get_publication_oid(c"coldfront_durable".as_ptr(), true) != pg_sys::InvalidOid
+    }
 }
 
 /// Records the deltas that a committed transaction wrote to.
 pub fn committed(deltas: impl Iterator<Item = pg_sys::Oid>) {
-    if gucs::commit_waits_for_lake() {
+    if IS_WANTED.get() {
         WRITTEN.with_borrow_mut(|written| written.extend(deltas));
     }
 }

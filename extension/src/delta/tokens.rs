@@ -11,7 +11,7 @@ use coldfront_core::{
 };
 use pgrx::{Spi, pg_sys};
 
-use super::shmem;
+use super::{commit_wait::is_undrained, shmem};
 use crate::{
     catalog::{embedded, lake_state, registry},
     engine::transaction::{Transaction, Write},
@@ -69,9 +69,8 @@ pub fn committed(transaction: &Transaction, ordinal: u64, is_unpublished: bool) 
     let xid = unsafe { pg_sys::GetTopFullTransactionIdIfAny().value };
     COMMITS.with_borrow_mut(|commits| {
         commits.begin(in_lake, is_unpublished);
-        for (delta, written) in transaction.delta_writes() {
-            let mut drains = transaction.drains().iter().filter(|drain| drain.relation == delta.to_u32());
-            if !drains.any(|drain| drain.own_writes == *written) {
+        for (delta, _) in transaction.delta_writes() {
+            if is_undrained(transaction, *delta) {
                 commits.add(*delta, xid, ordinal);
             }
         }

@@ -42,7 +42,7 @@ static DRAIN_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static BULK_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DELTA_STATEMENT_ROWS: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static DRAIN_MB: GucSetting<i32> = GucSetting::<i32>::new(16);
-static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Local);
+static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Auto);
 static SUPERVISE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"engine"));
 static CONFIG_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static LOCAL_PG_DSN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -61,7 +61,10 @@ static PEER_ALIVE_WINDOW_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 
 /// What a COMMIT of rows on the write path `wal` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PostgresGucEnum)]
-enum CommitWait {
+pub enum CommitWait {
+    /// `Lake` on a mesh member without a synchronous standby, and otherwise `Local`.
+    #[name = c"auto"]
+    Auto,
     /// The local commit, as configured by `synchronous_commit`.
     #[name = c"local"]
     Local,
@@ -117,9 +120,8 @@ pub fn bulk_rows() -> Option<u64> {
     positive(rows).map(|rows| rows.unsigned_abs().into())
 }
 
-/// Whether COMMIT waits until its rows have been drained.
-pub fn commit_waits_for_lake() -> bool {
-    COMMIT_WAIT.get() == CommitWait::Lake
+pub fn commit_wait() -> CommitWait {
+    COMMIT_WAIT.get()
 }
 
 /// Programs that the supervisor runs, separated by commas.
@@ -403,7 +405,7 @@ pub fn init() {
     GucRegistry::define_enum_guc(
         c"coldfront.commit_wait",
         c"Sets whether COMMIT on the write path wal waits for its rows to reach the lake.",
-        c"",
+        c"With auto, only a mesh member without a synchronous standby waits.",
         &COMMIT_WAIT,
         GucContext::Userset,
         GucFlags::default(),

@@ -38,6 +38,7 @@ SERVERS, WRITERS = 3, 2
 CONFLICT = "40001"
 # Small WAL and buffers keep base backups and restarts short.
 SETTINGS = {
+    "coldfront.commit_wait": "local",
     "coldfront.drain_ms": "3s", "coldfront.auto_maintenance": "off", "wal_retrieve_retry_interval": "1s",
     "shared_buffers": "16MB", "max_wal_size": "64MB", "min_wal_size": "32MB", "wal_init_zero": "off",
 }  # fmt: skip
