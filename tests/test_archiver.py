@@ -688,8 +688,6 @@ def test_dropping_the_cold_tier_gives_the_name_back(db, schema, archiver):
     archiver.run(name)
     role = f"{schema}_late"
     db.execute(f"CREATE ROLE {role}; GRANT SELECT ON {name} TO {role}; COMMENT ON VIEW {name} IS 'later'")
-    refused = fails(db, f"SELECT coldfront.drop_iceberg_table('{schema}', 't', false)", "55000")
-    assert "20 cold rows" in refused.diag.message_primary and "restore --table" in refused.diag.message_hint
     db.execute("SELECT coldfront.drop_iceberg_table(%s, 't', true)", [schema])
     assert db.execute("SELECT relkind FROM pg_class WHERE oid = %s::regclass", [name]).fetchone() == ("p",)
     assert db.execute(f"SELECT n FROM {schema}.counts").fetchone() == (20,)

@@ -19,4 +19,5 @@ DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, co
 DROP FUNCTION IF EXISTS coldfront._cold_option;
 DROP FUNCTION IF EXISTS coldfront._check_collations, coldfront._create_decoupled, coldfront._create_storage,
     coldfront._definition_statements, coldfront._drop_view, coldfront._make_read_only, coldfront._make_view,
-    coldfront._table_statement;
+    coldfront._table_statement, coldfront._keep_relation, coldfront._refuse_to_lose_rows, coldfront._repeat_drop,
+    coldfront._untier;

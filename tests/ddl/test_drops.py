@@ -58,12 +58,12 @@ def test_a_kill_at_the_request_to_the_catalog(own_stack, gates, moment: str, win
     assert not lake.catalog(own_stack.environment()).table_exists(f"public.{table}")
 
 
-def test_a_refused_drop_is_reported_and_spares_the_next_table_of_that_name(own_stack, gates) -> None:
+def test_a_failed_drop_is_reported_and_spares_the_next_table_of_that_name(own_stack, gates) -> None:
     with own_stack.connect() as db:
         fill(db, "again")
         messages = []
         db.add_notice_handler(lambda notice: messages.append(notice.message_primary))
-        gates.catalog.answer(b"DELETE /", 400, times=2)
+        gates.catalog.answer(b"DELETE /", 500, times=2)
         db.execute("DROP TABLE again")
         assert "will be removed from the lake later" in messages[-1]
         db.execute("SELECT coldfront._finish_drops()")
@@ -81,7 +81,7 @@ def test_a_repeated_drop_spares_a_table_that_has_a_new_owner(own_stack, gates) -
     catalog = lake.catalog(own_stack.environment())
     with own_stack.connect() as db:
         fill(db, "taken")
-        gates.catalog.answer(b"DELETE /", 400, times=1)
+        gates.catalog.answer(b"DELETE /", 500, times=1)
         db.execute("BEGIN; DROP TABLE taken; SET TRANSACTION READ ONLY; COMMIT")
         # take_over() in a restored backup does this.
         catalog.load_table("public.taken").transaction().set_properties({"coldfront.owner": "a backup"}).commit_transaction()

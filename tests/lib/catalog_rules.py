@@ -137,7 +137,10 @@ class Rules:
             self.protected ^= {name, body["destination"]["name"].lower()}
         if response[0] == 200 and request.method == "GET" and request.path.endswith("/tables") and not named:
             page = json.loads(response[2])
-            return as_json({**page, "identifiers": [table for table in page.get("identifiers") or [] if not self._is_hidden(table["name"])]})
+            page["identifiers"] = [table for table in page.get("identifiers") or [] if not self._is_hidden(table["name"])]
+            if "returnProtectionStatus=true" in request.target:
+                page["protection-status"] = [table["name"].lower() in self.protected for table in page["identifiers"]]
+            return as_json(page)
         return response
 
 

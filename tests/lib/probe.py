@@ -36,7 +36,7 @@ def write_small_files(db: psycopg.Connection, schema: str, table: str) -> None:
 def drop(stack: Stack, schema: str, table: str) -> None:
     """On a connection of its own, for tests that may have broken theirs."""
     with stack.connect() as db:
-        db.execute("SET client_min_messages = warning")
+        db.execute("SET client_min_messages = warning; SET lock_timeout = '10min'")
         db.execute("SELECT coldfront.drop_iceberg_table(%s, %s, true)", [schema, table])
 
 

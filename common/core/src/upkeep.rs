@@ -18,7 +18,12 @@ pub enum Upkeep {
     Identify {
         table: String,
     },
-    /// Renames a table in a REST catalog, under the conditions of `Drop`. Returns false if the catalog refuses.
+    /// Returns whether a REST catalog says that it will refuse to drop a table.
+    IsProtected {
+        table: String,
+    },
+    /// Renames a table in a REST catalog, under the conditions of `Drop`. Returns false if the catalog refuses, or
+    /// shows the table under neither name.
     Rename {
         table: String,
         to: String,
@@ -26,7 +31,8 @@ pub enum Upkeep {
         token: Option<String>,
     },
     /// Drops a table and its files from a REST catalog, unless the name now belongs to a table with another UUID. `id`
-    /// identifies the drop. Returns false if the data was removed but the catalog cannot remove its entry yet.
+    /// identifies the drop. The `outcome` is `done`, `not shown`, `refused` with a `reason`, or `incomplete` if the data
+    /// was removed but the catalog cannot remove its entry yet.
     Drop {
         id: String,
         table: String,

@@ -90,16 +90,22 @@ CREATE OR REPLACE FUNCTION coldfront._is_being_dropped(p_ref text) RETURNS boole
 $$;
 
 -- A copy of the database leaves the drop to the original. A table that was registered and adopted again stays, and so
--- does a table that a restored backup has taken over. For a REST catalog the engine checks that. Returns false if the
--- catalog could not complete the request.
-CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop) RETURNS boolean
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._publish_pending(p.iceberg_table) WHERE NOT p.purge AND coldfront._is_this_database(p.dropped_by);
-    SELECT coldfront._upkeep(coldfront._drop_request(p)) <> 'false'
+-- does a table that a restored backup has taken over. For a REST catalog the engine checks that. The outcome is "done",
+-- "incomplete", "not shown" or "refused". An error that may be temporary is raised.
+CREATE OR REPLACE FUNCTION coldfront._repeat_drop(p coldfront.pending_drop, OUT outcome text, OUT reason text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_response jsonb;
+BEGIN
+    PERFORM coldfront._publish_pending(p.iceberg_table) WHERE NOT p.purge AND coldfront._is_this_database(p.dropped_by);
+    SELECT coldfront._upkeep(coldfront._drop_request(p)) INTO v_response
      WHERE coldfront._is_this_database(p.dropped_by)
        AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
        AND CASE WHEN p.metadata_location IS NOT NULL
                 THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
+    outcome := coalesce(v_response ->> 'outcome', CASE v_response WHEN 'false' THEN 'incomplete' ELSE 'done' END);
+    reason := v_response ->> 'reason';
+END
 $$;
 
 -- Completes earlier drops in a REST catalog before their name is used again.
@@ -118,20 +124,24 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._finish_drops() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_drop coldfront.pending_drop;
+    v_drop   coldfront.pending_drop;
+    v_result record;
 BEGIN
     FOR v_drop IN SELECT * FROM coldfront.pending_drop
                    WHERE lake = coldfront._lake_key() AND dropped_in IS DISTINCT FROM pg_current_xact_id_if_assigned()
                      AND retry_at <= now()
                      FOR UPDATE SKIP LOCKED LOOP
         BEGIN
-            IF NOT coldfront._repeat_drop(v_drop) THEN
-                IF v_drop.purge THEN
-                    UPDATE coldfront.pending_drop SET error = NULL, retry_at = now() + interval '1 day'
-                     WHERE id = v_drop.id;
-                    CONTINUE;
-                END IF;
-                UPDATE coldfront.kept_table SET stored_as = iceberg_table WHERE table_uuid = v_drop.table_uuid;
+            v_result := coldfront._repeat_drop(v_drop);
+            IF NOT v_drop.purge THEN
+                UPDATE coldfront.kept_table SET stored_as = iceberg_table
+                 WHERE table_uuid = v_drop.table_uuid AND v_result.outcome <> 'done';
+            ELSIF v_result.outcome = 'incomplete' THEN
+                UPDATE coldfront.pending_drop SET error = NULL, retry_at = now() + interval '1 day'
+                 WHERE id = v_drop.id;
+                CONTINUE;
+            ELSE
+                PERFORM coldfront._settle_purge(v_drop, v_result.outcome, v_result.reason);
             END IF;
             DELETE FROM coldfront.pending_drop WHERE id = v_drop.id;
         EXCEPTION WHEN OTHERS THEN
@@ -140,5 +150,84 @@ BEGIN
             EXIT WHEN SQLSTATE IN ('08001', '58000');
         END;
     END LOOP;
+END
+$$;
+
+-- A REST catalog can refuse a purge after PostgreSQL has committed, can hide a table that it still has behind status
+-- 404, and can restore a table that it has deleted. A purged table therefore keeps its row in coldfront.kept_table for
+-- 30 days, with purged_at set. If it turns out to exist, it is an ordinary dropped table again, which does not expire.
+CREATE OR REPLACE FUNCTION coldfront._purge_memory() RETURNS interval
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$SELECT interval '30 days'$$;
+
+CREATE OR REPLACE FUNCTION coldfront._note_purge(p_uuid text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.kept_table SET (purged_at, expires, error, retry_at) = (now(), false, NULL, now())
+     WHERE table_uuid = p_uuid;
+$$;
+
+-- p_reason is what coldfront.check() reports, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._cancel_purge(p_uuid text, p_ref text, p_reason text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM coldfront.pending_drop WHERE table_uuid = p_uuid AND purge;
+    UPDATE coldfront.kept_table SET (purged_at, expires, stored_as, error) = (NULL, false, p_ref, p_reason)
+     WHERE table_uuid = p_uuid;
+$$;
+
+-- Returns the name under which a purged table still exists with its files, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._surviving_name(p coldfront.kept_table) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ref FROM coldfront._locate_kept_table(p) AS ref
+     WHERE p.lake = coldfront._rest_lake_key() AND CASE WHEN ref IS NOT NULL THEN coldfront._upkeep(
+               jsonb_build_object('task', 'verify', 'table', ref, 'limit_ms', 10000)) = '[]' END;
+$$;
+
+-- Looks for a purged table, and doubles the time until the next search.
+CREATE OR REPLACE FUNCTION coldfront._review_purge(p coldfront.kept_table) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref text := CASE WHEN coldfront._is_this_database(p.dropped_by) THEN coldfront._surviving_name(p) END;
+BEGIN
+    IF v_ref IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid) THEN
+        PERFORM coldfront._cancel_purge(p.table_uuid, v_ref, 'the catalog shows the table again');
+    ELSIF p.purged_at + coldfront._purge_memory() <= now() THEN
+        PERFORM coldfront._forget_kept_table(p.table_uuid);
+    ELSE
+        UPDATE coldfront.kept_table
+           SET retry_at = least(now() + (now() - purged_at), purged_at + coldfront._purge_memory())
+         WHERE table_uuid = p.table_uuid;
+    END IF;
+END
+$$;
+
+-- Records the outcome of _repeat_drop for a purge.
+CREATE OR REPLACE FUNCTION coldfront._settle_purge(p coldfront.pending_drop, p_outcome text, p_reason text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- Release 0.3.0 kept no row, and neither does the removal of a table that never had a relation.
+    INSERT INTO coldfront.kept_table (table_uuid, schema_name, table_name, iceberg_table, stored_as, token, lake,
+                                      expires, obstacle)
+    SELECT p.table_uuid, n[2], n[3], p.iceberg_table, p.iceberg_table, p.token, p.lake, false,
+           'Its definition was not saved.'
+      FROM parse_ident(p.iceberg_table) AS n WHERE p_outcome <> 'done' ON CONFLICT DO NOTHING;
+    CASE p_outcome
+        WHEN 'refused' THEN PERFORM coldfront._cancel_purge(p.table_uuid, p.iceberg_table, p_reason);
+        WHEN 'not shown' THEN PERFORM coldfront._note_purge(p.table_uuid);
+        WHEN 'done' THEN UPDATE coldfront.kept_table SET retry_at = purged_at + coldfront._purge_memory()
+                          WHERE table_uuid = p.table_uuid AND purged_at IS NOT NULL;
+    END CASE;
+END
+$$;
+
+-- Lakekeeper would still rename such a table, which would take it away from other engines.
+CREATE OR REPLACE FUNCTION coldfront._refuse_protected(p_ref text, p_schema name, p_table name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._lake_is_embedded() THEN
+        RETURN;
+    ELSIF coldfront._upkeep(jsonb_build_object('task', 'is_protected', 'table', p_ref))::boolean THEN
+        RAISE EXCEPTION 'coldfront: cannot drop the Iceberg table of %.% because the catalog protects it',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55000', HINT = format('Remove the protection of %s in the catalog first.', p_ref);
+    END IF;
 END
 $$;

@@ -16,10 +16,10 @@ BEGIN
                   WHERE d.error IS NOT NULL;
     RETURN QUERY
         SELECT 'warning',
-               format('the files of the dropped table %I.%I were not removed after the recovery window: %s',
+               format('the files of the dropped table %I.%I were not removed: %s',
                       k.schema_name, k.table_name, k.error),
                format('SELECT coldfront.purge_dropped_table(%L, %L, %L);', k.schema_name, k.table_name, k.table_uuid)
-          FROM coldfront.kept_table AS k
+          FROM coldfront.dropped_tables AS k
          WHERE k.error IS NOT NULL;
     IF NOT coldfront._warehouse_is_in_data_directory() THEN
         RETURN;

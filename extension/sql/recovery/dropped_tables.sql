@@ -17,7 +17,7 @@ $$;
 CREATE OR REPLACE VIEW coldfront.dropped_tables AS
     SELECT k.schema_name, k.table_name, k.table_uuid, k.dropped_at, coldfront._purge_time(k) AS purge_after,
            k.stored_as AS iceberg_table, k.obstacle, k.error
-      FROM coldfront.kept_table AS k;
+      FROM coldfront.kept_table AS k WHERE k.purged_at IS NULL;
 COMMENT ON VIEW coldfront.dropped_tables IS 'Dropped tables that still have their files';
 GRANT SELECT ON coldfront.dropped_tables TO coldfront_admin;
 
@@ -84,7 +84,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._start_recovery_windows() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.kept_table AS k SET dropped_at = clock_timestamp() FROM coldfront.pending_drop AS d
-     WHERE d.dropped_in = pg_current_xact_id() AND d.table_uuid = k.table_uuid;
+     WHERE d.dropped_in = pg_current_xact_id() AND d.table_uuid = k.table_uuid AND NOT d.purge;
 $$;
 
 -- Returns true if none of this database's tables uses an Iceberg name. A dropped table still has the name if its rename
@@ -102,11 +102,15 @@ BEGIN
                        WHERE iceberg_table = p_ref AND lake = coldfront._rest_lake_key()) THEN
         RETURN true;
     END IF;
+    PERFORM coldfront._repeat_drop(d) FROM coldfront.pending_drop AS d
+      WHERE iceberg_table = p_ref AND purge AND lake = coldfront._lake_key();
     SELECT * INTO v_kept FROM coldfront.kept_table
      WHERE table_uuid = (SELECT uuid FROM coldfront._identify(p_ref)) FOR UPDATE;
     IF NOT FOUND THEN
         RETURN true;
-    ELSIF NOT coldfront._is_this_database(v_kept.dropped_by) THEN
+    -- Somebody wants a table that has survived its purge.
+    ELSIF NOT coldfront._is_this_database(v_kept.dropped_by) OR v_kept.purged_at IS NOT NULL
+          OR (v_kept.error IS NOT NULL AND NOT v_kept.expires) THEN
         RETURN false;
     END IF;
     PERFORM coldfront._publish_pending(p_ref);
@@ -185,7 +189,9 @@ CREATE OR REPLACE FUNCTION coldfront._adopt_kept_table(p_ref text, p_writable bo
 DECLARE
     v_kept coldfront.kept_table;
 BEGIN
-    UPDATE coldfront.kept_table SET expires = false, error = NULL WHERE stored_as = p_ref RETURNING * INTO v_kept;
+    SELECT * INTO v_kept FROM coldfront.kept_table
+     WHERE table_uuid = (SELECT coldfront._lake_uuid(p_ref)) AND p_ref IN (stored_as, iceberg_table);
+    PERFORM coldfront._cancel_purge(v_kept.table_uuid, p_ref, NULL) WHERE FOUND;
     IF FOUND AND p_writable THEN
         INSERT INTO coldfront.lake_token
         VALUES (p_ref, array_remove(ARRAY[v_kept.token], NULL), v_kept.dropped_by)
@@ -204,9 +210,12 @@ DECLARE
     v_kept coldfront.kept_table;
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
-    SELECT * INTO v_kept FROM coldfront.kept_table
-     WHERE (schema_name, table_name) = (p_schema, p_table) AND table_uuid = coalesce(p_uuid, table_uuid)
-     ORDER BY dropped_at DESC LIMIT 1;
+    SELECT (k).* INTO v_kept
+      FROM (SELECT k FROM coldfront.kept_table AS k
+             WHERE (schema_name, table_name) = (p_schema, p_table) AND table_uuid = coalesce(p_uuid, table_uuid)
+             ORDER BY dropped_at DESC OFFSET 0) AS named
+     WHERE CASE WHEN (k).purged_at IS NULL THEN true
+                WHEN (k).purged_at <> now() THEN coldfront._surviving_name(k) IS NOT NULL END LIMIT 1;
     -- The transaction that dropped the table holds its write lock until it has sent the rename.
     PERFORM coldfront._claim_iceberg_lock(v_kept.iceberg_table) WHERE FOUND;
     -- The background worker locks these rows in the same order.
@@ -233,7 +242,7 @@ BEGIN
 END
 $$;
 
--- Returns the current name of a dropped table, or NULL if it is gone or another database has taken it over.
+-- Returns the current name of a dropped table, or NULL if it is not shown or another database has taken it over.
 CREATE OR REPLACE FUNCTION coldfront._locate_kept_table(p coldfront.kept_table) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT f.ref FROM coldfront._find_lake_table(p.iceberg_table, p.table_uuid) AS f
@@ -251,7 +260,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._purge_kept_table(p coldfront.kept_table, p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._forget_kept_table(p.table_uuid);
+    DELETE FROM coldfront.pending_drop WHERE table_uuid = p.table_uuid;
+    DELETE FROM coldfront.kept_table WHERE table_uuid = p.table_uuid AND lake IS NULL;
+    PERFORM coldfront._note_purge(p.table_uuid);
     IF p_ref IS NOT NULL THEN
         PERFORM coldfront._drop_lake_table(p_ref, true);
         RETURN;
@@ -270,12 +281,13 @@ CREATE OR REPLACE FUNCTION coldfront.purge_dropped_table(p_schema text, p_table 
 DECLARE
     v_kept coldfront.kept_table := coldfront._lock_kept_table(p_schema, p_table, p_uuid);
 BEGIN
-    IF p_uuid IS NULL
-       AND (SELECT count(*) FROM coldfront.kept_table WHERE (schema_name, table_name) = (p_schema, p_table)) > 1 THEN
+    IF p_uuid IS NULL AND EXISTS (SELECT FROM coldfront.dropped_tables WHERE table_uuid <> v_kept.table_uuid
+                                     AND (schema_name, table_name) = (p_schema, p_table)) THEN
         RAISE EXCEPTION 'coldfront: more than one dropped table is named %.%',
             quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '42P09', HINT = 'Pass the table_uuid from coldfront.dropped_tables as p_uuid.';
     END IF;
+    PERFORM coldfront._refuse_protected(v_kept.stored_as, v_kept.schema_name, v_kept.table_name);
     PERFORM coldfront._purge_kept_table(v_kept, coldfront._locate_kept_table(v_kept));
 END
 $$;
@@ -293,12 +305,14 @@ $$;
 COMMENT ON FUNCTION coldfront.take_over_dropped_tables IS
     'Makes this database the owner of its dropped tables, when a copy or a restored backup replaces the original';
 
--- Returns the next tables whose recovery window has passed. Their number is limited because each takes a lock.
+-- Returns the next tables whose recovery window has passed, or whose purge is due for a review. Their number is limited
+-- because each takes a lock.
 CREATE OR REPLACE FUNCTION coldfront._expired_tables() RETURNS SETOF coldfront.kept_table
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM coldfront.kept_table AS k
-     WHERE k.dropped_at <= (SELECT now() - coldfront._recovery_window())
-       AND k.retry_at <= now() AND coldfront._purge_time(k) <= now()
+     WHERE k.retry_at <= now()
+       AND (k.purged_at IS NOT NULL
+            OR (k.dropped_at <= (SELECT now() - coldfront._recovery_window()) AND coldfront._purge_time(k) <= now()))
        AND NOT EXISTS (SELECT FROM coldfront.pending_drop AS d WHERE d.table_uuid = k.table_uuid)
      LIMIT 20;
 $$;
@@ -313,9 +327,12 @@ BEGIN
     UPDATE coldfront.kept_table SET expires = false
      WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront.tiered_views);
     FOR v_kept IN SELECT * FROM coldfront.kept_table
-                   WHERE expires AND table_uuid IN (SELECT table_uuid FROM coldfront._expired_tables())
+                   WHERE (expires OR purged_at IS NOT NULL)
+                     AND table_uuid IN (SELECT table_uuid FROM coldfront._expired_tables())
                      FOR UPDATE SKIP LOCKED LOOP
         BEGIN
+            PERFORM coldfront._review_purge(v_kept) WHERE v_kept.purged_at IS NOT NULL;
+            CONTINUE WHEN FOUND;
             v_ref := coldfront._locate_kept_table(v_kept);
             IF v_ref NOT IN (v_kept.stored_as, coldfront._dropped_name(v_kept.iceberg_table, v_kept.table_uuid)) THEN
                 RAISE EXCEPTION 'it has been renamed to % and may be in use', v_ref USING ERRCODE = '55006';

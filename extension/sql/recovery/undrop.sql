@@ -194,45 +194,91 @@ BEGIN
 END
 $$;
 
--- Prepares a decoupled table for a drop that keeps its files. Returns false if it has no Iceberg table to keep.
-CREATE OR REPLACE FUNCTION coldfront._keep_relation(p coldfront.tiered_views, p_expires boolean) RETURNS boolean
+-- Records a table that is being dropped, with its undrained rows and its definition. Returns "kept", "not shown" if a
+-- REST catalog may be hiding the Iceberg table, or NULL if there is nothing to keep.
+CREATE OR REPLACE FUNCTION coldfront._keep_relation(p coldfront.tiered_views, p_expires boolean, p_purges boolean)
+    RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view     regclass := format('%I.%I', p.schema_name, p.table_name);
     v_cold     regclass := coldfront._foreign_table(p.foreign_table);
     v_delta    regclass := coldfront._delta(p.foreign_table);
-    v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table));
     v_has_left boolean := (SELECT relkind = 'r' FROM pg_class WHERE oid = v_view) AND NOT coldfront._is_real(v_view);
     v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.'
-                            WHEN coldfront._keeps_hot_rows(p.foreign_table)
-                                THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.' END;
+                            WHEN coldfront._kind(p) IN ('by_rows', 'by_partitions')
+                                THEN 'It was the cold tier of a tiered table, and lacks the hot rows.' END;
+    v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table)
+                         WHERE NOT (p_purges AND coldfront._lake_is_embedded()));
+    v_is_shown boolean := v_uuid IS NOT NULL;
 BEGIN
-    IF v_uuid IS NULL THEN
-        RETURN false;
+    IF NOT v_is_shown AND (coldfront._lake_is_embedded() OR p.table_uuid IS NULL) THEN
+        RETURN NULL;
     END IF;
+    v_uuid := coalesce(v_uuid, p.table_uuid);
     PERFORM coldfront._lock_relation(v_view), coldfront._lock_relation(v_cold);
-    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
+    PERFORM coldfront._refuse_protected(p.iceberg_table, p.schema_name, p.table_name) WHERE v_is_shown;
+    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') AND v_obstacle IS NULL
             AND (coldfront._write_path(p.foreign_table) = 'wal' OR EXISTS (SELECT FROM coldfront._sequences_of(v_view))
                  OR EXISTS (SELECT FROM coldfront._columns(v_view) WHERE identity)) THEN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
-    -- drop_iceberg_table(…, false) refuses undrained rows instead.
-    -- DROP TABLE must work even if a table cannot be drained.
-    IF p_expires AND coldfront._has_rows(v_delta) AND NOT v_has_left THEN
-        BEGIN
-            PERFORM coldfront._drain(v_cold);
-        EXCEPTION WHEN lock_not_available OR transaction_rollback THEN
-            RAISE;
-        WHEN OTHERS THEN
-            v_obstacle := format('Its undrained changes were discarded, because they could not be drained: %s.',
-                                 SQLERRM);
-            RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', v_view
-                USING DETAIL = v_obstacle;
-        END;
+    IF NOT v_has_left AND coldfront._has_changes(v_delta) THEN
+        v_obstacle := coalesce(coldfront._drain_before_drop(p, v_is_shown, p_purges), v_obstacle);
     END IF;
-    PERFORM coldfront._keep_table(p, v_uuid, coldfront._lake_token(p.iceberg_table), p_expires, v_obstacle);
-    PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_has_left;
-    RETURN true;
+    PERFORM coldfront._keep_table(p, v_uuid, coalesce(coldfront._lake_token(p.iceberg_table),
+                                                      coldfront._last_token(p.iceberg_table)), p_expires, v_obstacle);
+    UPDATE coldfront.kept_table SET stored_as = iceberg_table
+     WHERE table_uuid = v_uuid AND (p_purges OR NOT v_is_shown);
+    PERFORM coldfront._note_purge(v_uuid) WHERE p_purges;
+    BEGIN
+        PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_has_left AND coldfront._kind(p) <> 'by_partitions';
+    EXCEPTION WHEN OTHERS THEN
+        -- A purge is the way to get rid of a damaged table.
+        UPDATE coldfront.kept_table SET obstacle = format('Its definition could not be saved: %s.', SQLERRM)
+         WHERE table_uuid = v_uuid;
+        IF NOT p_purges THEN
+            RAISE;
+        END IF;
+    END;
+    RETURN CASE WHEN v_is_shown THEN 'kept' ELSE 'not shown' END;
+END
+$$;
+
+-- A table can be dropped even if it cannot be drained. This then returns why it cannot be restored.
+CREATE OR REPLACE FUNCTION coldfront._drain_before_drop(p coldfront.tiered_views, p_is_shown boolean, p_purges boolean)
+    RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_obstacle text;
+BEGIN
+    IF NOT p_is_shown THEN
+        RAISE EXCEPTION 'the catalog does not show the table' USING ERRCODE = '42P01';
+    ELSIF p_purges THEN
+        -- A drain that fails only at COMMIT would prevent the purge.
+        v_obstacle := coldfront._drain_trouble(coldfront._delta(p.foreign_table));
+        IF v_obstacle IS NOT NULL THEN
+            RAISE EXCEPTION '%', v_obstacle;
+        END IF;
+        PERFORM coldfront._require_published(p.iceberg_table);
+    END IF;
+    PERFORM coldfront._drain(coldfront._foreign_table(p.foreign_table));
+    RETURN NULL;
+EXCEPTION WHEN OTHERS THEN
+    v_obstacle := format('Its undrained changes were discarded, because they could not be drained: %s.', SQLERRM);
+    IF p_purges THEN
+        RETURN v_obstacle;
+    ELSIF SQLSTATE IN ('42P01', '3F000', '42704') THEN
+        RAISE EXCEPTION 'coldfront: cannot drop % because it has undrained changes and the catalog does not show %',
+            coldfront._view_of(p), p.iceberg_table USING ERRCODE = '55000',
+            HINT = 'Check that the warehouse is active and that this server may see the table. If the table is gone, '
+                   'discard the changes with coldfront.drop_iceberg_table(…, true), or with DROP TABLE while '
+                   'coldfront.recovery_window is 0.';
+    ELSIF SQLSTATE = '55P03' OR SQLSTATE LIKE '40%' THEN
+        RAISE;
+    END IF;
+    RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', coldfront._view_of(p)
+        USING DETAIL = v_obstacle;
+    RETURN v_obstacle;
 END
 $$;
 

@@ -22,12 +22,15 @@ CREATE TABLE IF NOT EXISTS coldfront.kept_table (
     error         text,
     retry_at      timestamptz NOT NULL DEFAULT '-infinity'
 );
+-- When a REST catalog was asked to remove the table. See lake/pending_drops.sql.
+ALTER TABLE coldfront.kept_table ADD COLUMN IF NOT EXISTS purged_at timestamptz;
 COMMENT ON TABLE coldfront.kept_table IS 'Dropped tables that still have their files; see coldfront.dropped_tables';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.kept_table', '');
 -- A superuser may execute the definition later, so administrators cannot write that column.
 GRANT SELECT, DELETE,
     INSERT (table_uuid, schema_name, table_name, iceberg_table, stored_as, token, lake, expires, obstacle),
-    UPDATE (stored_as, lake, dropped_by, expires, obstacle, error, retry_at) ON coldfront.kept_table TO coldfront_admin;
+    UPDATE (stored_as, lake, dropped_by, expires, obstacle, error, retry_at, purged_at)
+    ON coldfront.kept_table TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.damaged_file (
     iceberg_table text REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,

@@ -89,6 +89,26 @@ CREATE OR REPLACE FUNCTION coldfront._make_read_only(p_foreign_table name, p_cal
                                        'EXECUTE FUNCTION coldfront.%s', coldfront._cold_name(p_foreign_table), p_call));
 $$;
 
+-- Raises an error if an Iceberg table has a relation. Some catalogs ignore the case of names, so its UUID counts too,
+-- unless the catalog no longer has the table under the relation's name.
+CREATE OR REPLACE FUNCTION coldfront._refuse_registered(p_ref text, p_uuid text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views;
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_adoption:' || p_uuid, 0));
+    SELECT * INTO v_entry FROM coldfront.tiered_views
+     WHERE CASE WHEN iceberg_table = p_ref THEN true
+                WHEN table_uuid = p_uuid OR (lower(iceberg_table) = lower(p_ref) AND p_uuid IS NOT NULL)
+                THEN p_uuid IN (SELECT uuid FROM coldfront._identify(iceberg_table)) END;
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: Iceberg table % is already registered as %.%',
+            p_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
+            USING ERRCODE = '42710', HINT = 'Release it first with coldfront.release_iceberg_table().';
+    END IF;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront.adopt_iceberg_table(p_schema text, p_table text, p_namespace text DEFAULT NULL,
                                                          p_writable boolean DEFAULT false, p_types jsonb DEFAULT NULL)
     RETURNS void
@@ -97,7 +117,6 @@ DECLARE
     v_namespace  text := coalesce(p_namespace, p_schema);
     v_ref        text := coldfront._table_ref(v_namespace, p_table);
     v_foreign    name := coldfront._foreign_table_name(p_schema, p_table);
-    v_entry      coldfront.tiered_views;
     v_columns    jsonb;
     v_names      text[];
     v_obstacle   text;
@@ -111,14 +130,10 @@ BEGIN
     IF p_schema IS NULL OR p_table IS NULL OR p_writable IS NULL THEN
         RAISE EXCEPTION 'coldfront: schema, table and p_writable must not be NULL' USING ERRCODE = '22004';
     END IF;
-    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = v_ref;
-    IF FOUND THEN
-        RAISE EXCEPTION 'coldfront: Iceberg table % is already registered as %.%',
-            v_ref, quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
-            USING ERRCODE = '42710', HINT = 'Release it first with coldfront.release_iceberg_table().';
-    END IF;
+    PERFORM coldfront._refuse_registered(v_ref, NULL);
     PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._free_lake_name(v_ref),
             coldfront._await_relocation();
+    PERFORM coldfront._refuse_registered(v_ref, coldfront._lake_uuid(v_ref));
     PERFORM coldfront._adopt_kept_table(v_ref, p_writable);
     -- The cluster columns of vector indexes stay hidden.
     WITH lake AS (SELECT * FROM coldfront._lake_columns(v_ref, coalesce(p_types, '{}'))),

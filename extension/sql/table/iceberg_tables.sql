@@ -232,6 +232,35 @@ $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS
     'Creates an Iceberg table and its view on the given write path';
 
+-- Administrators cannot see the type of another role's process.
+CREATE OR REPLACE FUNCTION coldfront._is_locked_by_client(p_relations oid[]) RETURNS boolean
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_stat_clear_snapshot();
+    SELECT EXISTS (SELECT FROM pg_locks AS l JOIN pg_database AS d ON d.oid = l.database
+                     LEFT JOIN pg_stat_activity AS a USING (pid)
+                    WHERE d.datname = current_database() AND relation = ANY (p_relations) AND granted
+                      AND (pid IS NULL OR (pid <> pg_backend_pid() AND backend_type !~ '^(coldfront|autovacuum) ')));
+$$;
+
+-- A session that waits for an exclusive lock stalls every reader and writer, so this waits for them for only 100 ms.
+-- It outwaits drains and autovacuum, which the caller cannot avoid. Autovacuum yields after deadlock_timeout.
+CREATE OR REPLACE FUNCTION coldfront._lock_to_drop(VARIADIC p_relations oid[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
+BEGIN
+    FOR v_try IN 1 .. 10 LOOP
+        BEGIN
+            PERFORM coldfront._lock_relation(unnest(p_relations));
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            IF v_try = 10 OR coldfront._is_locked_by_client(p_relations) THEN
+                RAISE;
+            END IF;
+        END;
+        PERFORM set_config('lock_timeout', 100 * 2 ^ v_try || 'ms', true);
+    END LOOP;
+END
+$$;
+
 -- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
 -- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
 CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean)
@@ -242,7 +271,7 @@ DECLARE
     v_spared   boolean;
     v_expires  boolean;
     v_purge    boolean;
-    v_is_kept  boolean := false;
+    v_kept     text;
     v_is_view  boolean;
     v_behavior text := CASE WHEN p_cascade THEN 'CASCADE' ELSE 'RESTRICT' END;
 BEGIN
@@ -256,7 +285,7 @@ BEGIN
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
-        PERFORM coldfront._untier(v_entry, p_purge);
+        PERFORM coldfront._untier(v_entry, p_purge, p_may_leave_rows => true);
         RETURN;
     END IF;
     -- For a partitioned tiered table, the same call would keep the hot rows.
@@ -265,6 +294,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot drop %.% in a read-only transaction', p_schema, p_table
             USING ERRCODE = '25006';
     END IF;
+    PERFORM coldfront._lock_to_drop(coldfront._view_of(v_entry), real_table, foreign_table)
+       FROM coldfront._table(v_entry) WHERE p_purge IS NOT NULL AND current_setting('lock_timeout') = '0';
     -- The view comes first (see _use_view). The other two locks wait for the compactor, which does not lock the view.
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
     v_is_view := NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v_entry) AND relkind = 'r');
@@ -277,22 +308,17 @@ BEGIN
     v_expires := p_purge IS NULL AND (coldfront._table(v_entry)).is_adopted IS NOT TRUE;
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
-    IF NOT (v_spared OR v_purge) THEN
-        v_is_kept := coldfront._keep_relation(v_entry, p_expires => p_purge IS NULL);
-        UPDATE coldfront.kept_table SET expires = v_expires
-         WHERE table_uuid = (SELECT uuid FROM coldfront._identify(v_entry.iceberg_table))
-           AND p_purge IS NULL AND NOT v_expires;
-    END IF;
+    v_kept := coldfront._keep_relation(v_entry, v_expires, v_purge) WHERE NOT v_spared;
     -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
     PERFORM coldfront._dismantle_table(v_entry, p_purge IS NULL AND NOT v_is_view, v_behavior);
     PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept',
             p_schema, p_table, v_entry.iceberg_table;
-    ELSIF coldfront._drop_lake_table(v_entry.iceberg_table, v_purge) THEN
+    ELSIF v_kept IS DISTINCT FROM 'not shown' AND coldfront._drop_lake_table(v_entry.iceberg_table, v_purge) THEN
         RAISE NOTICE 'coldfront: dropped %.% and its Iceberg table%', p_schema, p_table,
             CASE WHEN v_purge THEN '; the catalog removes the stored objects'
-                 WHEN NOT v_is_kept THEN ''
+                 WHEN v_kept IS NULL THEN ''
                  WHEN v_expires THEN '; its files are kept for ' || current_setting('coldfront.recovery_window')
                  ELSE '; its files are kept until coldfront.purge_dropped_table() is called' END;
     ELSE

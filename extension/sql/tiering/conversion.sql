@@ -147,38 +147,32 @@ BEGIN
 END
 $$;
 
--- Raises an error if ending tiering would discard cold rows. Even after a restore, an archiver pass may have archived
--- rows again.
-CREATE OR REPLACE FUNCTION coldfront._refuse_to_lose_rows(p_entry coldfront.tiered_views) RETURNS void
+-- Leaves a cold tier that keeps its files with exactly the cold rows, so that it can be adopted.
+CREATE OR REPLACE FUNCTION coldfront._leave_cold_rows(p_entry coldfront.tiered_views, p_is_allowed boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_name   text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
-    v_key    record := coldfront._range_key(coldfront._hot_table(p_entry.schema_name, p_entry.table_name));
-    v_cutoff text;
-    v_rows   bigint;
+    v_table regclass := coldfront._view_of(p_entry);
+    v_rows  bigint;
 BEGIN
-    SELECT cutoff INTO v_cutoff FROM coldfront.archive_watermark
-     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    EXECUTE format('SELECT count(*) FROM %s WHERE %I < %L::%s',
-                   coldfront._cold_name(p_entry.foreign_table), v_key.key_column, v_cutoff, v_key.key_type)
-       INTO v_rows;
-    IF v_rows > 0 THEN
-        RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_name, v_rows
-            USING ERRCODE = '55000',
-                  HINT = format('To keep them, run coldfront-archiver set --table %1$s --enabled false, '
-                                'then coldfront-archiver restore --table %1$s --from=-infinity. '
-                                'To discard them, pass p_purge = true.',
-                                quote_literal(v_name));
+    PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_table::text);
+    EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(p_entry.foreign_table),
+                   coldfront._is_cold_row(v_table)) INTO v_rows;
+    IF v_rows > 0 AND NOT p_is_allowed THEN
+        RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_table, v_rows
+            USING ERRCODE = '55000', HINT = 'They were written during the restore. Try again.';
+    ELSIF v_rows > 0 THEN
+        RAISE WARNING 'coldfront: % cold rows are no longer part of %', v_rows, v_table
+            USING HINT = 'To read them, adopt the Iceberg table that coldfront.dropped_tables lists.';
     END IF;
-EXCEPTION WHEN undefined_table THEN
-    -- The Iceberg table no longer exists.
-    RETURN;
+    -- untier_table() has just restored all rows, so the table is only a spare copy.
+    PERFORM coldfront._purge_invisible(p_entry.schema_name, p_entry.table_name) WHERE p_is_allowed;
 END
 $$;
 
 -- Ends tiering. The cold tier is dropped with its rows, and the table gets its partitions back. DROP TABLE passes NULL
 -- for p_purge, which keeps the files for the recovery window, and then drops the whole tree itself.
-CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean,
+                                             p_may_leave_rows boolean DEFAULT false) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table        regclass := coldfront._view_of(p_entry);
@@ -186,6 +180,7 @@ DECLARE
     v_lock_timeout text := current_setting('lock_timeout');
     v_purge        boolean := coalesce(p_purge, coldfront._recovery_window() = '0');
     v_spared       boolean;
+    v_kept         text;
 BEGIN
     -- A session that waits for an exclusive lock stalls every reader and writer, so limit the wait.
     IF v_lock_timeout = '0' THEN
@@ -196,18 +191,17 @@ BEGIN
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name) WHERE v_spared AND NOT p_purge;
-    IF NOT (v_purge OR v_spared OR coldfront._is_lost(p_entry.iceberg_table)) THEN
-        PERFORM coldfront._refuse_to_lose_rows(p_entry) WHERE NOT p_purge;
-        PERFORM coldfront._keep_table(
-                    p_entry, i.uuid, coldfront._lake_token(p_entry.iceberg_table), p_purge IS NULL,
-                    CASE WHEN p_purge IS NULL
-                         THEN 'It was the cold tier of a tiered table, whose hot rows were dropped with it.'
-                         ELSE 'It was the cold tier of a tiered table, and had no visible rows.' END)
-           FROM coldfront._identify(p_entry.iceberg_table) AS i;
-    END IF;
+    v_kept := coldfront._keep_relation(p_entry, p_purge IS NULL, v_purge) WHERE NOT v_spared;
     PERFORM coldfront._attempt_abandon(attempt_id)
        FROM coldfront.archive_attempt
       WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
+    IF v_kept = 'not shown' AND p_may_leave_rows AND NOT p_purge THEN
+        RAISE WARNING 'coldfront: the catalog does not show the cold rows of %, which are no longer part of it', v_name
+            USING HINT = format('If it shows %s again, adopt that table. Its valid rows are those with %s.',
+                                p_entry.iceberg_table, coldfront._is_cold_row(v_table));
+    ELSIF v_kept IS NOT NULL AND NOT p_purge THEN
+        PERFORM coldfront._leave_cold_rows(p_entry, p_may_leave_rows);
+    END IF;
     IF p_purge IS NOT NULL THEN
         PERFORM coldfront._release_hot_table(p_entry);
         PERFORM coldfront._for_owner(v_table, '_join_tiers');
@@ -221,7 +215,7 @@ BEGIN
     IF v_spared THEN
         RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept',
             v_name, p_entry.iceberg_table;
-    ELSIF coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN
+    ELSIF v_kept IS DISTINCT FROM 'not shown' AND coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN
         RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
     ELSE
         RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog',

@@ -7,7 +7,10 @@ use pgrx::Spi;
 
 use crate::{
     catalog::embedded,
-    engine::{client::Interrupts, session},
+    engine::{
+        client::{Interrupts, decode},
+        session,
+    },
     error::{Error, Result},
     mesh,
     pg::{catalog, privilege, xact},
@@ -72,7 +75,11 @@ pub fn finish(committed: bool) {
     }
     for (table, request) in REQUESTS.take().into_iter().filter(|_| committed) {
         let sent = session::try_with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Hold));
-        if let Some(Err(error)) = sent {
+        if let Some(Ok(response)) = &sent
+            && let Some(reason) = decode::<serde_json::Value>(response).unwrap_or_default()["reason"].as_str()
+        {
+            pgrx::warning!("coldfront: {table} was not purged, and is kept for coldfront.undrop_table(): {reason}");
+        } else if let Some(Err(error)) = sent {
             pgrx::warning!("coldfront: the dropped table {table} will be removed from the lake later: {error}");
             // The wait cannot be cancelled, so an outage is waited for only once.
             return;

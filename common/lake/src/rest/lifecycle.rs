@@ -162,10 +162,7 @@ impl Client {
 
     /// Drops a table with its files. Returns false if the data was removed but the catalog still lists the table.
     pub async fn purge_table(&self, table: &TableId) -> Result<bool> {
-        let error = match self.drop_table(table, true).await {
-            Ok(()) | Err(LakeError::NotFound { .. }) => return Ok(true),
-            Err(error) => error,
-        };
+        let Err(error) = self.drop_table(table, true).await else { return Ok(true) };
         if !matches!(&error, LakeError::Status { status: 500, said, .. } if said.starts_with("failed to delete table ("))
         {
             return Err(error);

@@ -13,6 +13,8 @@ use crate::percent;
 struct Page {
     namespaces: Vec<Vec<String>>,
     identifiers: Vec<TableId>,
+    /// Lakekeeper adds this on request, with one value for each identifier.
+    protection_status: Vec<bool>,
     /// This is missing, null or empty on the last page.
     next_page_token: Option<String>,
 }
@@ -29,6 +31,23 @@ impl Client {
             }
         }
         Ok(tables)
+    }
+
+    /// Returns true if the catalog says that it would refuse to drop a table.
+    pub async fn is_protected(&self, table: &TableId) -> Result<bool> {
+        let (base, namespace) = (self.base_path().await?, percent::encode_namespace(&table.namespace));
+        let path = format!("{base}/namespaces/{namespace}/tables?returnProtectionStatus=true&");
+        // A short page shows whether the catalog knows the parameter. A role may drop tables that it cannot list.
+        let first: serde_json::Value = match self.get(format!("{path}pageSize=1"), "tables").await {
+            Err(error) if error.outcome() == Outcome::Refused => return Ok(false),
+            response => self.parse("tables", &response?)?,
+        };
+        if !first["protection-status"].is_array() {
+            return Ok(false);
+        }
+        let (all, name) = (self.all_pages(&path, "tables").await?, table.name.to_lowercase());
+        let mut tables = all.identifiers.iter().zip(all.protection_status);
+        Ok(tables.any(|(listed, is_protected)| is_protected && listed.name.to_lowercase() == name))
     }
 
     async fn namespaces(&self, base: &str) -> Result<Vec<Vec<String>>> {
@@ -64,6 +83,7 @@ impl Client {
             let page: Page = self.parse(what, &self.get(format!("{path}pageSize=1000{token}"), what).await?)?;
             all.namespaces.extend(page.namespaces);
             all.identifiers.extend(page.identifiers);
+            all.protection_status.extend(page.protection_status);
             match page.next_page_token.filter(|next| !next.is_empty()) {
                 Some(next) => token = format!("&pageToken={}", percent::encode(&next)),
                 None => return Ok(all),

@@ -8,6 +8,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::upkeep::Upkeep;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::error::answer::Outcome;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
@@ -42,9 +43,18 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let found = identify(lake, &table_id(&table)?.1).map_err(|error| error::from_catalog(&error))?;
             Ok(found.map(|(uuid, token)| json!({"uuid": uuid, "token": token})).into())
         }
+        Upkeep::IsProtected { table } => {
+            let table = table_id(&table)?.1;
+            let ask = async { Ok(lake.client().is_protected(&table).await) };
+            let outcome = instance.objects.wait(&|| request.is_cancelled(), ask)?;
+            Ok(outcome.map_err(|error| error::from_catalog(&error))?.into())
+        }
         Upkeep::Rename { table, to, uuid, token } => {
             let ((old, from), (new, to)) = (table_id(&table)?, table_id(&to)?);
-            let outcome = if_owned(lake, &from, &uuid, token, lake.catalog().client().rename_table(&from, &to, &uuid));
+            let outcome = match if_owned(lake, &from, &uuid, token, lake.client().rename_table(&from, &to, &uuid)) {
+                Err(LakeError::NotFound { .. }) => identify(lake, &to).map(|found| found.is_some()),
+                outcome => outcome,
+            };
             instance.forget_tables([&old, &new].into_iter());
             Ok(outcome.map_err(|error| error::from_catalog(&error))?.into())
         }
@@ -53,7 +63,7 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let outcome =
                 once(id, || if_owned(lake, &table, &uuid, token, lake.catalog().client().purge_table(&table)));
             instance.forget_tables([&name].into_iter());
-            Ok(outcome.map_err(|error| error::from_catalog(&error))?.into())
+            Ok(outcome.map_err(|error| error::from_catalog(&error))?)
         }
         Upkeep::Purge { metadata } => files()?.purge(&metadata).map(Value::from),
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
@@ -84,9 +94,10 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
 }
 
 /// PostgreSQL repeats a drop until it has recorded the success. Attempts must not overlap, because a late one could remove a
-/// table that was created after an earlier one had succeeded.
-fn once(id: String, attempt: impl FnOnce() -> Result<bool, LakeError>) -> Result<bool, LakeError> {
-    static DROPS: Mutex<BTreeMap<String, Arc<Mutex<bool>>>> = Mutex::new(BTreeMap::new());
+/// table that was created after an earlier one had succeeded. A refusal is final too, so that lifting a protection
+/// does not remove the table.
+fn once(id: String, attempt: impl FnOnce() -> Result<bool, LakeError>) -> Result<Value, LakeError> {
+    static DROPS: Mutex<BTreeMap<String, Arc<Mutex<Value>>>> = Mutex::new(BTreeMap::new());
     let state = {
         let mut drops = DROPS.lock().unwrap_or_else(PoisonError::into_inner);
         if drops.len() >= DROPS_MAX {
@@ -94,11 +105,25 @@ fn once(id: String, attempt: impl FnOnce() -> Result<bool, LakeError>) -> Result
         }
         drops.entry(id).or_default().clone()
     };
-    let mut is_done = state.lock().unwrap_or_else(PoisonError::into_inner);
-    if !*is_done {
-        *is_done = attempt()?;
+    let mut response = state.lock().unwrap_or_else(PoisonError::into_inner);
+    if response.is_null() {
+        *response = match attempt() {
+            Ok(true) => json!({"outcome": "done"}),
+            Ok(false) => return Ok(json!({"outcome": "incomplete"})),
+            Err(LakeError::NotFound { .. }) => json!({"outcome": "not shown"}),
+            // These are not about the table.
+            Err(
+                error @ (LakeError::NoWarehouse { .. } | LakeError::Unauthorized { .. } | LakeError::Anonymous { .. }),
+            ) => {
+                return Err(error);
+            }
+            Err(error) => match error.outcome() {
+                Outcome::Refused => json!({"outcome": "refused", "reason": error.message()}),
+                Outcome::Applied | Outcome::Retry | Outcome::LostRace | Outcome::Unknown => return Err(error),
+            },
+        };
     }
-    Ok(*is_done)
+    Ok(response.clone())
 }
 
 fn table_id(name: &str) -> Result<(TableRef, TableId), Failure> {
@@ -107,18 +132,21 @@ fn table_id(name: &str) -> Result<(TableRef, TableId), Failure> {
     Ok((table, id))
 }
 
-/// Returns the UUID and the owner token of a table, or `None` if the catalog has no table of that name.
+/// Returns the UUID and the owner token of a table.
+fn identity(lake: &LakeCatalog, table: &TableId) -> Result<(String, Option<String>), LakeError> {
+    let mut found = client::load_table(lake, &[&table.namespace.join(".")], &table.name)?;
+    Ok((found.table_uuid, found.properties.remove("coldfront.owner").filter(|token| !token.is_empty())))
+}
+
+/// Returns `None` if the catalog shows no table of that name. It may still have one.
 fn identify(lake: &LakeCatalog, table: &TableId) -> Result<Option<(String, Option<String>)>, LakeError> {
-    match client::load_table(lake, &[&table.namespace.join(".")], &table.name) {
-        Ok(mut found) => {
-            Ok(Some((found.table_uuid, found.properties.remove("coldfront.owner").filter(|token| !token.is_empty()))))
-        }
+    match identity(lake, table) {
         Err(LakeError::NotFound { .. }) => Ok(None),
-        Err(error) => Err(error),
+        found => found.map(Some),
     }
 }
 
-/// Runs `operation` unless the table is gone or has a new owner, in which case nothing is left to do.
+/// Runs `operation` unless the name has a new table or the table a new owner, in which case nothing is left to do.
 fn if_owned(
     lake: &LakeCatalog,
     table: &TableId,
@@ -126,8 +154,8 @@ fn if_owned(
     token: Option<String>,
     operation: impl Future<Output = Result<bool, LakeError>>,
 ) -> Result<bool, LakeError> {
-    match identify(lake, table)? {
-        Some((found, owner)) if found == uuid && (owner.is_none() || owner == token) => client::run(lake, operation),
+    match identity(lake, table)? {
+        (found, owner) if found == uuid && (owner.is_none() || owner == token) => client::run(lake, operation),
         _ => Ok(true),
     }
 }
