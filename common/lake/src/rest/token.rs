@@ -10,6 +10,8 @@ use crate::percent;
 
 /// The lifetime in seconds that is assumed if the response states none.
 const DEFAULT_LIFE_S: u64 = 3600;
+/// Some servers state the largest integer for a token that never expires, which no clock can add.
+const LIFE_MAX_S: u64 = 365 * 24 * 3600;
 /// A token is renewed this long before it expires, or after nine tenths of its lifetime if that is later.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
 
@@ -31,7 +33,9 @@ pub fn form(client_id: &str, client_secret: &str, scope: Option<&str>) -> String
 #[derive(Deserialize)]
 pub struct TokenResponse {
     pub access_token: String,
-    expires_in: Option<u64>,
+    /// Microsoft Entra's version 1 endpoint sends the number as a string.
+    #[serde(default)]
+    expires_in: serde_json::Value,
 }
 
 impl TokenResponse {
@@ -42,7 +46,9 @@ impl TokenResponse {
 
     /// Returns how long after the request the token should be renewed.
     pub fn renew_after(&self) -> Duration {
-        let life = Duration::from_secs(self.expires_in.unwrap_or(DEFAULT_LIFE_S));
+        let stated = self.expires_in.as_f64().or_else(|| self.expires_in.as_str()?.trim().parse().ok());
+        let stated = stated.filter(|seconds| *seconds >= 0.0).map(|seconds| LIFE_MAX_S.min(seconds as u64));
+        let life = Duration::from_secs(stated.unwrap_or(DEFAULT_LIFE_S));
         life.saturating_sub(RENEWAL_MARGIN).max(life * 9 / 10)
     }
 }
