@@ -39,6 +39,8 @@ pub struct Entry {
     pub sequence_number: i64,
     /// The snapshot was replaced no later than this. The values increase strictly along a table's history.
     pub replaced_ms: i64,
+    /// The snapshot that followed. Some catalogs clear its parent when this one is removed. Release 0.3.0 omitted this.
+    pub(super) child: Option<i64>,
     /// Kept as text, which takes a fraction of the memory.
     pub(super) snapshot: Box<RawValue>,
 }

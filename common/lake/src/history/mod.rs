@@ -6,6 +6,7 @@
 mod file;
 mod trim;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -123,6 +124,7 @@ impl History {
         let mut snapshots: Vec<&RawValue> =
             self.entries.iter().filter(|entry| known.insert(entry.id)).map(|entry| &*entry.snapshot).collect();
         snapshots.extend(serde_json::from_str::<Vec<&RawValue>>(listed.as_ref().map_or("[]", |list| list.get()))?);
+        let snapshots = self.with_parents(snapshots)?;
         let mut seen = HashSet::new();
         let mut log: Vec<&SnapshotLog> = self.snapshot_log.iter().chain(metadata.history()).collect();
         log.retain(|entry| seen.insert((entry.snapshot_id, entry.timestamp_ms)));
@@ -144,10 +146,32 @@ impl History {
         serde_json::to_string(&fields)
     }
 
+    /// Gives their parents back to the snapshots whose catalog cleared the link when the parent moved to a history file.
+    fn with_parents<'a>(&self, snapshots: Vec<&'a RawValue>) -> serde_json::Result<Vec<Cow<'a, RawValue>>> {
+        let relink = |text: &'a RawValue| {
+            if text.get().contains(r#""parent-snapshot-id":"#) {
+                return Ok(Cow::Borrowed(text));
+            }
+            let mut snapshot: serde_json::Value = serde_json::from_str(text.get())?;
+            let [id, sequence] = ["snapshot-id", "sequence-number"].map(|key| snapshot[key].as_i64().unwrap_or(0));
+            let Some(parent) = self.parent_of(id, sequence) else { return Ok(Cow::Borrowed(text)) };
+            snapshot["parent-snapshot-id"] = parent.into();
+            to_raw_value(&snapshot).map(Cow::Owned)
+        };
+        snapshots.into_iter().map(relink).collect()
+    }
+
+    /// Returns the entry that a snapshot followed. Without a recorded link, only consecutive numbers show that.
+    fn parent_of(&self, id: i64, sequence: i64) -> Option<i64> {
+        let entry = self.entries[..self.entries.partition_point(|entry| entry.sequence_number < sequence)].last()?;
+        entry.child.map_or(entry.sequence_number + 1 == sequence, |child| child == id).then_some(entry.id)
+    }
+
     /// Returns true if the metadata does not continue the entries, because snapshots between them have expired.
     fn has_gap_before(&self, metadata: &TableMetadata) -> bool {
         let last = self.entries.last().map(|entry| entry.id);
-        metadata.history().is_empty() || !metadata.snapshots().any(|snapshot| snapshot.parent_snapshot_id() == last)
+        let parent = |s: &SnapshotRef| s.parent_snapshot_id().or(self.parent_of(s.snapshot_id(), s.sequence_number()));
+        metadata.history().is_empty() || !metadata.snapshots().any(|snapshot| parent(snapshot) == last)
     }
 }
 

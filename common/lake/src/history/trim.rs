@@ -9,6 +9,7 @@ use serde_json::json;
 use super::file::{self, Entry, HistoryFile, last_replaced_ms};
 use super::{FILE_PROPERTY, expired_ms, is_managed, newest_file};
 use crate::metadata::writable;
+use crate::store::ObjectUrl;
 
 /// A table gets its first history file at this many snapshots. Until then other engines see all of them.
 pub const SNAPSHOTS_BEFORE_FIRST_TRIM: usize = 128;
@@ -26,8 +27,8 @@ const METADATA_LOG_LENGTH: &str = "3";
 /// The snapshots to move out of a table's metadata.
 pub struct Trim<'a> {
     metadata: &'a TableMetadata,
-    /// Consecutive ancestors of the current snapshot, oldest first, each with the time at which it was replaced.
-    recorded: Vec<(&'a SnapshotRef, i64)>,
+    /// Consecutive ancestors of the current snapshot, oldest first, each with the snapshot that replaced it.
+    recorded: Vec<(&'a SnapshotRef, &'a SnapshotRef)>,
     /// Those of them that no tag, branch or statistics file needs.
     removed: Vec<i64>,
 }
@@ -42,14 +43,16 @@ pub struct Trimmed {
 impl<'a> Trim<'a> {
     /// Plans for a commit that adds snapshots to the main branch and requires that branch to be as in `metadata`.
     pub fn plan(metadata: &'a TableMetadata, refs: &HashMap<String, SnapshotReference>, now_ms: i64) -> Option<Self> {
-        if !is_managed(metadata) || metadata.format_version() != FormatVersion::V2 {
+        // A table bucket removes every file that no listed snapshot references.
+        let is_in_table_bucket = ObjectUrl::parse(metadata.location()).is_managed();
+        if is_in_table_bucket || !is_managed(metadata) || metadata.format_version() != FormatVersion::V2 {
             return None;
         }
         let (count, age_ms) = explicit_retention(metadata, refs);
         let main: Vec<_> = ancestors(metadata, metadata.current_snapshot_id()?).collect();
-        let mut recorded: Vec<_> = (main.windows(2).map(|pair| (pair[1], pair[0].timestamp_ms())))
+        let mut recorded: Vec<_> = (main.windows(2).map(|pair| (pair[1], pair[0])))
             .skip(count.max(SNAPSHOTS_KEPT) - 1)
-            .skip_while(|(_, replaced_ms)| age_ms.is_some_and(|age_ms| now_ms - replaced_ms < age_ms))
+            .skip_while(|(_, child)| age_ms.is_some_and(|age_ms| now_ms - child.timestamp_ms() < age_ms))
             .collect();
         recorded.reverse();
         let mut needed: HashSet<i64> = metadata.statistics_iter().map(|file| file.snapshot_id).collect();
@@ -69,14 +72,15 @@ impl<'a> Trim<'a> {
         let metadata = self.metadata;
         let mut file = HistoryFile { table_uuid: metadata.uuid().to_string(), ..successor(metadata, previous) };
         let mut last_ms = newest_file(metadata).map_or(0, last_replaced_ms).max(expired_ms(metadata));
-        for (snapshot, replaced_ms) in self.recorded {
-            last_ms = replaced_ms.max(last_ms + 1);
+        for (snapshot, child) in self.recorded {
+            last_ms = child.timestamp_ms().max(last_ms + 1);
             let update = json!(TableUpdate::AddSnapshot { snapshot: snapshot.as_ref().clone() });
             let text = serde_json::value::to_raw_value(&update["snapshot"])?;
             file.entries.push(Entry {
                 id: snapshot.snapshot_id(),
                 sequence_number: snapshot.sequence_number(),
                 replaced_ms: last_ms,
+                child: Some(child.snapshot_id()),
                 snapshot: text,
             });
         }
