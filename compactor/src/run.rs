@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use coldfront_core::frame::Lake;
 use coldfront_lake::catalog::Catalog;
-use coldfront_lake::history;
 use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::Cache;
+use coldfront_lake::store::{self, ErrorKind};
+use coldfront_lake::{LakeError, history};
 use coldfront_program::error::{EXIT_FAILED, ProgramError};
 use coldfront_program::table::Table;
 use coldfront_program::{embedded, lake, output, standby};
@@ -208,7 +209,19 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
             Ok(Outcome::nothing("skipped because automatic expiry is not enabled for the table"))
         }
         Task::Expire => expire::run(work, &policy, head).await,
-        Task::Metadata => old_metadata::run(work, &policy, head).await,
-        Task::Orphans => orphans::run(work, &policy, head).await,
+        Task::Metadata => old_metadata::run(work, &policy, head).await.or_else(skip_unlisted),
+        Task::Orphans => orphans::run(work, &policy, head).await.or_else(skip_unlisted),
+    }
+}
+
+/// Older releases of Lakekeeper sign no listing, so a task that needs one would fail on every pass.
+fn skip_unlisted(error: Error) -> Result<Outcome> {
+    match &error {
+        Error::Lake(LakeError::Store { action: "list", error, .. })
+            if store::classify(error) == ErrorKind::Unsigned =>
+        {
+            Ok(Outcome::nothing(format!("skipped because the files cannot be listed: {}", store::reason(error))))
+        }
+        _ => Err(error),
     }
 }

@@ -148,3 +148,31 @@ def test_a_wrong_key_is_told(azure: Azure, db: psycopg.Connection) -> None:
         db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string()])
     assert db.execute("SELECT * FROM cold").fetchall() == [(1,)]
     db.execute("SELECT coldfront.drop_iceberg_table('public', 'cold', true)")
+
+
+def test_locations_name_the_account_that_has_the_files(azure: Azure, db: psycopg.Connection) -> None:
+    def location() -> str:
+        return db.execute("SELECT metadata_location FROM coldfront_catalog.iceberg_tables WHERE table_name = 'named'").fetchone()[0]
+
+    root = f"abfss://{azure.container}@{ACCOUNT}.dfs.core.windows.net"
+    create(db, "public", "named", "id bigint")
+    db.execute("INSERT INTO named VALUES (1)")
+    db.execute("SELECT coldfront.raw_query('INSERT INTO ice.public.named SELECT id + 1 FROM ice.public.named')")
+    assert location().startswith(f"{root}/lake/")
+    files = db.execute("SELECT r ->> 'filename' FROM coldfront.query('SELECT filename FROM ice.public.named') r").fetchall()
+    assert [file.replace(root, azure.container) in azure.names() for (file,) in files] == [True, True]
+    # Release 0.3.0 used the spelling of the setting.
+    db.execute("UPDATE coldfront_catalog.iceberg_tables SET metadata_location = replace(metadata_location, %s, %s)", [root, f"az://{azure.container}"])
+    assert db.execute("UPDATE named SET id = id").rowcount == 2
+
+    db.execute(f"SET coldfront.warehouse = '{root.replace(ACCOUNT, 'other')}/lake'")
+    before = azure.names()
+    assert f'storage account "{ACCOUNT}"' in str(fails(db, "CREATE TABLE misplaced USING iceberg AS SELECT 1 AS id", "28000", "58030"))
+    [(problem,)] = db.execute("SELECT problem FROM coldfront.check('1 minute') WHERE part = 'lake'")
+    assert f'storage account "{ACCOUNT}"' in problem and set(azure.names()) <= set(before)
+
+    for name in before:
+        azure.files.copy_file(name, name.replace("/lake/", "/moved/", 1))
+    db.execute(f"SET coldfront.warehouse = 'az://{azure.container}/moved'")
+    assert db.execute(f"SELECT coldfront.relocate_warehouse('az://{azure.container}/lake')").fetchone() == (1,)
+    assert location().startswith(f"{root}/moved/") and sorted(db.execute("TABLE named")) == [(1,), (2,)]

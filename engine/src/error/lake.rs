@@ -45,6 +45,16 @@ pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
             NO_CREDENTIALS_HINT,
         ),
         LakeError::Access(StoreError::Foreign(_)) => failure(sqlstate::INVALID_AUTHORIZATION, error.to_string()),
+        LakeError::Access(StoreError::NotDelegated(_)) => with_hint(
+            sqlstate::INVALID_AUTHORIZATION,
+            error.to_string(),
+            "Enable credential vending or remote signing in the catalog, or call coldfront.set_storage_secret.",
+        ),
+        LakeError::Access(StoreError::OtherAccount { .. }) => with_hint(
+            sqlstate::INVALID_AUTHORIZATION,
+            error.to_string(),
+            "Correct the account in the warehouse's location, or call coldfront.set_storage_secret_azure.",
+        ),
         LakeError::Refused(message) => failure(sqlstate::FEATURE_NOT_SUPPORTED, message),
         _ => Failure { detail: std::error::Error::source(error).map(ToString::to_string), ..from_catalog(error) },
     }
@@ -62,6 +72,11 @@ fn from_store(cause: &object_store::Error, url: &str, store: &str, lake: &Lake) 
             sqlstate::IO_ERROR,
             format!("could not access file {url}: {reason}"),
             "Check the disk and the permissions of the warehouse.",
+        ),
+        ErrorKind::Unreachable if store::lacks_signer(cause) => (
+            sqlstate::UNABLE_TO_CONNECT,
+            format!("could not have a request to {store} signed"),
+            "Check that the Iceberg catalog is running, and the address that it gives for its signer.",
         ),
         // This is how rustls reports a response in plain HTTP.
         ErrorKind::Unreachable if reason.contains("corrupt message") => (
@@ -89,6 +104,14 @@ fn from_store(cause: &object_store::Error, url: &str, store: &str, lake: &Lake) 
             format!("{store} does not allow this with the configured credentials"),
             "Allow the storage credentials to read and write the warehouse.",
         ),
+        ErrorKind::Unsigned => (
+            sqlstate::INSUFFICIENT_PRIVILEGE,
+            format!("the Iceberg catalog did not sign a request to {store}"),
+            "Grant access to the table's data in the catalog, or call coldfront.set_storage_secret.",
+        ),
+        ErrorKind::Busy => {
+            (sqlstate::IO_ERROR, format!("{store} is overloaded or unavailable"), "The statement can be retried later.")
+        }
         ErrorKind::NoBucket => (
             sqlstate::UNDEFINED_OBJECT,
             format!("{store} has no such bucket"),

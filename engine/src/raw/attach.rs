@@ -2,10 +2,10 @@
 //!
 //! These statements contain credentials and must be passed only to DuckDB.
 
-use coldfront_core::frame::Lake;
 use coldfront_core::ident::{CATALOG_ALIAS, PURGE_ALIAS};
 use coldfront_core::lake_names::has_keyword;
 use coldfront_core::quote::{ident, literal};
+use coldfront_lake::store::Stores;
 
 use crate::duckdb::table_scan::SCAN_DIRECTORY;
 
@@ -20,8 +20,9 @@ pub struct Endpoint<'a> {
 
 /// Restricts DuckDB to the warehouse of an embedded lake, because anyone who can write its catalog controls which paths
 /// are opened.
-pub fn confine(lake: &Lake) -> String {
-    let warehouse = literal(&format!("{}/", lake.warehouse));
+pub fn confine(stores: &Stores) -> String {
+    let spellings = [&stores.lake.warehouse, &stores.standard_warehouse()].map(|root| literal(&format!("{root}/")));
+    let warehouse = spellings.join(", ");
     format!(
         "SET GLOBAL allowed_directories = [{warehouse}, '{SCAN_DIRECTORY}']; SET GLOBAL enable_external_access = false"
     )

@@ -82,7 +82,7 @@ impl RawSql {
             let mut connection = self.instance.database.connect()?;
             connection.execute("LOAD avro; LOAD iceberg")?;
             if self.instance.lake.is_embedded() {
-                connection.execute(&attach::confine(&self.instance.lake))?;
+                connection.execute(&attach::confine(&self.instance.stores))?;
             }
             self.files.is_open.store(true, Ordering::Release);
             *is_loaded = true;

@@ -80,6 +80,8 @@ pub fn rewrite(sql: &str, mut open: impl FnMut(&TableUse) -> Result<Scan, Failur
     let (mut counters, mut scans) = (None::<Arc<Counters>>, Vec::new());
     let sql = lake_names::replace(sql, |table| {
         let mut scan = open(table)?;
+        let objects = &scan.io.objects;
+        objects.stores.require_client_planning(scan.metadata.location()).map_err(|cause| objects.failure(&cause))?;
         let shared = counters.get_or_insert_default();
         shared.add(&scan.io.counters);
         scan.io.counters = shared.clone();

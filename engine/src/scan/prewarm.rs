@@ -58,6 +58,7 @@ impl Scan {
     /// Prepares the table for raw SQL. DuckDB's Iceberg reader aborts the process if it cannot read a manifest, so all of them
     /// are fetched and checked first.
     pub async fn prepare_raw(&self) -> Result<()> {
+        self.io.objects.stores.require_client_planning(self.metadata.location())?;
         self.io.objects.register_location(&self.metadata);
         let fetches = stream::iter(self.snapshot.manifests()).map(Ok);
         fetches

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
+use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, Result};
 
 /// Returns the path of a location, unless it is in an object store.
@@ -44,7 +45,7 @@ pub fn confine(lake: &Lake, url: &str) -> Result<()> {
             Err(cause) if path.starts_with(&lake.warehouse) => return Err(unreadable(url, cause)),
             Err(_) => false,
         },
-        None => url.strip_prefix(&lake.warehouse).is_some_and(|rest| rest.starts_with('/')),
+        None => object_url::below(url, &lake.warehouse).is_some(),
     };
     if is_inside { Ok(()) } else { Err(LakeError::Outside { url: url.to_owned(), warehouse: lake.warehouse.clone() }) }
 }

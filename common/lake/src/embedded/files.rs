@@ -39,7 +39,7 @@ impl Files {
     /// made from one of its async tasks.
     pub fn of(stores: &Arc<Stores>) -> Self {
         let lake = &stores.lake;
-        let root = lake.warehouse.clone();
+        let root = stores.standard_warehouse();
         let backend = match lake.has_directory() {
             true => Backend::Directory(Directory::new(Path::new(&root))),
             false => Backend::Objects(Box::new(Objects::new(stores))),

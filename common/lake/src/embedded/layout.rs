@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use crate::embedded::directory::{local, remove_empty_directories, unwritable};
 use crate::embedded::{Files, Result};
+use crate::store::{ObjectUrl, object_url};
 
 pub const METADATA_PATH: &str = "write.metadata.path";
 pub const DATA_PATH: &str = "write.data.path";
@@ -43,10 +44,11 @@ impl Files {
     /// `None` if this warehouse cannot have the file.
     pub(crate) fn relative<'a>(&self, location: &'a str) -> Option<&'a str> {
         if let Some(former) = &self.former_root
-            && let Some(below) = local(location).to_str()?.strip_prefix(former).and_then(|rest| rest.strip_prefix('/'))
+            && let Some(below) = object_url::below(local(location).to_str()?, former)
         {
             // If one of the warehouses contains the other, the longer path decides.
-            return (former.len() > self.root.len() || !self.contains(location)).then_some(below);
+            let depth = |root: &str| ObjectUrl::parse(root).key.len();
+            return (depth(former) >= depth(&self.root) || !self.contains(location)).then_some(below);
         }
         let path = location.strip_prefix("file:").unwrap_or(location);
         let is_local = self.root.starts_with('/') && path.starts_with('/') && !path.contains("/../");

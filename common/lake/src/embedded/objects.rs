@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use crate::embedded::files::outside;
 use crate::embedded::{Error, Result};
 use crate::error::LakeError;
-use crate::store::{ErrorKind, Stores, classify, reason};
+use crate::store::{ErrorKind, Stores, classify, object_url, reason};
 
 #[derive(Clone)]
 pub struct Objects {
@@ -35,7 +35,7 @@ impl Objects {
     }
 
     pub fn contains(&self, location: &str) -> bool {
-        location.strip_prefix(&self.stores.lake.warehouse).is_some_and(|below| below.starts_with('/'))
+        object_url::below(location, &self.stores.lake.warehouse).is_some()
             && !location.split('/').any(|part| part == "..")
     }
 
@@ -49,12 +49,12 @@ impl Objects {
             let (store, reason) = (self.stores.describe(&what), reason(&error));
             let what = format!("could not {action} {what} in the warehouse");
             match classify(&error) {
-                ErrorKind::Credentials | ErrorKind::Forbidden => {
+                ErrorKind::Credentials | ErrorKind::Forbidden | ErrorKind::Unsigned => {
                     Error::Denied(format!("{what}: the object store rejected the credentials: {reason}"))
                 }
                 ErrorKind::NotFound | ErrorKind::NoBucket => Error::Lost(format!("{what}: {reason}")),
                 ErrorKind::Unreachable => Error::Broken(format!("{what}: {store} does not answer: {reason}")),
-                ErrorKind::Full | ErrorKind::Other => Error::Broken(format!("{what}: {reason}")),
+                ErrorKind::Busy | ErrorKind::Full | ErrorKind::Other => Error::Broken(format!("{what}: {reason}")),
             }
         })
     }

@@ -12,16 +12,32 @@ use crate::net::{causes, root_cause};
 /// Precedes the status and body of a response in an error of `object_store`, which exposes them only as text.
 const STATUS_MARKER: &str = "Server returned non-2xx status code: ";
 const MESSAGE_MAX_CHARS: usize = 300;
+/// Takes the place of a store's error code if the catalog refuses to sign a request.
+pub(crate) const SIGNING_REFUSED: &str = "SigningRefused";
 
 /// Why a URL cannot be accessed at all.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("cannot access {0} with the configured credentials: see coldfront.set_storage_secret")]
     Foreign(String),
+    #[error("cannot access {0} because the Iceberg catalog neither vends credentials nor signs requests for it")]
+    NotDelegated(String),
+    #[error("cannot use {url} because the connection string is for the storage account \"{account}\"")]
+    OtherAccount { url: String, account: String },
     #[error("invalid object store configuration: {0}")]
     Setup(String),
     #[error("invalid object name \"{path}\"")]
     Name { path: String, source: object_store::path::Error },
+}
+
+/// Explains why a request did not reach the catalog that was to sign it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct NoSigner(pub String);
+
+/// Returns true if it is the signer that is unreachable, and not the store.
+pub fn lacks_signer(error: &object_store::Error) -> bool {
+    causes(error).any(|cause| cause.is::<NoSigner>())
 }
 
 /// The cause of a failed request.
@@ -34,7 +50,11 @@ pub enum ErrorKind {
     Credentials,
     /// The credentials are valid, but do not permit the operation.
     Forbidden,
+    /// The catalog, which signs the requests, refused to sign this one.
+    Unsigned,
     Unreachable,
+    /// The store is working, but asks for the request to be sent again later.
+    Busy,
     /// The disk is full or a quota is exceeded.
     Full,
     Other,
@@ -62,6 +82,7 @@ pub fn classify(error: &object_store::Error) -> ErrorKind {
 pub(crate) fn classify_response(status: u16, summary: &str) -> ErrorKind {
     match (status, summary.split(':').next().unwrap_or_default()) {
         (_, "NoSuchBucket" | "ContainerNotFound" | "FilesystemNotFound") => ErrorKind::NoBucket,
+        (_, SIGNING_REFUSED) => ErrorKind::Unsigned,
         (404, _) => ErrorKind::NotFound,
         (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => ErrorKind::Full,
         (_, "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "TokenRefreshRequired" | "InvalidAccessKeyId")
@@ -70,6 +91,9 @@ pub(crate) fn classify_response(status: u16, summary: &str) -> ErrorKind {
             "SignatureDoesNotMatch" | "RequestTimeTooSkewed" | "AuthenticationFailed" | "InvalidAuthenticationInfo",
         )
         | (401, _) => ErrorKind::Credentials,
+        (408 | 429 | 503, _)
+        | (_, "SlowDown" | "RequestTimeout" | "OperationTimedOut" | "OperationAborted" | "KMS.ThrottlingException")
+        | (_, "Throttling" | "ThrottlingException" | "RequestLimitExceeded" | "RequestThrottled") => ErrorKind::Busy,
         (403, _) => ErrorKind::Forbidden,
         _ => ErrorKind::Other,
     }
@@ -127,6 +151,8 @@ mod tests {
             (403, "QuotaExceeded", ErrorKind::Full),
             (404, "NoSuchKey", ErrorKind::NotFound),
             (404, "NoSuchBucket", ErrorKind::NoBucket),
+            (400, "RequestTimeout", ErrorKind::Busy),
+            (503, "ServerBusy", ErrorKind::Busy),
             (500, "InternalError", ErrorKind::Other),
         ] {
             let body = format!("<Error><Code>{code}</Code><Message>No.</Message><Token-0>secret</Token-0></Error>");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coldfront_core::redact;
 use futures::future::BoxFuture;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use object_store::client::HttpRequest;
 use serde::de::DeserializeOwned;
@@ -60,9 +60,9 @@ pub struct Client {
     pub stores: Arc<Stores>,
     pub acknowledged: Acknowledged,
     /// The catalog's URL without a trailing slash.
-    base: String,
+    pub(super) base: String,
     address: String,
-    auth: Authenticator,
+    pub(super) auth: Authenticator,
     pub(super) options: Options,
     pub(super) early_tables: EarlyTables,
     pub(super) trims: super::trim::TrimSchedule,
@@ -162,25 +162,42 @@ impl Client {
         Ok(response)
     }
 
-    pub(super) async fn send_with_retries(
-        &self,
-        request: &Request,
-        mut backoff: Backoff,
-    ) -> Result<Response, SendError> {
+    pub(super) async fn send_with_retries(&self, request: &Request, backoff: Backoff) -> Result<Response, SendError> {
         if let Some(local) = &self.local {
             return Ok(local(request.clone()).await);
         }
+        self.send_authorized(self.outgoing(request)?, self.token_for(request), request.limit, Some(backoff)).await
+    }
+
+    /// Uses a table's `token` unless it is rejected, and otherwise the credentials for the catalog.
+    pub(super) async fn send_authorized(
+        &self,
+        mut outgoing: HttpRequest,
+        mut token: Option<HeaderValue>,
+        limit: Duration,
+        mut backoff: Option<Backoff>,
+    ) -> Result<Response, SendError> {
         let (http, began) = (&self.stores.http, Instant::now());
-        let mut outgoing = self.outgoing(request)?;
         let (mut renew, mut has_renewed) = (false, false);
         loop {
             self.auth.authorize(http, &mut outgoing, renew).await.map_err(|error| self.token_error(error))?;
-            let result = transport::send(http, outgoing.clone(), request.limit.saturating_sub(began.elapsed())).await;
+            let mut attempt = outgoing.clone();
+            if let Some(token) = &token {
+                attempt.headers_mut().insert(AUTHORIZATION, token.clone());
+            }
+            let result = transport::send(http, attempt, limit.saturating_sub(began.elapsed())).await;
             // A request whose credentials were rejected had no effect, so even a commit can be repeated.
-            renew = !has_renewed
-                && result.as_ref().is_ok_and(|response| self.auth.renews_after(response.status().as_u16()));
+            let status = result.as_ref().ok().map(|response| response.status().as_u16());
+            if matches!(status, Some(401 | 403 | 419)) && token.take().is_some() {
+                continue;
+            }
+            renew = !has_renewed && status.is_some_and(|status| self.auth.renews_after(status));
             has_renewed |= renew;
-            if !renew && !backoff.should_retry(&request.method, &result).await {
+            let repeats = match &mut backoff {
+                Some(backoff) if !renew => backoff.should_retry(outgoing.method(), &result).await,
+                _ => renew,
+            };
+            if !repeats {
                 return result.map_err(|error| match error {
                     TransportError::NotSent(cause) => self.not_sent(&cause),
                     lost => SendError::Lost { at: self.address.clone(), cause: lost.to_string() },

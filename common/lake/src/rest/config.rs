@@ -12,6 +12,7 @@ use super::{Client, Request, Response};
 use crate::error::Result;
 use crate::error::answer::Answer;
 use crate::percent;
+use crate::store::vended::Properties;
 
 /// The endpoint that commits several tables at once.
 const COMMIT_TOGETHER: &str = "POST /v1/{prefix}/transactions/commit";
@@ -65,6 +66,15 @@ struct Known {
 }
 
 impl KnownConfig {
+    /// Returns the properties that apply to every table. The database's own take precedence over the catalog's defaults.
+    pub fn table_properties(&self, own: &Properties) -> Properties {
+        let Some(config) = self.lock().current.clone() else { return Properties::new() };
+        // The type and the key of an encryption must come from the same source.
+        let is_set = |name: &str| own.contains_key(if name.starts_with("s3.sse.") { "s3.sse.type" } else { name });
+        let all = config.defaults.iter().filter(|(name, _)| !is_set(name)).chain(&config.overrides);
+        all.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

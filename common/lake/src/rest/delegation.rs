@@ -1,4 +1,5 @@
-//! Requests storage credentials from the catalog, passes them to the object stores, and renews them.
+//! Applies the configuration that the catalog returns with a table: requests storage credentials, passes them to the
+//! object stores, and renews them. A table may also have a token of its own.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -9,12 +10,16 @@ use coldfront_core::frame::Storage;
 use http::{HeaderValue, Method};
 use serde_json::Value;
 
+use super::auth::Authenticator;
+use super::oauth::bearer;
 use super::{Client, Request};
 use crate::error::LakeError;
 use crate::percent;
-use crate::store::vended::Vendor;
+use crate::store::vended::{Grant, Vendor};
 
 const STAGED_MAX: usize = 256;
+/// The properties that matter even with configured credentials. A response without them need not be parsed.
+const ALWAYS_APPLIED: [&str; 3] = ["s3.sse.", "scan-planning-mode", "\"token\""];
 
 /// The most recent staged creations, newest first: each table's path, and a request body that stages it again.
 pub(super) type StagedRequests = Mutex<VecDeque<(String, Bytes)>>;
@@ -34,16 +39,23 @@ impl Client {
         };
         let path = format!("{base}/namespaces/{}/tables/{name}", segments[0]);
         if matches!(self.stores.lake.storage, Some(Storage::Vended { .. })) {
+            // Lakekeeper falls back on remote signing by itself, and not every catalog accepts a list here.
             request.headers.insert("x-iceberg-access-delegation", HeaderValue::from_static("vended-credentials"));
         }
         Some(path)
     }
 
     pub(super) fn record_delegation(&self, table_path: String, request: &Request, response: &[u8]) {
-        // With configured credentials only the encryption settings matter, so most responses need not be parsed.
-        let is_vended = matches!(self.stores.lake.storage, Some(Storage::Vended { .. }) | None);
-        if is_vended || str::from_utf8(response).is_ok_and(|text| text.contains("s3.sse.")) {
-            self.stores.vended.record(&table_path, response);
+        let (lake, vended) = (&self.stores.lake, &self.stores.vended);
+        let is_vended = matches!(lake.storage, Some(Storage::Vended { .. }) | None);
+        let common = self.config.table_properties(&lake.properties);
+        let matters = |text: &str| ALWAYS_APPLIED.iter().any(|name| text.contains(name));
+        if is_vended
+            || str::from_utf8(response).is_ok_and(matters)
+            || common.keys().any(|name| matters(name))
+            || vended.of_table(&table_path).is_some()
+        {
+            vended.record(&table_path, common, response);
         }
         if is_vended {
             let mut staged = self.staged.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,6 +65,23 @@ impl Client {
                 staged.truncate(STAGED_MAX);
             }
         }
+    }
+
+    /// Returns the `Authorization` value that the catalog has issued for the table with this path.
+    pub(crate) fn table_token(&self, table_path: &str) -> Option<HeaderValue> {
+        self.token_of(&*self.stores.vended.of_table(table_path)?)
+    }
+
+    /// A table is loaded with the catalog's credentials, which renews its token. A drop concerns its namespace.
+    pub(super) fn token_for(&self, request: &Request) -> Option<HeaderValue> {
+        match request.method {
+            Method::POST => self.table_token(request.path()),
+            _ => self.table_token(request.path().strip_suffix("/credentials")?),
+        }
+    }
+
+    pub(super) fn token_of(&self, grant: &Grant) -> Option<HeaderValue> {
+        bearer(grant.properties.get("token")?).filter(|_| !matches!(self.auth, Authenticator::Cloud { .. }))
     }
 
     fn staged_request(&self, table_path: &str) -> Option<Bytes> {
@@ -85,5 +114,9 @@ impl Vendor for Client {
             }
         }
         result.map(drop).map_err(|error| error.message())
+    }
+
+    async fn sign(&self, grant: &Grant, request: String) -> Result<http::Response<String>, String> {
+        self.request_signature(grant, request).await
     }
 }

@@ -15,6 +15,7 @@ mod list;
 mod oauth;
 mod options;
 mod retry;
+mod signer;
 mod table_commit;
 mod token;
 mod transport;

@@ -1,7 +1,7 @@
 //! The HTTP layer below `object_store` for one bucket.
 //!
-//! A request whose credentials are rejected is signed again with renewed ones and repeated. Doing that here covers
-//! every operation, including one part of a multipart upload or one page of a listing.
+//! A request is repeated while the store is busy, and with renewed credentials if its own are rejected. Doing that here
+//! covers every operation, including one part of a multipart upload or one page of a listing.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::header::RANGE;
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, StatusCode};
 use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{
@@ -19,14 +19,16 @@ use object_store::client::{
 };
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::multipart::MultipartStore;
-use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, CredentialProvider, ObjectStore};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::endpoint::{Endpoint, Protocol};
+use super::endpoint::{Access, Endpoint, Protocol};
 use super::object_url::EMPTY_SEGMENT_ENCODED;
+use super::retry::{self, Backoff};
+use super::signer::Signer;
 use crate::error::store::{ErrorKind, classify_response, from_response, generic, summarize};
-use crate::net::Profile;
-use crate::net::credential::{Credential, NoCredential};
+use crate::net::credential::{Credential, NoCredential, Source};
+use crate::net::{Profile, retry_after};
 
 /// How often one request is repeated with other credentials.
 const RENEWALS_MAX: u32 = 3;
@@ -39,6 +41,9 @@ pub(super) trait RemoteStore: ObjectStore + MultipartStore {}
 
 impl<T: ObjectStore + MultipartStore> RemoteStore for T {}
 
+/// A successful response, or a failed one whose body is reduced to its summary.
+type Attempt = Result<HttpResponse, http::Response<String>>;
+
 #[derive(Clone)]
 pub(super) struct Bucket {
     pub endpoint: Arc<Endpoint>,
@@ -50,17 +55,19 @@ impl Bucket {
     /// Builds a client for the bucket. This is cheap, since connections and credentials are shared. Credentials are
     /// always given, so `object_store` never falls back on the environment or a metadata service.
     pub fn open(&self) -> object_store::Result<Arc<dyn RemoteStore>> {
-        let Endpoint { protocol, base, bucket, scope, encryption, .. } = &*self.endpoint;
+        let Endpoint { protocol, base, bucket, scope, encryption, access, .. } = &*self.endpoint;
+        let retries = retry::for_outages(self.profile);
         Ok(match *protocol {
             Protocol::S3 { virtual_hosted } => {
                 let builder = AmazonS3Builder::new()
                     .with_bucket_name(bucket)
                     .with_region(scope)
+                    .with_skip_signature(matches!(access, Access::Signer(_)))
                     .with_virtual_hosted_style_request(virtual_hosted)
                     .with_endpoint(if virtual_hosted { self.endpoint.bucket_url() } else { base.clone() })
                     .with_credentials(self.provider::<AwsCredential>())
                     .with_http_connector(self.clone())
-                    .with_retry(self.retries());
+                    .with_retry(retries);
                 match encryption {
                     Some((kind, key)) => Arc::new(with_encryption(builder, kind, key.as_deref())?.build()?),
                     None => Arc::new(builder.build()?),
@@ -72,7 +79,7 @@ impl Bucket {
                     .with_base_url(base)
                     .with_credentials(self.provider::<GcpCredential>())
                     .with_http_connector(self.clone())
-                    .with_retry(self.retries())
+                    .with_retry(retries)
                     .build()?,
             ),
             Protocol::Azure => Arc::new(
@@ -82,7 +89,7 @@ impl Bucket {
                     .with_endpoint(base.clone())
                     .with_credentials(self.provider::<AzureCredential>())
                     .with_http_connector(self.clone())
-                    .with_retry(self.retries())
+                    .with_retry(retries)
                     .build()?,
             ),
         })
@@ -93,7 +100,7 @@ impl Bucket {
         let url = format!("{}/{}{query}", self.endpoint.bucket_url(), utf8_percent_encode(key, ESCAPED));
         let mut request =
             http::Request::builder().method(method).uri(url).body(HttpRequestBody::empty()).map_err(generic)?;
-        self.authorize(&mut request, &self.endpoint.source.get(None).await.map_err(generic)?);
+        self.authorize_afresh(&mut request).await.map_err(generic)?;
         let (head, body) = self.call(request).await.map_err(generic)?.into_parts();
         let body = body.bytes().await.map_err(generic)?;
         if head.status.is_success() { Ok(body) } else { Err(from_response(head.status, &body)) }
@@ -103,25 +110,38 @@ impl Bucket {
         Arc::new(Provider(self.clone(), PhantomData))
     }
 
-    fn retries(&self) -> RetryConfig {
-        let (pause_max_s, total_s) = match self.profile {
-            Profile::Interactive => (1, 40),
-            Profile::Batch => (15, 180),
-        };
-        let backoff = BackoffConfig { max_backoff: Duration::from_secs(pause_max_s), ..BackoffConfig::default() };
-        RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(total_s), backoff }
+    /// Authorizes a new or changed request. A signer does that for each attempt instead.
+    async fn authorize_afresh(&self, request: &mut HttpRequest) -> Result<(), NoCredential> {
+        if let Access::Keys(source) = &self.endpoint.access {
+            self.authorize(request, &source.get(None).await?);
+        }
+        Ok(())
     }
 
     fn authorize(&self, request: &mut HttpRequest, credential: &Credential) {
         credential.authorize(request, "s3", &self.endpoint.scope);
     }
 
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(&self, request: HttpRequest) -> Result<Attempt, HttpError> {
         let base_s = if self.profile == Profile::Interactive { 30 } else { 120 };
         let seconds = base_s + request.body().content_length() as u64 / SLOWEST_UPLOAD_BYTES_PER_S;
+        // S3 sends status 200 before it completes an upload, and reports a failure only in the body.
+        let may_fail_late = request.method() == Method::POST;
+        let timed_out = |_| HttpError::new(HttpErrorKind::Timeout, std::io::Error::from(std::io::ErrorKind::TimedOut));
         let response = tokio::time::timeout(Duration::from_secs(seconds), self.http.call(request)).await;
-        response
-            .map_err(|_| HttpError::new(HttpErrorKind::Timeout, std::io::Error::from(std::io::ErrorKind::TimedOut)))?
+        let (mut head, body) = response.map_err(timed_out)??.into_parts();
+        let has_failed = head.status.as_u16() >= 400;
+        if !has_failed && !may_fail_late {
+            return Ok(Ok(HttpResponse::from_parts(head, body)));
+        }
+        let body = body.bytes().await?;
+        let summary = summarize(&body);
+        match (has_failed, &summary) {
+            (false, None) => return Ok(Ok(HttpResponse::from_parts(head, body.into()))),
+            (false, Some(_)) => head.status = StatusCode::INTERNAL_SERVER_ERROR,
+            (true, _) => {}
+        }
+        Ok(Err(http::Response::from_parts(head, summary.unwrap_or_default())))
     }
 
     /// Finds out why a HEAD request was rejected. Its response has no body, so the request is repeated as a GET.
@@ -129,52 +149,82 @@ impl Bucket {
         *request.method_mut() = Method::GET;
         request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-0"));
         self.authorize(&mut request, credential);
-        let response = self.send(request).await.ok().filter(|response| response.status().is_client_error())?;
-        summarize(&response.into_body().bytes().await.ok()?)
+        let failed = self.send(request).await.ok()?.err()?;
+        failed.status().is_client_error().then(|| failed.into_body())
     }
+
+    async fn send_with_keys(&self, request: &mut HttpRequest, source: &dyn Source) -> Result<Attempt, HttpError> {
+        let mut renewals = 0;
+        loop {
+            let mut failed = match self.send(request.clone()).await? {
+                Err(failed) if is_denial(request, &failed) => failed,
+                other => return Ok(other),
+            };
+            let Ok(current) = source.get(None).await else { return Ok(Err(failed)) };
+            let rejected = current.was_used_for(request).then_some(&current);
+            let renewed = if renewals < RENEWALS_MAX { Some(source.get(rejected).await) } else { None };
+            if let Some(Ok(renewed)) = &renewed
+                && rejected != Some(renewed)
+            {
+                self.authorize(request, renewed);
+                renewals += 1;
+                continue;
+            }
+            if request.method() == Method::HEAD {
+                *failed.body_mut() = self.explain_head(request.clone(), &current).await.unwrap_or_default();
+            }
+            if let Some(Err(error)) = renewed {
+                *failed.body_mut() = format!("{}; {error}", failed.body().trim_end_matches('.'));
+            }
+            return Ok(Err(failed));
+        }
+    }
+
+    async fn send_signed(&self, request: &HttpRequest, signer: &Signer) -> Result<Attempt, HttpError> {
+        let mut was_denied = false;
+        loop {
+            let attempt = match signer.sign(request, &self.endpoint.scope, was_denied).await? {
+                Ok(signed) => self.send(signed).await?,
+                Err(failed) => return Ok(Err(failed)),
+            };
+            match attempt {
+                // The catalog's own key may have expired since it signed.
+                Err(failed) if !was_denied && is_denial(request, &failed) => was_denied = true,
+                other => return Ok(other),
+            }
+        }
+    }
+}
+
+/// Whether other credentials may help. Some stores report an expired token as a plain denial.
+fn is_denial(request: &HttpRequest, failed: &http::Response<String>) -> bool {
+    let status = failed.status().as_u16();
+    (request.method() == Method::HEAD && status == 400)
+        || matches!(classify_response(status, failed.body()), ErrorKind::Credentials | ErrorKind::Forbidden)
 }
 
 #[async_trait]
 impl HttpService for Bucket {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (source, mut renewals) = (&self.endpoint.source, 0);
         if request.uri().path().contains(EMPTY_SEGMENT_ENCODED) {
             let uri = http::Uri::try_from(request.uri().to_string().replace(EMPTY_SEGMENT_ENCODED, ""));
             *request.uri_mut() = uri.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-            let credential = source.get(None).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-            self.authorize(&mut request, &credential);
+            self.authorize_afresh(&mut request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         }
+        let mut backoff = Backoff::new(self.profile);
         loop {
-            let response = self.send(request.clone()).await?;
-            let status = response.status().as_u16();
-            if status < 400 {
-                return Ok(response);
+            let attempt = match &self.endpoint.access {
+                Access::Keys(source) => self.send_with_keys(&mut request, &**source).await?,
+                Access::Signer(signer) => self.send_signed(&request, signer).await?,
+            };
+            let failed = match attempt {
+                Ok(response) => return Ok(response),
+                Err(failed) => failed,
+            };
+            let is_busy = classify_response(failed.status().as_u16(), failed.body()) == ErrorKind::Busy;
+            if !is_busy || !backoff.wait(retry_after(failed.headers())).await {
+                return Ok(failed.map(Into::into));
             }
-            let (head, body) = response.into_parts();
-            let mut summary = summarize(&body.bytes().await?).unwrap_or_default();
-            let is_unexplained = request.method() == Method::HEAD && matches!(status, 400 | 403);
-            // Some stores report an expired token as a plain denial.
-            let kind = classify_response(status, &summary);
-            if (is_unexplained || matches!(kind, ErrorKind::Credentials | ErrorKind::Forbidden))
-                && let Ok(current) = source.get(None).await
-            {
-                let rejected = current.was_used_for(&request).then_some(&current);
-                let renewed = if renewals < RENEWALS_MAX { Some(source.get(rejected).await) } else { None };
-                if let Some(Ok(renewed)) = &renewed
-                    && rejected != Some(renewed)
-                {
-                    self.authorize(&mut request, renewed);
-                    renewals += 1;
-                    continue;
-                }
-                if is_unexplained {
-                    summary = self.explain_head(request, &current).await.unwrap_or_default();
-                }
-                if let Some(Err(error)) = renewed {
-                    summary = format!("{}; {error}", summary.trim_end_matches('.'));
-                }
-            }
-            return Ok(HttpResponse::from_parts(head, summary.into()));
         }
     }
 }
@@ -215,7 +265,10 @@ impl<T: fmt::Debug + Send + Sync + 'static> CredentialProvider for Provider<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let credential: Arc<dyn std::any::Any + Send + Sync> = match self.0.endpoint.source.get(None).await {
+        let Access::Keys(source) = &self.0.endpoint.access else {
+            return Err(generic(NoCredential("only the Iceberg catalog can sign requests".to_owned())));
+        };
+        let credential: Arc<dyn std::any::Any + Send + Sync> = match source.get(None).await {
             Ok(Credential::Aws(credential)) => credential,
             Ok(Credential::Google(credential)) => credential,
             Ok(Credential::Azure(credential)) => credential,

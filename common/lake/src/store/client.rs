@@ -15,6 +15,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use super::bucket::Bucket;
+use super::signer::Signatures;
 use super::vended::Vended;
 use super::{ObjectUrl, StoreError, reason};
 use crate::error::{LakeError, Result};
@@ -38,6 +39,7 @@ pub struct Stores {
     /// The configured S3 key or machine identity.
     pub(crate) source: Option<Arc<dyn Source>>,
     pub(crate) vended: Arc<Vended>,
+    pub(super) signatures: Arc<Signatures>,
     pub(super) requests: AtomicU64,
 }
 
@@ -52,7 +54,8 @@ impl Stores {
             Some(Storage::Identity { cloud, region, .. }) => Some(Identity::new(*cloud, region, &http)),
             _ => None,
         };
-        Self { lake: lake.clone(), profile, http, source, vended: Arc::default(), requests: AtomicU64::new(0) }
+        let (vended, signatures, requests) = Default::default();
+        Self { lake: lake.clone(), profile, http, source, vended, signatures, requests }
     }
 
     /// Returns the number of requests that the methods of this type have made, not counting retries.
@@ -72,9 +75,21 @@ impl Stores {
 
     /// Like [`Self::locate`], for multipart uploads with explicit identifiers. Returns `None` for a local file.
     pub fn multipart(&self, url: &str) -> Result<Option<(Arc<dyn MultipartStore>, Path)>> {
+        self.require_named_account(url)?;
         let Some(bucket) = self.bucket(url)? else { return Ok(None) };
         let store = bucket.open().map_err(|error| StoreError::Setup(reason(&error)))?;
         Ok(Some((store, ObjectUrl::parse(url).path()?)))
+    }
+
+    /// Fails if the catalog insists on planning the scans of a table, by which it may hide rows from this client.
+    pub fn require_client_planning(&self, location: &str) -> Result<()> {
+        match self.vended.plans_scans(location) {
+            true => Err(LakeError::Refused(format!(
+                "cannot read the table at {location} because its catalog requires server-side scan planning: set \
+                 scan-planning-mode to client in the catalog"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Names the store that holds `url`, for messages.
@@ -113,6 +128,7 @@ impl Stores {
     }
 
     pub async fn put(&self, url: &str, bytes: Bytes) -> Result<()> {
+        self.require_named_account(url)?;
         let (store, path) = self.locate(url)?;
         self.requests.fetch_add(1, Relaxed);
         store.put(&path, bytes.into()).await.map(drop).map_err(|source| failed("write", url, source))
@@ -120,6 +136,7 @@ impl Stores {
 
     /// Returns a writer that sends a small object in one request and a large one as a multipart upload.
     pub fn writer(&self, url: &str) -> Result<BufWriter> {
+        self.require_named_account(url)?;
         let (store, path) = self.locate(url)?;
         self.requests.fetch_add(1, Relaxed);
         Ok(BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(PARTS_AT_ONCE))
@@ -131,6 +148,7 @@ impl Stores {
         if parsed.is_managed() {
             return Ok(futures::stream::empty().boxed());
         }
+        self.require_named_account(location)?;
         let (store, path) = self.locate(location)?;
         let base = match (parsed.scheme, location.contains("://")) {
             ("file", true) => "file:///".to_owned(),

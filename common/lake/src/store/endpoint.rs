@@ -6,7 +6,8 @@ use std::sync::Arc;
 use coldfront_core::frame::{Cloud, Storage};
 use object_store::azure::{AzureAccessKey, AzureCredential};
 
-use super::vended::VendedSource;
+use super::signer::Signer;
+use super::vended::{Grant, VendedSource};
 use super::{ObjectUrl, StoreError, Stores};
 use crate::net::credential::{Credential, Source};
 use crate::net::variable;
@@ -23,6 +24,12 @@ pub(super) enum Protocol {
     Azure,
 }
 
+/// How requests are authorized.
+pub(super) enum Access {
+    Keys(Arc<dyn Source>),
+    Signer(Signer),
+}
+
 pub(super) struct Endpoint {
     pub protocol: Protocol,
     /// The URL of the service, without the bucket and without a trailing slash.
@@ -30,7 +37,9 @@ pub(super) struct Endpoint {
     pub bucket: String,
     /// The AWS region or the Azure account.
     pub scope: String,
-    pub source: Arc<dyn Source>,
+    pub access: Access,
+    /// The host by which URLs name the Azure account, if the account is known.
+    pub account_host: Option<String>,
     /// The values of the properties `s3.sse.type` and `s3.sse.key`.
     pub encryption: Option<(String, Option<String>)>,
 }
@@ -42,26 +51,27 @@ impl Stores {
         let foreign = || StoreError::Foreign(url.to_owned());
         // An Azure URL may name its account: abfss://container@account.dfs.core.windows.net/.
         let host = parsed.bucket.split_once('@').map_or("", |(_, host)| host);
+        let configured = || self.source.clone().map(Access::Keys).ok_or_else(foreign);
         let grant = self.vended.find(url);
         let is_vended = || grant.as_ref().is_some_and(|(_, grant)| grant.credential(family, "").is_some());
         let mut endpoint = match (family, &self.lake.storage) {
             ("s3" | "gs", Some(Storage::S3 { endpoint, region, url_style, use_ssl, .. })) => {
                 let base = endpoint.as_deref().map(|endpoint| with_scheme(endpoint, *use_ssl));
-                let source = self.source.clone().ok_or_else(foreign)?;
-                Endpoint::s3(&parsed, base.as_deref(), region, url_style != "path", source)
+                let access = configured()?;
+                Endpoint::s3(&parsed, base.as_deref(), region, url_style != "path", access)
             }
             (_, Some(Storage::Identity { cloud, endpoint, region, account })) => {
-                let (base, source) = (endpoint.as_deref(), self.source.clone().ok_or_else(foreign)?);
+                let (base, access) = (endpoint.as_deref(), configured()?);
                 match (family, cloud, account) {
-                    ("s3", Cloud::Aws, _) => Endpoint::s3(&parsed, base, region, base.is_none(), source),
+                    ("s3", Cloud::Aws, _) => Endpoint::s3(&parsed, base, region, base.is_none(), access),
                     ("gs", Cloud::Gcp, _) => {
-                        Endpoint::new(Protocol::Google, base.unwrap_or(GCS_ENDPOINT), bucket, "", source)
+                        Endpoint::new(Protocol::Google, base.unwrap_or(GCS_ENDPOINT), bucket, "", access)
                     }
                     // The token is sent only to the configured account, whatever host the URL names.
                     ("az", Cloud::Azure, Some(account))
                         if host.is_empty() || host.split('.').next() == Some(account) =>
                     {
-                        Endpoint::azure(account, base, bucket, source)
+                        Endpoint::azure(account, base, bucket, access)
                     }
                     _ => return Err(foreign()),
                 }
@@ -75,37 +85,11 @@ impl Stores {
             }
             ("s3" | "gs" | "az", Some(Storage::Vended { .. }) | None) => {
                 let (location, grant) = grant.clone().ok_or_else(foreign)?;
-                let get = |name: &str| grant.properties.get(name).map(String::as_str);
                 let account = host.split('.').next().unwrap_or_default();
-                let vended = self.vended.clone();
-                let source =
-                    Arc::new(VendedSource { vended, location, family: family.into(), account: account.into() });
-                match grant.credential(family, account).ok_or_else(foreign)? {
-                    Credential::Aws(_) => {
-                        let region = get("s3.region").or(get("client.region")).or(get("region"));
-                        let virtual_hosted = get("s3.path-style-access") != Some("true");
-                        Endpoint::s3(
-                            &parsed,
-                            get("s3.endpoint"),
-                            region.unwrap_or(DEFAULT_REGION),
-                            virtual_hosted,
-                            source,
-                        )
-                    }
-                    Credential::Google(_) => Endpoint::new(
-                        Protocol::Google,
-                        get("gcs.service.host").unwrap_or(GCS_ENDPOINT),
-                        bucket,
-                        "",
-                        source,
-                    ),
-                    Credential::Azure(_) => {
-                        // The host comes from the catalog and not from the URL, which a table's writer can choose.
-                        let (host, _) = grant.azure("adls.sas-token.", account).ok_or_else(foreign)?;
-                        let base = grant.azure("adls.connection-string.", account).map(|(_, base)| base);
-                        Endpoint::azure(host, base.filter(|base| base.starts_with("http")), bucket, source)
-                    }
-                }
+                self.delegated(&parsed, account, location, &grant).ok_or_else(|| match self.lake.storage {
+                    Some(_) => StoreError::NotDelegated(url.to_owned()),
+                    None => foreign(),
+                })?
             }
             _ => return Err(foreign()),
         };
@@ -117,38 +101,76 @@ impl Stores {
             .find_map(|from| Some((from.get("s3.sse.type")?.to_lowercase(), from.get("s3.sse.key").cloned())));
         endpoint.validated()
     }
+
+    /// Uses what the catalog offers. Keys are preferred, because a signature costs a request.
+    fn delegated(&self, url: &ObjectUrl<'_>, account: &str, location: String, grant: &Grant) -> Option<Endpoint> {
+        let ((family, bucket, _), vended) = (url.identity(), self.vended.clone());
+        let get = |name: &str| grant.properties.get(name).map(String::as_str);
+        let credential = grant.credential(family, account);
+        let access = match credential {
+            Some(_) => Access::Keys(Arc::new(VendedSource {
+                vended,
+                location,
+                family: family.into(),
+                account: account.into(),
+            })),
+            None if family == "s3" && grant.offers_signing() => {
+                Access::Signer(Signer { vended, signatures: self.signatures.clone(), location })
+            }
+            None => return None,
+        };
+        Some(match credential {
+            Some(Credential::Aws(_)) | None => {
+                let region = get("s3.region").or(get("client.region")).or(get("region")).unwrap_or(DEFAULT_REGION);
+                Endpoint::s3(url, get("s3.endpoint"), region, get("s3.path-style-access") != Some("true"), access)
+            }
+            Some(Credential::Google(_)) => {
+                Endpoint::new(Protocol::Google, get("gcs.service.host").unwrap_or(GCS_ENDPOINT), bucket, "", access)
+            }
+            Some(Credential::Azure(_)) => {
+                // The host comes from the catalog and not from the URL, which a table's writer can choose.
+                let (host, _) = grant.azure("adls.sas-token.", account)?;
+                let base = grant.azure("adls.connection-string.", account).map(|(_, base)| base);
+                Endpoint::azure(host, base.filter(|base| base.starts_with("http")), bucket, access)
+            }
+        })
+    }
 }
 
 impl Endpoint {
-    fn new(protocol: Protocol, base: &str, bucket: &str, scope: &str, source: Arc<dyn Source>) -> Self {
+    fn new(protocol: Protocol, base: &str, bucket: &str, scope: &str, access: Access) -> Self {
         let base = with_scheme(base.trim_end_matches('/'), true);
-        Self { protocol, base, bucket: bucket.to_owned(), scope: scope.to_owned(), source, encryption: None }
+        Self {
+            protocol,
+            base,
+            bucket: bucket.to_owned(),
+            scope: scope.to_owned(),
+            access,
+            account_host: None,
+            encryption: None,
+        }
     }
 
-    fn s3(
-        url: &ObjectUrl<'_>,
-        base: Option<&str>,
-        region: &str,
-        virtual_hosted: bool,
-        source: Arc<dyn Source>,
-    ) -> Self {
+    fn s3(url: &ObjectUrl<'_>, base: Option<&str>, region: &str, virtual_hosted: bool, access: Access) -> Self {
         if url.identity().0 == "gs" {
             let protocol = Protocol::S3 { virtual_hosted: false };
-            return Self::new(protocol, base.unwrap_or(GCS_ENDPOINT), url.bucket, "auto", source);
+            return Self::new(protocol, base.unwrap_or(GCS_ENDPOINT), url.bucket, "auto", access);
         }
         let aws = format!("https://s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
         // AWS's wildcard certificate does not cover a bucket name with dots.
         let virtual_hosted = virtual_hosted && (base.is_some() || !url.bucket.contains('.'));
-        Self::new(Protocol::S3 { virtual_hosted }, base.unwrap_or(&aws), url.bucket, region, source)
+        Self::new(Protocol::S3 { virtual_hosted }, base.unwrap_or(&aws), url.bucket, region, access)
     }
 
     /// `host` is the name of an account, optionally followed by `.dfs.` or `.blob.` and the suffix of its cloud.
-    fn azure(host: &str, base: Option<&str>, container: &str, source: Arc<dyn Source>) -> Self {
+    fn azure(host: &str, base: Option<&str>, container: &str, access: Access) -> Self {
         let mut parts = host.splitn(3, '.');
         let (account, suffix) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or(AZURE_PUBLIC_SUFFIX));
         let base =
             base.map_or_else(|| format!("https://{account}.blob.{suffix}"), |base| base.replacen(".dfs.", ".blob.", 1));
-        Self::new(Protocol::Azure, &base, container, account, source)
+        let in_base = base.split_once(".blob.").and_then(|(_, rest)| rest.split([':', '/']).next());
+        let account_host = Some(format!("{account}.dfs.{}", in_base.unwrap_or(suffix)));
+        Self { account_host, ..Self::new(Protocol::Azure, &base, container, account, access) }
     }
 
     pub fn bucket_url(&self) -> String {
@@ -184,11 +206,11 @@ fn with_scheme(endpoint: &str, use_ssl: bool) -> String {
 /// Uses a static key from the variables that DuckDB reads. No token service or metadata service is asked.
 fn from_environment(url: &ObjectUrl<'_>) -> Option<Endpoint> {
     let (key, secret) = (variable("AWS_ACCESS_KEY_ID")?, variable("AWS_SECRET_ACCESS_KEY")?);
-    let source = Arc::new(Credential::aws(&key, &secret, variable("AWS_SESSION_TOKEN").as_deref()));
+    let access = Access::Keys(Arc::new(Credential::aws(&key, &secret, variable("AWS_SESSION_TOKEN").as_deref())));
     let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
     let use_ssl = variable("DUCKDB_S3_USE_SSL").is_none_or(|value| !value.eq_ignore_ascii_case("false"));
     let base = variable("DUCKDB_S3_ENDPOINT").map(|endpoint| with_scheme(&endpoint, use_ssl));
-    Some(Endpoint::s3(url, base.as_deref(), region.as_deref().unwrap_or(DEFAULT_REGION), base.is_none(), source))
+    Some(Endpoint::s3(url, base.as_deref(), region.as_deref().unwrap_or(DEFAULT_REGION), base.is_none(), access))
 }
 
 fn from_connection_string(text: &str, container: &str) -> Result<Endpoint, StoreError> {
@@ -210,7 +232,10 @@ fn from_connection_string(text: &str, container: &str) -> Result<Endpoint, Store
     let in_endpoint = || get("blobendpoint")?.split("://").nth(1)?.split(['.', ':', '/']).next();
     let account = get("accountname").or_else(in_endpoint).ok_or_else(|| invalid("has no AccountName"))?;
     let host = format!("{account}.blob.{}", get("endpointsuffix").unwrap_or(AZURE_PUBLIC_SUFFIX));
-    Ok(Endpoint::azure(&host, get("blobendpoint"), container, Arc::new(credential)))
+    let mut endpoint = Endpoint::azure(&host, get("blobendpoint"), container, Access::Keys(Arc::new(credential)));
+    // A custom domain does not reveal the account.
+    endpoint.account_host.take_if(|_| get("accountname").is_none() && !endpoint.base.contains(".blob."));
+    Ok(endpoint)
 }
 
 #[cfg(test)]
@@ -225,7 +250,11 @@ mod tests {
     fn resolve(storage: Value, vended: Value, url: &str) -> String {
         let lake = Lake { storage: serde_json::from_value(storage).unwrap(), ..Lake::default() };
         let stores = Stores::new(&lake, Profile::Batch);
-        stores.vended.record("t", json!({"metadata": {"location": url}, "config": vended}).to_string().as_bytes());
+        stores.vended.record(
+            "t",
+            Default::default(),
+            json!({"metadata": {"location": url}, "config": vended}).to_string().as_bytes(),
+        );
         stores.locate(url).map_or_else(|error| error.to_string(), |_| stores.endpoint(url).unwrap().bucket_url())
     }
 

@@ -54,6 +54,11 @@ impl<'a> ObjectUrl<'a> {
         self.bucket.ends_with("--table-s3")
     }
 
+    /// Returns true for an Azure URL that lacks its account, or has a scheme that Iceberg does not know.
+    pub(super) fn is_azure_shorthand(&self) -> bool {
+        matches!(self.scheme, "az" | "azure") || (self.identity().0 == "az" && !self.bucket.contains('@'))
+    }
+
     /// Returns a value that is equal for all spellings of one object's URL, such as `s3://` and `s3a://`. Repeated
     /// slashes count as one, because file systems and some stores list such an object with a single slash.
     pub fn identity(&self) -> (&'a str, &'a str, Cow<'a, str>) {
@@ -71,6 +76,17 @@ impl<'a> ObjectUrl<'a> {
             true => self.key.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/").into(),
             false => self.key.trim_matches('/').into(),
         }
+    }
+}
+
+/// Returns the part of a URL below `root`. A root such as `az://container` covers every spelling of its container.
+pub fn below<'a>(url: &'a str, root: &str) -> Option<&'a str> {
+    let (inner, outer) = (ObjectUrl::parse(url), ObjectUrl::parse(root));
+    let (family, container, _) = inner.identity();
+    match outer.is_azure_shorthand() && (family, container) == ("az", outer.identity().1) {
+        true if outer.key.is_empty() => Some(inner.key).filter(|key| !key.is_empty()),
+        true => inner.key.strip_prefix(outer.key)?.strip_prefix('/'),
+        false => url.strip_prefix(root)?.strip_prefix('/'),
     }
 }
 

@@ -73,7 +73,7 @@ impl Stores {
         let results: Vec<_> = store.delete_stream(stream::iter(paths).map(Ok).boxed()).collect().await;
         // Even a 404 is checked object by object, since it may refer to the bulk operation itself.
         let Some(error) = results.into_iter().find_map(Result::err) else { return Ok(Vec::new()) };
-        if classify(&error) == ErrorKind::Unreachable {
+        if matches!(classify(&error), ErrorKind::Unreachable | ErrorKind::Busy) {
             return Ok(vec![(urls.len(), failed("remove", urls[0], error))]);
         }
         tracing::debug!(%error, "bulk delete failed; deleting the objects individually");

@@ -1,4 +1,4 @@
-//! The storage properties that the catalog returns with each table, indexed by location. They include temporary
+//! The configuration that the catalog returns with each table, indexed by location. It includes temporary
 //! credentials, which are renewed by loading the table again.
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,13 +20,17 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 const EVICTION_THRESHOLD: usize = 4096;
 const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-type Properties = BTreeMap<String, String>;
+pub type Properties = BTreeMap<String, String>;
+pub type HeaderLists = BTreeMap<String, Vec<String>>;
 
 /// The catalog, as the issuer of credentials.
 #[async_trait]
 pub trait Vendor: Send + Sync {
     /// Requests the credentials of a table again and passes them to [`Vended::record`].
     async fn reload(&self, table_path: &str) -> Result<(), String>;
+
+    /// Sends a request to a table's signer once. The body of a failed response is replaced with a message.
+    async fn sign(&self, grant: &Grant, request: String) -> Result<http::Response<String>, String>;
 }
 
 #[derive(Default)]
@@ -37,18 +41,29 @@ pub struct Vended {
 }
 
 /// The properties for the objects below one location.
-pub(super) struct Grant {
+pub struct Grant {
     pub properties: Properties,
+    pub signing: Option<Signing>,
     /// The table's path in the REST API.
-    table_path: String,
+    pub table_path: String,
     received: Instant,
     renew_at: Option<Instant>,
     /// Locked during a renewal; holds the time and result of the last attempt.
     renewal: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
+/// What must accompany each request to the signer.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Signing {
+    pub properties: Properties,
+    pub headers: HeaderLists,
+}
+
 #[derive(Deserialize)]
 struct Response {
+    #[serde(rename = "remote-signing-config")]
+    signing: Option<Signing>,
     metadata: Option<Metadata>,
     config: Option<Properties>,
     #[serde(rename = "storage-credentials")]
@@ -70,27 +85,29 @@ struct StorageCredential {
 
 impl Vended {
     /// Records the properties in a response to loading or creating a table, or to requesting its credentials.
-    pub fn record(&self, table_path: &str, response: &[u8]) {
-        let Ok(Response { metadata, config, credentials }) = serde_json::from_slice(response) else { return };
-        let (config, mut credentials) = (config.unwrap_or_default(), credentials.unwrap_or_default());
+    /// They take precedence over `common`, the properties of the whole catalog.
+    pub fn record(&self, table_path: &str, mut common: Properties, response: &[u8]) {
+        let Ok(Response { metadata, config, credentials, signing }) = serde_json::from_slice(response) else { return };
+        common.extend(config.unwrap_or_default());
+        let mut credentials = credentials.unwrap_or_default();
         // The longest prefix is applied last and therefore wins.
         credentials.sort_by_key(|credential| credential.prefix.len());
         let mut grants = self.grants.write().unwrap_or_else(PoisonError::into_inner);
-        let locations: Vec<(String, Properties)> = match &metadata {
+        let locations: Vec<(String, Properties, Option<Signing>)> = match &metadata {
             Some(Metadata { location, properties }) => {
                 let paths = ["write.data.path", "write.metadata.path"].map(|name| properties.as_ref()?.get(name));
                 let prefixes = credentials.iter().map(|credential| &credential.prefix);
                 let all = prefixes.chain(paths.into_iter().flatten()).chain([location]);
-                all.map(|url| (normalize(url), config.clone())).collect()
+                all.map(|url| (normalize(url), common.clone(), signing.clone())).collect()
             }
             None => (grants.iter().filter(|(_, grant)| grant.table_path == table_path))
-                .map(|(location, grant)| (location.clone(), grant.properties.clone()))
+                .map(|(location, grant)| (location.clone(), grant.properties.clone(), grant.signing.clone()))
                 .collect(),
         };
-        for (location, mut properties) in locations {
+        for (location, mut properties, signing) in locations {
             let matching = credentials.iter().filter(|credential| location.starts_with(&normalize(&credential.prefix)));
             properties.extend(matching.flat_map(|credential| credential.config.clone()));
-            grants.insert(location, Arc::new(Grant::new(table_path, properties)));
+            grants.insert(location, Arc::new(Grant { signing, ..Grant::new(table_path, properties) }));
         }
         // A table may have imported files outside all known locations. They get the credentials received last.
         if let Some(grant) = metadata.and_then(|metadata| grants.get(&normalize(&metadata.location)).cloned()) {
@@ -109,7 +126,23 @@ impl Vended {
         locations.find_map(|location| self.at(location).map(|grant| (location.to_owned(), grant)))
     }
 
-    fn at(&self, location: &str) -> Option<Arc<Grant>> {
+    /// Returns the grant that was last received for the table with this path in the REST API.
+    pub fn of_table(&self, table_path: &str) -> Option<Arc<Grant>> {
+        let grants = self.grants.read().unwrap_or_else(PoisonError::into_inner);
+        grants.values().filter(|grant| grant.table_path == table_path).max_by_key(|grant| grant.received).cloned()
+    }
+
+    /// Whether the catalog forbids clients to choose the files for a scan of the table at this location.
+    pub(super) fn plans_scans(&self, location: &str) -> bool {
+        let grant = Some(normalize(location)).filter(|key| !key.is_empty()).and_then(|key| self.at(&key));
+        grant.is_some_and(|grant| grant.is("scan-planning-mode", "server"))
+    }
+
+    pub(super) fn vendor(&self) -> Option<Arc<dyn Vendor>> {
+        self.vendor.get()?.upgrade()
+    }
+
+    pub(super) fn at(&self, location: &str) -> Option<Arc<Grant>> {
         self.grants.read().unwrap_or_else(PoisonError::into_inner).get(location).cloned()
     }
 }
@@ -131,7 +164,38 @@ impl Grant {
             let left = Duration::from_millis(expiry_ms).saturating_sub(std::time::UNIX_EPOCH.elapsed().ok()?);
             received.checked_add(left.saturating_sub(RENEWAL_MARGIN).max(left / 2).max(RENEWAL_INTERVAL))
         });
-        Self { properties, table_path: table_path.to_owned(), received, renew_at, renewal: Default::default() }
+        Self {
+            properties,
+            signing: None,
+            table_path: table_path.to_owned(),
+            received,
+            renew_at,
+            renewal: Default::default(),
+        }
+    }
+
+    fn is(&self, name: &str, value: &str) -> bool {
+        self.properties.get(name).is_some_and(|own| own.eq_ignore_ascii_case(value))
+    }
+
+    pub fn offers_signing(&self) -> bool {
+        self.signing.is_some() || self.is("s3.remote-signing-enabled", "true")
+    }
+
+    /// Loads the table again. Requests that wait for the lock share any attempt that has ended after `since`.
+    pub(super) async fn renew(&self, vendor: &dyn Vendor, since: Instant) -> Result<(), String> {
+        let mut last = self.renewal.lock().await;
+        if let Some((_, result)) = last.as_ref().filter(|(at, _)| *at >= since) {
+            return result.clone();
+        }
+        let result = vendor.reload(&self.table_path).await;
+        last.insert((Instant::now(), result)).1.clone()
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.renew_at.is_some_and(|at| at <= now)
+            && (self.renewal.try_lock())
+                .is_ok_and(|last| last.as_ref().is_none_or(|(at, _)| at.elapsed() > RENEWAL_INTERVAL))
     }
 
     /// Returns the credential for a family of URL schemes; `account` applies to Azure.
@@ -174,27 +238,12 @@ impl Source for VendedSource {
     async fn get(&self, rejected: Option<&Credential>) -> Result<Credential, NoCredential> {
         let now = Instant::now();
         let (grant, credential) = self.current()?;
-        let Some(vendor) = self.vended.vendor.get().and_then(Weak::upgrade) else { return Ok(credential) };
         let is_rejected = rejected == Some(&credential);
-        let mut last = if is_rejected {
-            grant.renewal.lock().await
-        } else if grant.renew_at.is_some_and(|at| at <= now)
-            && let Ok(last) = grant.renewal.try_lock()
-            && last.as_ref().is_none_or(|(at, _)| at.elapsed() > RENEWAL_INTERVAL)
-        {
-            last
-        } else {
+        let Some(vendor) = self.vended.vendor().filter(|_| is_rejected || grant.is_due(now)) else {
             return Ok(credential);
         };
-        // Requests that waited for the lock share the attempt that was made in the meantime.
-        if last.as_ref().is_none_or(|(at, _)| *at < now) {
-            let result = vendor.reload(&grant.table_path).await;
-            *last = Some((Instant::now(), result));
-        }
-        match &*last {
-            Some((_, Err(cause))) if is_rejected => {
-                Err(NoCredential(format!("could not renew the credentials: {cause}")))
-            }
+        match grant.renew(&*vendor, now).await {
+            Err(cause) if is_rejected => Err(NoCredential(format!("could not renew the credentials: {cause}"))),
             _ => Ok(self.current()?.1),
         }
     }
@@ -219,9 +268,14 @@ mod tests {
             let config = json!({"gcs.oauth2.token": token, "gcs.oauth2.token-expires-at": expiry});
             self.0.record(
                 table_path,
+                Properties::new(),
                 json!({"metadata": {"location": "gs://b"}, "config": config}).to_string().as_bytes(),
             );
             Ok(())
+        }
+
+        async fn sign(&self, _: &Grant, _: String) -> Result<http::Response<String>, String> {
+            Err("this catalog does not sign".to_owned())
         }
     }
 
@@ -250,12 +304,16 @@ mod tests {
             let response = json!({"metadata": {"location": format!("s3://b/{table}/")}, "config": {"k": "config"},
                 "storage-credentials": [{"prefix": format!("s3://b/{table}/private"), "config": {"k": "private"}},
                                         {"prefix": "s3", "config": {"k": table}}]});
-            vended.record(table, response.to_string().as_bytes());
+            vended.record(table, Properties::new(), response.to_string().as_bytes());
         }
         let found = |url| vended.find(url).unwrap().1.properties["k"].clone();
         let urls = ["s3a://b/t/data/x", "s3://b/t", "s3://b/t2/x", "s3://b/t/private/x", "s3://imported/x"];
         assert_eq!(urls.map(found), ["t", "t", "t2", "private", "t2"]);
-        vended.record("t", br#"{"storage-credentials": [{"prefix": "s3://b/t", "config": {"k": "new"}}]}"#);
+        vended.record(
+            "t",
+            Properties::new(),
+            br#"{"storage-credentials": [{"prefix": "s3://b/t", "config": {"k": "new"}}]}"#,
+        );
         assert_eq!(urls.map(found), ["new", "new", "t2", "new", "t2"]);
     }
 }

@@ -72,7 +72,7 @@ struct Snapshot<'a> {
 fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
     let mut response: Object = serde_json::from_slice(response).ok()?;
     // DuckDB does no object I/O of its own, so it must not see storage credentials.
-    response.retain(|key, _| key != "config" && key != "storage-credentials");
+    response.retain(|key, _| key != "config" && key != "storage-credentials" && key != "remote-signing-config");
     let mut metadata: Object = serde_json::from_str(response.remove("metadata")?.get()).ok()?;
     let snapshots = match parsed::<Option<i64>>(&metadata, "current-snapshot-id")? {
         // DuckDB would treat any listed snapshot as the head. Older writers use -1 for "none".
