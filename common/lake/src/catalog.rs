@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::embedded::catalog::{Embedded, Pointers};
 use crate::error::{LakeError, Result};
-use crate::metadata::{Loaded, Refs};
+use crate::metadata::{Loaded, Refs, unknown};
 use crate::net::Profile;
 use crate::rest::{Client, Sender};
 pub use crate::rest::{TableCommit, TableId};
@@ -125,7 +125,7 @@ impl Catalog {
         let text = response.metadata.get().as_bytes();
         // `TableMetadata` does not expose the references, so they are parsed separately.
         let Refs { refs } = self.client.parse(&what, text)?;
-        let metadata = Arc::new(self.client.parse(&what, text)?);
+        let metadata = Arc::new(unknown::parse(text).or_else(|_| self.client.parse(&what, text))?);
         Ok(Loaded { metadata, refs, metadata_location: response.metadata_location })
     }
 
@@ -149,7 +149,7 @@ impl Catalog {
     /// After [`LakeError::InDoubt`] the commit may have been applied, and after [`LakeError::PartlyCommitted`] a part of
     /// it was. After any other error nothing was applied, and nothing will be.
     pub async fn commit(&self, tables: &[TableCommit], sender: &dyn Sender) -> Result<()> {
-        if !tables.is_empty() && !tables.iter().any(TableCommit::stands_alone) && self.commits_together().await? {
+        if self.uses_transaction(tables).await? {
             return self.client.commit_transaction(tables, sender).await;
         }
         for (applied, commit) in tables.iter().enumerate() {
@@ -159,6 +159,14 @@ impl Catalog {
             })?;
         }
         Ok(())
+    }
+
+    async fn uses_transaction(&self, tables: &[TableCommit]) -> Result<bool> {
+        if tables.is_empty() || tables.iter().any(TableCommit::stands_alone) || !self.commits_together().await? {
+            return Ok(false);
+        }
+        // A table's token is valid only at the table's own endpoint.
+        Ok(tables.len() > 1 || self.client.table_token(&self.client.table_path(&tables[0].table).await?).is_none())
     }
 
     /// Like [`Self::commit`] for one table, but returns the table's new state.

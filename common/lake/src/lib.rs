@@ -16,7 +16,8 @@
 //! | `rest`, `deletes`, `vectors` | the REST client; delete files; vector indexes |
 //! | `view`, `history` | the live files of a snapshot; history files |
 //! | `parquet`, `read` | single Parquet files; reading manifests |
-//! | `io`, `manifest`, `metadata`, `nested` | object I/O; the Avro codec; table metadata; lists and structs |
+//! | `io`, `manifest`, `nested` | object I/O; the Avro codec; lists and structs |
+//! | `metadata` | table metadata |
 //! | `store` | object stores |
 //! | `error` | errors |
 //! | `net`, `order`, `partition_schema`, `percent` | HTTP and credentials; sort keys; partition types; URL encoding |

@@ -9,8 +9,8 @@ use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::io::ObjectIo;
+use coldfront_lake::metadata::unknown;
 use iceberg::spec::TableMetadata;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::catalog_table::CatalogTable;
@@ -34,7 +34,7 @@ impl Instance {
         let lake = self.require_catalog()?;
         let metadata = match (lake.embedded(), source) {
             (Some(catalog), Some(Source::File(location))) => {
-                self.metadata_file::<TableMetadata>(catalog, location, is_canceled)?
+                self.metadata_file(catalog, location, unknown::parse, is_canceled)?
             }
             (Some(_), _) => return Err(error::no_table(table)),
             (None, _) => self.rest_table(table, source, false, is_canceled)?.loaded(lake.catalog())?.metadata.clone(),
@@ -59,7 +59,7 @@ impl Instance {
         let found = self.rest_table(table, source, true, is_canceled)?;
         let described = match found.loaded(self.require_catalog()?.catalog()) {
             Ok(loaded) => description(&loaded.metadata),
-            // A table with a type that the engine does not know can still be released or dropped.
+            // A table that the engine cannot parse can still be released or dropped.
             Err(_) => found.outline.description(),
         };
         described.uuid.iter().try_for_each(|uuid| self.refuse_other(table, uuid))?;
@@ -90,10 +90,11 @@ impl Instance {
     }
 
     /// Reads a metadata file of the embedded lake, which never changes, as any type.
-    pub(super) fn metadata_file<T: DeserializeOwned + Send + Sync + 'static>(
+    pub(super) fn metadata_file<T: Send + Sync + 'static>(
         &self,
         catalog: &embedded::Catalog,
         location: &str,
+        parse: fn(&[u8]) -> serde_json::Result<T>,
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<Arc<T>, Failure> {
         let objects = &self.objects;
@@ -111,7 +112,7 @@ impl Instance {
             true => stored,
             false => catalog.metadata(location).map_err(|e| error::from_embedded(&e))?.into(),
         };
-        let parsed = serde_json::from_slice(&text).map_err(|cause| {
+        let parsed = parse(&text).map_err(|cause| {
             io.object(location).evict(text.len() as u64);
             failure(sqlstate::IO_ERROR, format!("could not parse metadata file {location}: {cause}"))
         })?;
@@ -152,10 +153,18 @@ impl Instance {
 }
 
 pub fn description(metadata: &TableMetadata) -> Description {
+    let omitted = unknown::columns(metadata).into_iter().map(|(name, kind)| json!({"name": name, "type": kind}));
     Description {
         uuid: (!metadata.uuid().is_nil()).then(|| metadata.uuid().to_string()),
         format_version: metadata.format_version() as u32,
-        columns: metadata.current_schema().as_struct().fields().iter().map(|field| json!(**field)).collect(),
+        columns: metadata
+            .current_schema()
+            .as_struct()
+            .fields()
+            .iter()
+            .map(|field| json!(**field))
+            .chain(omitted)
+            .collect(),
         properties: metadata.properties().clone(),
     }
 }

@@ -145,7 +145,9 @@ impl Instance {
         let name = TableRef::new(&*request.namespace, &*request.table);
         lake.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
         let table = match (lake.embedded(), &request.metadata) {
-            (Some(catalog), Some(Source::File(location))) => self.metadata_file(catalog, location, &|| false)?,
+            (Some(catalog), Some(Source::File(location))) => {
+                self.metadata_file(catalog, location, |text| serde_json::from_slice(text), &|| false)?
+            }
             (_, None) if !request.fresh && !lake.has_cached_head(&name) => {
                 return self.stats.get(lake, &name).map_err(|e| error::from_catalog(&e));
             }

@@ -60,7 +60,7 @@ impl Statistics {
             (column.lower, column.upper) = bounds(lower, file.upper_bounds().get(id), has_no_nan);
         }
         for (field, value) in spec.fields().iter().zip(partition) {
-            if let Some(value) = value {
+            if let Some(value) = value.as_ref().filter(|_| field.transform != Transform::Unknown) {
                 builder.add_partitions(field, schema, value, value);
                 // Every transform maps NULL to NULL.
                 builder.columns.entry(field.source_id).or_default().nulls.get_or_insert(0);

@@ -22,6 +22,7 @@ $$;
 
 -- Returns the columns of an Iceberg table in order, with their PostgreSQL types. Nested columns (lists, structs and
 -- maps) are read as jsonb, unless p_types names the array or composite type that would be stored in the same way.
+-- The type is NULL if there is no equivalent.
 CREATE OR REPLACE FUNCTION coldfront._lake_columns(p_ref text, p_types jsonb)
     RETURNS TABLE (name text, type text, not_null boolean, is_nested boolean)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -40,10 +41,10 @@ BEGIN
             is_nested := false;
         ELSIF is_nested THEN
             v_own := 'jsonb';
-        ELSIF v_own IS NULL THEN
+        ELSIF v_own IS NULL AND v_wanted IS NOT NULL THEN
             RAISE EXCEPTION 'coldfront: column "%" of % has type %, which has no PostgreSQL equivalent',
                 v_column.name, p_ref, v_column.storage
-                USING ERRCODE = '0A000', HINT = 'Use coldfront.query() to read this table.';
+                USING ERRCODE = '0A000', HINT = 'Omit it from p_types to adopt the table without this column.';
         END IF;
         name := v_column.name;
         type := coalesce(v_wanted, v_own);
@@ -123,6 +124,7 @@ DECLARE
     v_format     text;
     v_unknown    text;
     v_nested     text[];
+    v_omitted    text[];
     v_vectors    text[];
     v_checks     text[];
 BEGIN
@@ -140,9 +142,18 @@ BEGIN
          vectors AS (SELECT name FROM lake
                       WHERE CASE WHEN ('_cf_vec_list_' || name, 'integer') IN (SELECT name, type FROM lake)
                                  THEN coldfront._iceberg_storage_type(type) = 'FLOAT[]' END)
-    SELECT jsonb_agg(lake), array_agg(name), '{}' || array_agg(name) FILTER (WHERE is_nested), ARRAY(TABLE vectors)
-      INTO v_columns, v_names, v_nested, v_vectors
-      FROM lake WHERE name NOT IN (SELECT '_cf_vec_list_' || name FROM vectors);
+    SELECT jsonb_agg(lake), array_agg(name), '{}' || array_agg(name) FILTER (WHERE is_nested), ARRAY(TABLE vectors),
+           ARRAY(SELECT name FROM lake WHERE type IS NULL)
+      INTO v_columns, v_names, v_nested, v_vectors, v_omitted
+      FROM lake WHERE type IS NOT NULL AND name NOT IN (SELECT '_cf_vec_list_' || name FROM vectors);
+    FOREACH v_unknown IN ARRAY v_omitted LOOP
+        IF p_writable OR v_columns IS NULL THEN
+            RAISE EXCEPTION 'coldfront: the type of column "%" of % has no PostgreSQL equivalent', v_unknown, v_ref
+                USING ERRCODE = '0A000', HINT = 'Any other columns can be adopted without p_writable.';
+        END IF;
+        RAISE WARNING 'coldfront: column "%" of % is omitted because its type has no PostgreSQL equivalent',
+            v_unknown, v_ref;
+    END LOOP;
     SELECT k INTO v_unknown FROM jsonb_object_keys(p_types) AS k WHERE k <> ALL (v_names) LIMIT 1;
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: % has no column "%", which p_types specifies', v_ref, v_unknown

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use iceberg::TableUpdate;
 use iceberg::spec::{MAIN_BRANCH, TableMetadata};
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::embedded::contents::{damaged, unless_lost};
 use crate::embedded::{Error, Files, Result};
 use crate::history::{self, FILE_PROPERTY, History, Trim};
-use crate::metadata::{Refs, now_ms};
+use crate::metadata::{Refs, now_ms, unknown};
 
 impl Files {
     /// Writes a durable history file if one is due, and returns the updates to append to a commit on `base`.
@@ -49,7 +48,7 @@ impl Files {
         if json["properties"][FILE_PROPERTY].is_null() {
             return Ok(Vec::new());
         }
-        let metadata = TableMetadata::deserialize(&json).map_err(|_| damaged(location))?;
+        let metadata = unknown::from_json(&json).map_err(|_| damaged(location))?;
         let history = History::read_with(&metadata, |url| self.history_file(url))?;
         Ok(history.lost.iter().map(|url| self.resolve(url)).collect())
     }
@@ -60,13 +59,14 @@ impl Files {
         if json["properties"][FILE_PROPERTY].is_null() {
             return Ok((json, Vec::new()));
         }
-        let metadata = TableMetadata::deserialize(&json).map_err(|_| damaged(location))?;
+        let metadata = unknown::from_json(&json).map_err(|_| damaged(location))?;
         let history = History::read_with(&metadata, |url| self.history_file(url))?;
         let restored = history.restored_json(&metadata).and_then(|text| serde_json::from_str::<Value>(&text));
         let mut restored = restored.map_err(|_| damaged(location))?;
-        for field in ["snapshots", "snapshot-log", "properties"] {
+        for field in ["snapshots", "snapshot-log"] {
             json[field] = restored[field].take();
         }
+        json["properties"].as_object_mut().and_then(|properties| properties.remove(FILE_PROPERTY));
         Ok((json, history.files().iter().map(|url| self.resolve(url)).collect()))
     }
 }

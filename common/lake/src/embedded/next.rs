@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::embedded::layout::METADATA_PATH;
 use crate::embedded::{Error, Files, Result};
 use crate::error::LakeError;
-use crate::metadata::writable;
+use crate::metadata::{unknown, writable};
 use crate::{history, manifest};
 
 /// A metadata file that has been written but not yet committed.
@@ -29,7 +29,7 @@ impl Files {
     /// Reads and parses a metadata file.
     pub fn metadata(&self, location: &str) -> Result<TableMetadata> {
         let text = self.read(location)?;
-        serde_json::from_slice(&text).map_err(|e| Error::Broken(format!("{location} cannot be read: {e}")))
+        unknown::parse(&text).map_err(|e| Error::Broken(format!("{location} cannot be read: {e}")))
     }
 
     /// Writes the metadata file that follows `from`. A new table starts from `staged` instead.
@@ -58,7 +58,7 @@ impl Files {
             builder = update.apply(builder).map_err(refused)?;
         }
         let metadata = builder.build().map_err(refused)?.metadata;
-        let content = serde_json::to_vec(&metadata).map_err(|e| Error::Broken(e.to_string()))?;
+        let content = unknown::to_vec(&metadata).map_err(|e| Error::Broken(e.to_string()))?;
         let version = from.map_or(0, |from| version(from) + 1);
         let directory = match metadata.properties().get(METADATA_PATH) {
             Some(directory) => directory.trim_end_matches('/').to_owned(),

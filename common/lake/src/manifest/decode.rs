@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use iceberg::spec::{
     DataContentType, DataFileBuilder, Datum, FieldSummary, Literal, ManifestContentType, ManifestEntry, ManifestFile,
-    ManifestStatus, NestedField, PartitionSpec, PrimitiveType, Schema, SchemaRef, Struct, StructType, Type,
+    ManifestStatus, NestedField, PartitionSpec, PrimitiveType, Schema, SchemaRef, Struct, StructType, Transform, Type,
 };
 use serde_json::{Value, json};
 
@@ -15,6 +15,7 @@ use super::avro::Token::{self, Branch, Bytes, Fixed, Items, Long, Null, Record};
 use super::bounds::{self, Side};
 use super::field::*;
 use crate::error::{LakeError, Result};
+use crate::metadata::unknown;
 
 /// Format version 1 may omit the IDs of partition fields, which are then numbered from this value.
 const FIRST_PARTITION_FIELD_ID: i32 = 1000;
@@ -84,9 +85,9 @@ fn summaries(tokens: Tokens<'_>) -> Option<Vec<FieldSummary>> {
 pub fn decode(file: &ManifestFile, bytes: &[u8]) -> Result<ManifestContent> {
     let damaged = |cause| LakeError::damaged(&file.manifest_path, cause);
     let decoder = Decoder::new(bytes).ok_or_else(|| damaged("it is not a valid manifest"))?;
-    let schema = serde_json::from_slice(decoder.properties.get("schema").copied().unwrap_or_default())
+    let (schema, spec) = definition(&decoder)
         .map_err(|error| LakeError::metadata(format!("the schema in manifest {}", file.manifest_path))(error.into()))?;
-    let mut content = ManifestContent::new(&decoder, schema, file.partition_spec_id)
+    let mut content = ManifestContent::new(schema, &spec, file.partition_spec_id)
         .ok_or_else(|| damaged("the manifest has an invalid partition spec"))?;
     let mut next_row_id = file.first_row_id.filter(|_| file.content == ManifestContentType::Data);
     let entries = decoder.records(|tokens| content.entry(tokens, file, &mut next_row_id));
@@ -100,10 +101,19 @@ pub fn decode(file: &ManifestFile, bytes: &[u8]) -> Result<ManifestContent> {
     Ok(content)
 }
 
+/// Returns the schema and the partition fields of a manifest, without unknown types and transforms.
+fn definition(decoder: &Decoder<'_>) -> serde_json::Result<(Schema, Value)> {
+    let parse = |name: &str| serde_json::from_slice::<Value>(decoder.properties.get(name).copied().unwrap_or_default());
+    let spec = parse("partition-spec").unwrap_or_default();
+    let mut table = json!({"partition-spec": spec.get("fields").unwrap_or(&spec)});
+    table["schema"] = parse("schema")?;
+    unknown::reduce(&mut table, &[]);
+    Ok((serde_json::from_value(table["schema"].take())?, table["partition-spec"].take()))
+}
+
 impl ManifestContent {
-    fn new(decoder: &Decoder<'_>, schema: Schema, spec_id: i32) -> Option<Self> {
-        let spec: Value = serde_json::from_slice(decoder.properties.get("partition-spec")?).ok()?;
-        let mut fields = spec.get("fields").unwrap_or(&spec).as_array()?.clone();
+    fn new(schema: Schema, fields: &Value, spec_id: i32) -> Option<Self> {
+        let mut fields = fields.as_array()?.clone();
         for (field, id) in fields.iter_mut().zip(FIRST_PARTITION_FIELD_ID..) {
             field.as_object_mut()?.entry("field-id").or_insert(id.into());
         }
@@ -181,8 +191,13 @@ impl ManifestContent {
 
     fn partition(&self, tokens: Tokens<'_>) -> Option<Struct> {
         let mut values = values(tokens);
-        let fields = self.partition_type.fields().iter().map(|field| match values.next()? {
+        let fields = self.partition_type.fields().iter().zip(self.spec.fields());
+        let fields = fields.map(|(field, term)| match values.next()? {
             Null => Some(None),
+            // The value may have any type, and serves only to match delete files with data files.
+            Bytes(value) | Fixed(value) if term.transform == Transform::Unknown && str::from_utf8(value).is_err() => {
+                Some(Some(Literal::string(value.escape_ascii())))
+            }
             value => partition_value(value, field.field_type.as_primitive_type()?).map(Some),
         });
         fields.collect()

@@ -1,6 +1,7 @@
 //! The parts of a table's metadata that readers, writers and catalogs share.
 
 pub mod summary;
+pub mod unknown;
 pub mod writable;
 
 use std::collections::HashMap;

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
 
+use super::unknown;
 use crate::error::{LakeError, Result};
 use crate::store::object_url;
 
 pub fn check(what: &str, metadata: &TableMetadata) -> Result<()> {
+    unknown::check_rows(what, metadata)?;
     match metadata.format_version() {
         FormatVersion::V2 => {}
         FormatVersion::V1 => {

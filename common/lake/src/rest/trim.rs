@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use iceberg::spec::{MAIN_BRANCH, TableMetadata};
+use iceberg::spec::MAIN_BRANCH;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Client, TableCommit, TableId};
 use crate::error::{LakeError, Result};
 use crate::history::{self, SNAPSHOTS_BEFORE_FIRST_TRIM, SNAPSHOTS_PER_TRIM, Trim};
-use crate::metadata::{Refs, now_ms};
+use crate::metadata::{Refs, now_ms, unknown};
 
 /// The sequence number at which each table was last considered, since doing so costs a request.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Client {
     async fn trim(&self, commit: &mut TableCommit) -> Result<Option<String>> {
         let response: Value = self.parse(&commit.table.to_string(), &self.load(&commit.table).await?)?;
         let table = &response["metadata"];
-        let (Ok(metadata), Ok(Refs { refs })) = (TableMetadata::deserialize(table), Refs::deserialize(table)) else {
+        let (Ok(metadata), Ok(Refs { refs })) = (unknown::from_json(table), Refs::deserialize(table)) else {
             return Ok(None);
         };
         let sets_other_ref =
@@ -70,7 +70,7 @@ impl Client {
     /// on that base can be determined.
     pub async fn restore_snapshots(&self, metadata: &mut Value, base: Option<i64>) -> Result<()> {
         if metadata["properties"][history::FILE_PROPERTY].is_string()
-            && let Ok(parsed) = TableMetadata::deserialize(&*metadata)
+            && let Ok(parsed) = unknown::from_json(metadata)
         {
             let restored = history::back_to(&*self.stores, &Arc::new(parsed), base).await?;
             metadata["snapshots"] = json!(*restored)["snapshots"].take();

@@ -4,6 +4,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{Method, Response, StatusCode};
 use coldfront_core::ident::TableRef;
 use coldfront_lake::embedded::is_staging_property;
+use coldfront_lake::metadata::unknown;
 use coldfront_lake::percent::decode_namespace;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -37,7 +38,10 @@ pub async fn answer(entry: &Entry, lease: &State, route: Route, mut incoming: Cl
         Route::Table { namespace, table } => {
             let table = TableRef::new(namespace.join("."), table);
             match lease.view.tables.get(&table) {
-                Some(Some(metadata)) => show(entry, &**metadata, lease.view.metadata_files.get(&table)).await,
+                Some(Some(metadata)) => match (unknown::restored(metadata), lease.view.metadata_files.get(&table)) {
+                    (Some(complete), file) => show(entry, &known_to_duckdb(complete), file).await,
+                    (None, file) => show(entry, &**metadata, file).await,
+                },
                 Some(None) => error(StatusCode::NOT_FOUND, "NoSuchTableException", "the table does not exist"),
                 None => super::answer(entry, route, incoming).await,
             }
@@ -125,6 +129,16 @@ fn namespace_of(object: &Value) -> Option<String> {
 
 fn table_of(identifier: &Value) -> Option<TableRef> {
     Some(TableRef::new(namespace_of(identifier)?, identifier["name"].as_str()?))
+}
+
+/// DuckDB knows two more types than the engine does, but rejects even a sort order with an unknown transform.
+fn known_to_duckdb(mut metadata: Value) -> Value {
+    unknown::reduce(&mut metadata, &["variant", "geometry"]);
+    let orders = metadata["sort-orders"].as_array_mut().into_iter().flatten();
+    for keys in orders.filter_map(|order| order.get_mut("fields")?.as_array_mut()) {
+        keys.retain(|key| key["transform"] != unknown::TRANSFORM);
+    }
+    metadata
 }
 
 /// Returns the response to loading a table with this metadata.

@@ -2,9 +2,10 @@
 //!
 //! DuckDB 1.5.5 looks up the source column of every current or former partition field. If another program has dropped
 //! it, a read fails or aborts the process. Such a field is presented as the `void` transform of another column. DuckDB
-//! finds no value for it in any file, and so prunes nothing by it.
+//! finds no value for it in any file, and so prunes nothing by it. The same is done for an unknown transform.
 
 use coldfront_core::partition::ICEBERG_BUCKET;
+use coldfront_lake::metadata::unknown;
 use serde_json::Value;
 
 use super::head::{Object, number, parsed};
@@ -18,14 +19,17 @@ const STRING_TYPES: &[&str] = &["binary", "string"];
 /// Returns the rewritten partition specs, or `None` if they cannot be parsed.
 pub fn shown(metadata: &Object) -> Option<Vec<Value>> {
     let mut specs: Vec<Value> = parsed(metadata, "partition-specs")?;
+    let is_unknown = |field: &Value| field["transform"] == unknown::TRANSFORM;
     // If the table has only one spec, all its source columns exist.
-    if specs.len() > 1 {
+    if specs.len() > 1 || specs.iter().filter_map(|spec| spec["fields"].as_array()).flatten().any(is_unknown) {
         let schemas: Vec<Value> = parsed(metadata, "schemas")?;
         let current = number(metadata, "current-schema-id")?;
         let schema = schemas.iter().find(|schema| schema["schema-id"] == current)?;
         for spec in &mut specs {
             for field in spec.get_mut("fields")?.as_array_mut()? {
-                if let Some(id) = field["source-id"].as_i64().filter(|id| column(schema, *id).is_none()) {
+                if is_unknown(field) {
+                    replace(field, "binary", schema)?;
+                } else if let Some(id) = field["source-id"].as_i64().filter(|id| column(schema, *id).is_none()) {
                     // The old schema may have been removed too. Use a default type, because failing here would skip the
                     // whole rewrite and allow stale reads.
                     let dropped = schemas.iter().find_map(|schema| column(schema, id)?["type"].as_str());
@@ -71,7 +75,7 @@ fn column(part: &Value, id: i64) -> Option<&Value> {
 
 fn replace(field: &mut Value, dropped: &str, schema: &Value) -> Option<()> {
     let transform = field["transform"].as_str()?;
-    let keeps_type = transform == "identity" || transform.starts_with("truncate");
+    let keeps_type = matches!(transform, "identity" | unknown::TRANSFORM) || transform.starts_with("truncate");
     let values = if keeps_type { dropped } else { "int" };
     field["source-id"] = substitute_column(schema, values)?.into();
     field["transform"] = "void".into();
