@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each request can be repeated safely. Those that name no table, namespace or directory need the embedded lake.
+/// Each request can be repeated safely. Those about metadata files, owners and file names need the embedded lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "task", rename_all = "snake_case")]
 pub enum Upkeep {
@@ -10,6 +10,13 @@ pub enum Upkeep {
     ProbeStore {
         directory: String,
     },
+    /// Fails if the files of a table in a REST catalog cannot be accessed or, with SQLSTATE 58P01, if its store removes
+    /// some of them although they are needed.
+    ProbeTable {
+        table: String,
+    },
+    /// Returns the tables for which the session's transaction needs [`crate::write::Action::CopyOnWrite`].
+    TablesToCopy,
     /// Creates a namespace in a REST catalog unless it exists.
     CreateNamespace {
         name: String,

@@ -33,6 +33,9 @@ pub enum Action {
     Update(Rows),
     /// Deletes rows. Those that do not exist are ignored, and are not counted in [`Written::deleted`].
     Delete(RowIds),
+    /// Rewrites the data files from which the transaction has deleted rows, if the table is set to copy-on-write. It
+    /// must be the only action, and nothing may refer to the positions of rows any more.
+    CopyOnWrite,
     /// Removes all files from the table.
     Truncate,
     /// Adds a snapshot with the contents of an earlier one. It must be the request's only action on rows.

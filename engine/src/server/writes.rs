@@ -32,6 +32,9 @@ impl Transaction {
     pub fn write(&mut self, session: &Session, request: &Request, write: &Write) -> Result<Written, Failure> {
         let (table, is_canceled) = (&write.table, || request.is_cancelled());
         let context = Context { session, request, table, metadata: self.lake.table(table, &is_canceled)? };
+        if context.metadata.format_version() == FormatVersion::V3 && write.actions.iter().any(Action::changes_rows) {
+            self.lake.require_writable(table, &context.metadata)?;
+        }
         let (mut change, mut updates) = (RowChange::default(), Vec::new());
         for action in &write.actions {
             match action {
@@ -55,6 +58,7 @@ impl Transaction {
                     .map_err(|cause| error::protocol(cause.to_string()))?
                     .check(Some(&context.metadata))
                     .map_err(|cause| error::conflict(cause.message()))?,
+                Action::CopyOnWrite => self.lake.copy_on_write(table, &is_canceled)?,
                 Action::Truncate => change.truncate = true,
                 Action::Restore(restore) => self.restore(request, &session.inputs, table, restore)?,
                 Action::TrainVectors(training) => change = self.train(request, &session.inputs, table, training)?,

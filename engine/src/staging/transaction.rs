@@ -1,7 +1,7 @@
 //! Tracks the files that one transaction has written, and removes those that it does not commit.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::journal::{Base, Entries, Journal, Line};
 
 /// How long the removal of files may delay a rollback.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
+const REMOVE_LIMIT_AFTER_CANCEL: Duration = Duration::from_millis(500);
 /// A request that was abandoned can still reach the store, so its file is removed a second time after this delay.
 const SECOND_REMOVAL: Duration = Duration::from_secs(2);
 /// Manifests beyond this size in total are written to the store immediately.
@@ -31,6 +32,8 @@ pub struct Staging {
     journal: Journal,
     /// Whether raw SQL has changed rows. Its output does not fill the cache, and neither do the manifests for it.
     pub has_raw_rows: AtomicBool,
+    /// Whether the commit was canceled, probably because the store keeps it waiting.
+    pub is_canceled: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -84,6 +87,7 @@ impl Staging {
             journal: instance.journals.begin(&instance.lake),
             instance,
             has_raw_rows: AtomicBool::default(),
+            is_canceled: AtomicBool::default(),
             state: Mutex::default(),
         })
     }
@@ -187,7 +191,8 @@ impl Staging {
             lines.push(Line::Object(url.clone()));
             lines.extend(file.progress.line(url));
         }
-        let delay = match remove_staged(&self.instance, &Entries::of(lines.clone()), REMOVE_LIMIT) {
+        let limit = if self.is_canceled.load(Relaxed) { REMOVE_LIMIT_AFTER_CANCEL } else { REMOVE_LIMIT };
+        let delay = match remove_staged(&self.instance, &Entries::of(lines.clone()), limit) {
             Ok(()) if garbage.values().all(|file| matches!(file.progress, Progress::Complete)) => return,
             Ok(()) => SECOND_REMOVAL,
             Err(error) => {

@@ -1,6 +1,7 @@
 //! Prepares and publishes a transaction. Files are removed only if it is certain that no table refers to them.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use coldfront_core::commit::{Head, Plan, Pointer, Tag, rules};
 use coldfront_core::frame::{Committed, Failure};
@@ -53,21 +54,24 @@ impl LakeTransaction {
 
     /// Uploads the remaining files and checks that the transaction can commit.
     pub fn commit(mut self, plan: Plan, is_canceled: IsCanceled<'_>) -> Result<Option<Prepared>, Failure> {
-        let instance = self.instance.clone();
+        let (instance, staging) = (self.instance.clone(), self.staging.clone());
+        // The response follows the rollback, which must then not wait for the store either.
+        let is_canceled = &|| {
+            staging.is_canceled.store(is_canceled(), Relaxed);
+            staging.is_canceled.load(Relaxed)
+        };
         let Some(lake) = instance.catalog().filter(|_| !self.changes.all().is_empty()) else { return Ok(None) };
         if plan.is_background {
             publish::check_postponement(&instance)?;
         }
-        if lake.embedded().is_none() {
-            self.condense(is_canceled)?;
-        }
+        self.condense(is_canceled)?;
         let tables = self.changes.changed_tables();
         let needed: HashSet<&str> = tables.iter().flat_map(|(_, change)| &change.files).map(String::as_str).collect();
         self.staging.retain(|url, _| needed.contains(url));
         let uploads = tables.iter().map(|(_, change)| self.staging.store_held(&change.base, &change.files));
         instance.objects.wait(is_canceled, futures::future::try_join_all(uploads))?;
         if let Some(catalog) = lake.embedded() {
-            let prepared = self.prepare(catalog)?;
+            let prepared = self.prepare(catalog, is_canceled)?;
             self.keep_new_tables();
             return Ok(Some(Prepared::Embedded(prepared)));
         }
@@ -83,7 +87,13 @@ impl LakeTransaction {
 
     fn condense(&mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
         for table in self.changed_tables() {
-            if let Some(change) = self.changes.change_of(&table).filter(|change| change.steps() > STEPS_MAX) {
+            // With copy-on-write, the snapshots before the last one have delete files.
+            let steps_max = match self.files_to_copy(&table).is_empty() {
+                false => 1,
+                true if self.instance.lake.is_embedded() => continue,
+                true => STEPS_MAX,
+            };
+            if let Some(change) = self.changes.change_of(&table).filter(|change| change.steps() > steps_max) {
                 let io = self.staging.io(&table, &change.base, None);
                 let condensed = publish::condense(&self.instance, io, &table, change, is_canceled)?;
                 self.changes.replace(table, condensed);

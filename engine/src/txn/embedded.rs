@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coldfront_core::frame::{Failure, Moved, Source};
+use coldfront_lake::LakeError;
 use coldfront_lake::embedded::Error;
 use iceberg::spec::TableMetadata;
 
@@ -12,6 +13,7 @@ use super::{Change, LakeTransaction};
 use crate::catalog::embedded::Catalog;
 use crate::error;
 use crate::publish::change::parse;
+use crate::request::IsCanceled;
 
 /// A commit whose outcome PostgreSQL has yet to report. If it never does, all files are kept.
 pub struct Prepared {
@@ -21,7 +23,7 @@ pub struct Prepared {
 }
 
 impl LakeTransaction {
-    pub(super) fn prepare(&self, catalog: &Arc<Catalog>) -> Result<Prepared, Failure> {
+    pub(super) fn prepare(&self, catalog: &Arc<Catalog>, is_canceled: IsCanceled<'_>) -> Result<Prepared, Failure> {
         let (mut moved, mut files) = (Vec::new(), BTreeSet::new());
         let file_of = |table| match self.locations.get(table) {
             Some(Source::File(location)) => Some(location.clone()),
@@ -37,7 +39,17 @@ impl LakeTransaction {
             let staged = change.creation.as_ref().map(|_| TableMetadata::clone(&change.base));
             let from = file_of(table).filter(|_| staged.is_none());
             let updates = parse(table, change.dated_updates().into())?;
-            let next = catalog.files.write_next(&table.name, from.as_deref(), staged, &change.requirements(), updates);
+            let (shared, name, base, required) =
+                (catalog.clone(), table.name.clone(), from.clone(), change.requirements());
+            let write = move || shared.files.write_next(&name, base.as_deref(), staged, &required, updates);
+            let next = match self.instance.lake.has_directory() {
+                true => write(),
+                // After a cancellation the thread may still write its file, which is then an orphan.
+                false => {
+                    let task = async { tokio::task::spawn_blocking(write).await.map_err(LakeError::Task) };
+                    self.instance.objects.wait(is_canceled, task)?
+                }
+            };
             let to = next.map_err(failure)?.location;
             self.staging.adopt(&to);
             files.extend(change.files.iter().chain([&to]).cloned());

@@ -6,6 +6,7 @@
 
 mod changes;
 mod commit;
+mod copy_on_write;
 mod embedded;
 mod layout;
 mod restore;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use coldfront_core::frame::{Failure, MetadataLocation, Source};
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::metadata::unknown;
 use iceberg::TableUpdate;
 use iceberg::spec::TableMetadata;
 
@@ -45,12 +47,15 @@ pub struct LakeTransaction {
     pub staging: Arc<Staging>,
     /// The tables whose creation was staged in the catalog, with their locations.
     new_tables: Vec<(TableRef, String)>,
+    /// For each delete file that was written for a table that wants none, the path of its data file.
+    interim_deletes: HashMap<String, String>,
 }
 
 impl LakeTransaction {
     pub fn new(instance: Arc<Instance>) -> Self {
         let staging = Staging::new(instance.clone());
-        Self { instance, locations: HashMap::new(), changes: ChangeList::default(), staging, new_tables: Vec::new() }
+        let (locations, changes, new_tables, interim_deletes) = Default::default();
+        Self { instance, locations, changes, staging, new_tables, interim_deletes }
     }
 
     /// Records metadata locations. Tables that the transaction has already seen keep their state.
@@ -111,6 +116,10 @@ impl LakeTransaction {
     pub fn update(&mut self, table: &TableRef, updates: Vec<TableUpdate>) -> Result<(), Failure> {
         let metadata = self.changes.state(table).flatten().ok_or_else(|| error::no_table(table))?;
         require_current(table, &metadata)?;
+        if updates.iter().any(changes_definition) {
+            let checked = unknown::check_definition(&id(table).to_string(), &metadata);
+            checked.map_err(|error| self.instance.objects.failure(&error))?;
+        }
         let (current, updates) = change::apply(table, &metadata, updates)?;
         self.changes.push(Change::Update { table: table.clone(), updates, files: Vec::new() }, Some(current));
         Ok(())
@@ -153,6 +162,11 @@ impl Drop for LakeTransaction {
         self.staging.roll_back();
         self.new_tables.iter().for_each(|(table, location)| self.abandon_creation(table, location));
     }
+}
+
+fn changes_definition(update: &TableUpdate) -> bool {
+    use TableUpdate::*;
+    matches!(update, AddSchema { .. } | AddSpec { .. } | AddSortOrder { .. } | RemoveSchemas { .. })
 }
 
 fn id(table: &TableRef) -> TableId {

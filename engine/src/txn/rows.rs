@@ -9,7 +9,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_lake::commit;
 use coldfront_lake::deletes::positions::Positions;
-use coldfront_lake::metadata::{Loaded, NewFile, writable};
+use coldfront_lake::metadata::{Loaded, NewFile, unknown, writable};
 use coldfront_lake::read::Reader;
 use coldfront_lake::write::{self, DeletedRows, Options, TableWriter};
 use iceberg::TableUpdate;
@@ -101,19 +101,23 @@ impl LakeTransaction {
             })
         };
         let columns = columns.iter().map(spelling).collect::<Result<_, _>>()?;
-        let (objects, limits) = (self.instance.objects.clone(), &self.instance.limits);
+        let objects = self.instance.objects.clone();
+        let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), self.write_options());
+        Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
+    }
+
+    pub(super) fn write_options(&self) -> Options {
+        let limits = &self.instance.limits;
         let mut options = Options { spill_directory: Some(limits.spill_dir.clone()), ..Options::default() };
         options.memory_bytes = options.memory_bytes.min((limits.memory_limit_mb << 20) as usize / MEMORY_FRACTION);
-        let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), options);
-        Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
+        options
     }
 
     /// Fails if the table's format cannot be written, or if the database and the catalog have diverged.
     pub fn require_writable(&self, table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
         // DuckDB builds the snapshots of format version 3.
-        if metadata.format_version() != FormatVersion::V3 {
-            writable::check(&id(table).to_string(), metadata).map_err(|error| self.instance.objects.failure(&error))?;
-        }
+        let check = if metadata.format_version() == FormatVersion::V3 { unknown::check_rows } else { writable::check };
+        check(&id(table).to_string(), metadata).map_err(|error| self.instance.objects.failure(&error))?;
         require_current(table, metadata)
     }
 
@@ -140,6 +144,10 @@ impl LakeTransaction {
                 }
             }
             added.extend(objects.wait(is_canceled, write::position_deletes(&io, &metadata, partial))?);
+            if commit::copy_on_write::is_requested(&metadata) {
+                let paths = |new: &NewFile| Some((new.file.file_path().to_owned(), new.file.referenced_data_file()?));
+                self.interim_deletes.extend(added.iter().filter_map(paths));
+            }
         }
         let truncate = truncate && metadata.current_snapshot().is_some();
         if added.is_empty() && removed.is_empty() && !truncate {

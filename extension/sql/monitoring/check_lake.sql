@@ -74,6 +74,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_azure(p_warehouse text, p_wait inter
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error', concat_ws(': ', e.message, nullif(e.detail, '')),
            CASE WHEN concat(e.message, e.detail) ~ 'peer certificate' THEN coldfront._certificate_remedy()
+                WHEN e.message ~ 'is for the storage account' THEN e.hint
                 WHEN e.state = '42704'
                     THEN format('ALTER DATABASE %I SET coldfront.warehouse = ''az://<container>/<path>'';',
                                 current_database())
@@ -208,5 +209,26 @@ BEGIN
             RETURN NEXT;
         END IF;
     END IF;
+END
+$$;
+
+-- A REST catalog decides for each table where its files are, and how they can be accessed.
+CREATE OR REPLACE FUNCTION coldfront._check_table_access(p_entry coldfront.tiered_views, p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name  text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
+    v_probe jsonb := jsonb_build_object('task', 'probe_table', 'table', p_entry.iceberg_table);
+    v_error record;
+BEGIN
+    IF coldfront._lake_is_embedded() THEN
+        RETURN;
+    END IF;
+    v_error := coldfront._error_of(format('SELECT coldfront._upkeep(%L)', v_probe), p_wait);
+    -- A standby can still read a table that the catalog has dropped or replaced, which other checks report.
+    RETURN QUERY SELECT CASE v_error.state WHEN '58P01' THEN 'warning' ELSE 'error' END,
+                        concat_ws(': ', v_name, v_error.message, nullif(v_error.detail, '')),
+                        coalesce(nullif(v_error.hint, ''), 'Change the configuration of the table in its catalog.')
+                  WHERE v_error.state NOT IN ('42P01', '55000');
 END
 $$;

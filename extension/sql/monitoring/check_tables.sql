@@ -49,6 +49,7 @@ BEGIN
         ELSE
             v_seen := v_seen + 1;
             RETURN QUERY SELECT * FROM coldfront._check_commits(v_entry, p_wait);
+            RETURN QUERY SELECT * FROM coldfront._check_table_access(v_entry, p_wait);
             IF coldfront._kind(v_entry) <> 'read_only' THEN
                 v_error := coldfront._error_of(
                     format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()',

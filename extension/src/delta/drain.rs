@@ -2,8 +2,10 @@
 
 use coldfront_core::{
     commit::Running,
-    frame::Scope,
+    frame::{Kind, Scope},
+    ident::TableRef,
     sqlstate,
+    upkeep::Upkeep,
     write::{Action, RowIds},
 };
 use pgrx::pg_sys;
@@ -13,14 +15,20 @@ use super::{
     base_snapshots, conflicts, heap_drain, heap_part,
     hot_rows::{self, Batch},
     layout::{self, OWN_COLUMNS},
-    legacy_drains,
+    legacy_drains, lookup,
     row_versions::Moved,
-    shmem, stale_snapshot, tokens,
+    search, shmem, stale_snapshot, tokens,
 };
 use crate::{
-    catalog::{lake, tier_tree::Cutoff},
+    catalog::{lake, registry, tier_tree::Cutoff},
     convert::target::targets,
-    engine::{row_batches::RowBatches, session, transaction::Write, write},
+    engine::{
+        client::{Interrupts, decode},
+        row_batches::RowBatches,
+        session,
+        transaction::Write,
+        write,
+    },
     error::{Error, Result},
     pg::{
         catalog::{self, ColdTable},
@@ -154,6 +162,45 @@ pub fn drain_shared() -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Has the engine rewrite, before COMMIT, the changed files of the tables that are set to copy-on-write.
+pub fn copy_on_write() -> Result<()> {
+    if session::with(|s| !s.txn.needs_commit() || s.txn.dirty().is_empty()) {
+        return Ok(());
+    }
+    let tables: Vec<TableRef> = session::with(|s| {
+        s.refuse_doomed()?;
+        decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::TablesToCopy, Interrupts::Serve)?)
+    })?;
+    for table in tables {
+        xact::see_last_command();
+        // No user code runs any more, and the changes of all committed transactions matter.
+        xact::as_read_committed(|| {
+            xact::with_snapshot(|| match free_positions(&table)? {
+                true => {
+                    write::apply(&table, vec![Action::CopyOnWrite], Write::Unseen, xact::writing_command()).map(drop)
+                }
+                false => Ok(()),
+            })
+        })?;
+    }
+    Ok(())
+}
+
+/// Makes sure that no undrained change refers to the position of a row. Drains and bulk writes have the lock already.
+/// Raw SQL and the archiver could deadlock if they waited for it, so they may leave their delete files to the compactor.
+fn free_positions(table: &TableRef) -> Result<bool> {
+    let name = table.to_string();
+    let Some(entry) = registry::entry(|entry| entry.iceberg_table == name) else { return Ok(true) };
+    if !locks::try_rows_xact(&name) {
+        return Ok(false);
+    }
+    match lookup::of(entry.cold()).filter(|delta| search::has_stored_rows(*delta)) {
+        Some(_) if session::with(|s| s.txn.bypasses_delta(table)) => Ok(false),
+        Some(delta) => run_at_commit(entry.cold(), delta).map(|_| true),
+        None => Ok(true),
+    }
 }
 
 /// Empties a delta and the heap part of its table, if any, and sends their rows to the engine.

@@ -53,6 +53,7 @@ fn settle_real_tables() {
 fn pre_commit() -> Result<()> {
     bulk::commit(|| {
         delta::drain_after_ddl().and_then(|()| delta::drain_shared())?;
+        delta::drain::copy_on_write()?;
         commit_wait::before_commit();
         commit::pre_commit()
     })

@@ -1,5 +1,6 @@
 //! Builds commits and sends them to a catalog: snapshots that add and remove files, and the expiry of snapshots.
 
+pub mod copy_on_write;
 pub mod difference;
 pub mod locked;
 mod manifests;
@@ -7,6 +8,8 @@ mod merge;
 pub mod rebase;
 pub mod restore;
 mod snapshot;
+mod state;
+mod values;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

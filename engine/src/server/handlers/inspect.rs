@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coldfront_core::frame::Failure;
+use coldfront_core::frame::{Failure, Storage};
 use coldfront_core::ident::TableRef;
 use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::quote;
-use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::store::{ObjectUrl, Stores};
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Inventory, Verdict};
+use coldfront_lake::{LakeError, history, vectors};
 use futures::TryStreamExt;
 use iceberg::spec::{NullOrder, PrimitiveType, SortDirection, TableMetadata, Transform};
 use serde_json::{Value, json};
@@ -18,13 +19,14 @@ use crate::catalog::LakeCatalog;
 use crate::error;
 use crate::runtime;
 
+const UNDEFINED_FILE: &str = "58P01";
+
 /// Loads a table from the given metadata file of the embedded lake, or else from the REST catalog.
 pub fn load(lake: &LakeCatalog, table: &str, location: Option<&str>) -> Result<Arc<TableMetadata>, Failure> {
     let name = TableRef::parse(table).map_err(|error| error::protocol(error.to_string()))?;
     let metadata = match (lake.embedded(), location) {
         (Some(catalog), Some(location)) => {
-            let content = catalog.files.read(location).map_err(|error| error::from_embedded(&error.into()))?;
-            lake.catalog().client().parse::<TableMetadata>(table, &content).map(Arc::new)
+            return catalog.files.metadata(location).map(Arc::new).map_err(|error| error::from_embedded(&error.into()));
         }
         (Some(_), None) => return Err(error::no_table(&name)),
         (None, _) => runtime::handle()
@@ -56,6 +58,30 @@ pub fn layout(metadata: &TableMetadata) -> Value {
         Some(format!("{} {direction} NULLS {nulls}", term(field.source_id, field.transform)?))
     });
     json!({"partition_by": partition_by.collect::<Vec<_>>(), "sort_by": sort_by.collect::<Vec<_>>()})
+}
+
+pub async fn probe_access(stores: &Stores, metadata: &TableMetadata) -> Result<(), LakeError> {
+    let location = metadata.location();
+    stores.locate(location)?;
+    stores.require_named_account(location)?;
+    stores.require_client_planning(location)?;
+    // Only a request shows whether the store accepts what the catalog has supplied for this table.
+    if let (Some(Storage::Vended { .. }), Some(snapshot)) = (&stores.lake.storage, metadata.current_snapshot()) {
+        // A lost file is a finding of `faults`.
+        let read = stores.get_range(snapshot.manifest_list(), 0..1).await;
+        return read.map(drop).or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) });
+    }
+    Ok(())
+}
+
+/// Fails if a table bucket holds a file that only a property names: the centroids of a vector index, or a history file
+/// of release 0.3.0.
+pub fn require_lasting_files(metadata: &TableMetadata) -> Result<(), Failure> {
+    let mut files = vectors::files(metadata).map(String::as_str).chain(history::newest_file(metadata));
+    let Some(url) = files.find(|url| ObjectUrl::parse(url).is_managed()) else { return Ok(()) };
+    let message = format!("the table needs {url}, which S3 Tables removes because no snapshot references it");
+    let hint = "Disable the removal of unreferenced files in the table bucket, and run coldfront-compactor verify.";
+    Err(Failure { hint: Some(hint.to_owned()), ..error::failure(UNDEFINED_FILE, message) })
 }
 
 pub fn faults(lake: &LakeCatalog, metadata: &Arc<TableMetadata>, limit_ms: Option<u64>) -> Result<Value, Failure> {

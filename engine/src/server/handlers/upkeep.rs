@@ -32,6 +32,14 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let list = async { instance.stores.list(&directory)?.try_next().await.map(|_| Value::Null) };
             Ok(instance.objects.wait(&|| request.is_cancelled(), list)?)
         }
+        Upkeep::ProbeTable { table } => {
+            let metadata = instance.table_metadata(&table_id(&table)?.0, None, &|| request.is_cancelled())?;
+            instance.objects.wait(&|| request.is_cancelled(), inspect::probe_access(&instance.stores, &metadata))?;
+            Ok(inspect::require_lasting_files(&metadata).map(Value::from)?)
+        }
+        Upkeep::TablesToCopy => {
+            Ok(json!(worker.scopes.existing(Scope::Write).map(|own| own.lake.tables_to_copy()).unwrap_or_default()))
+        }
         Upkeep::CreateNamespace { name } => {
             client::create_namespace(lake, &name).map_err(|cause| match client::check_warehouse(lake) {
                 Err(missing @ LakeError::NotFound { .. }) => error::no_warehouse(&missing),

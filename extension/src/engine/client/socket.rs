@@ -104,7 +104,8 @@ impl Socket {
 
     fn fill(&mut self, buffer: &mut [u8], mode: Interrupts, seq: u32) -> Result<()> {
         let mut cancelled_at: Option<Instant> = None;
-        let mut held_since = (mode == Interrupts::Hold).then(Instant::now);
+        // The drains of a COMMIT serve interrupts, but PostgreSQL has stopped the statement's timer by then.
+        let mut held_since = Some(Instant::now());
         let mut filled = 0;
         while filled < buffer.len() {
             match self.stream.read(&mut buffer[filled..]) {
@@ -125,7 +126,7 @@ impl Socket {
                         return Err(lost(&io::Error::other("the engine did not respond to a cancel request")));
                     }
                     if held_since.is_some_and(|since| since.elapsed() > HOLD_GRACE)
-                        && (interrupts::is_requested() || timeout::has_elapsed())
+                        && ((mode == Interrupts::Hold && interrupts::is_requested()) || timeout::has_elapsed())
                     {
                         held_since = None;
                         self.try_send(&frame::encode(Kind::Cancel, seq, &[]));

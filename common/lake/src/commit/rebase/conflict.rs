@@ -9,8 +9,9 @@ use futures::TryStreamExt;
 use iceberg::spec::{Schema, Snapshot};
 use serde_json::json;
 
-use super::state::Rows;
-use super::{Sides, values};
+use super::Sides;
+use crate::commit::state::Rows;
+use crate::commit::values;
 use crate::deletes::positions;
 use crate::error::Result;
 use crate::metadata::writable;
@@ -57,7 +58,7 @@ fn key_columns(schema: &Schema) -> (Vec<usize>, Vec<&str>) {
 }
 
 async fn add_examples(sides: Sides<'_>, rows: &Rows, columns: &[usize], examples: &mut Vec<String>) -> Result<()> {
-    let mut batches = values::read(sides, rows).await?;
+    let mut batches = values::read(sides.reader, sides.head, rows).await?;
     while examples.len() < EXAMPLES_MAX
         && let Some(batch) = batches.try_next().await?
     {

@@ -11,8 +11,9 @@ use futures::TryStreamExt;
 use roaring::RoaringBitmap;
 use tempfile::SpooledTempFile;
 
-use super::state::Rows;
-use super::{Sides, values};
+use super::Sides;
+use crate::commit::state::Rows;
+use crate::commit::values;
 use crate::deletes::positions::Positions;
 use crate::error::{LakeError, Result};
 
@@ -79,7 +80,8 @@ async fn hash_rows(
     keys: &RandomState,
     mut add: impl FnMut(u128, u64) -> io::Result<()>,
 ) -> Result<()> {
-    let (mut batches, mut positions, mut bytes) = (values::read(sides, rows).await?, rows.positions.iter(), Vec::new());
+    let (mut batches, mut positions, mut bytes) =
+        (values::read(sides.reader, sides.head, rows).await?, rows.positions.iter(), Vec::new());
     while let Some(batch) = batches.try_next().await? {
         for (row, position) in (0..batch.num_rows()).zip(&mut positions) {
             bytes.clear();

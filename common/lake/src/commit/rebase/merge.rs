@@ -3,19 +3,18 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use futures::TryStreamExt;
 use iceberg::spec::FormatVersion;
 use roaring::RoaringTreemap;
 
-use super::state::{Rows, State, all_positions};
-use super::{Sides, conflict, matching, values};
-use crate::commit::Change;
+use super::{Sides, conflict, matching};
+use crate::commit::state::{Rows, State, all_positions};
+use crate::commit::{Change, copy_on_write, values};
 use crate::deletes::positions::Positions;
 use crate::error::Result;
 use crate::metadata::NewFile;
 use crate::order::OrderKey;
 use crate::view::{File, Partition};
-use crate::write::{self, DeletedRows, Options, TableWriter};
+use crate::write::{self, DeletedRows, Options};
 
 pub struct Merge<'a> {
     sides: Sides<'a>,
@@ -30,6 +29,8 @@ pub struct Merge<'a> {
     displaced: Vec<Rows>,
     /// The rows that we added, but whose file cannot be added. A rollback, for example, revives rows of a live file.
     copied: Vec<Rows>,
+    /// The live rows of the files that we add.
+    added: Vec<Rows>,
 }
 
 impl<'a> Merge<'a> {
@@ -45,6 +46,7 @@ impl<'a> Merge<'a> {
             deleted: Positions::new(),
             displaced: Vec::new(),
             copied: Vec::new(),
+            added: Vec::new(),
         };
         let mut added: HashMap<_, _> = added.into_iter().map(|new| (new.file.file_path().to_owned(), new)).collect();
         let mut files = merge.base.files.clone();
@@ -62,7 +64,8 @@ impl<'a> Merge<'a> {
         if let Some(entry) = entry.filter(|_| !self.head.files.contains_key(&path)) {
             // The file gets a new sequence number, so none of the existing deletes will apply to it.
             let partition = Partition { spec_id: entry.spec_id, values: file.partition.values.clone() };
-            self.delete_files.push(DeletedRows { path, partition, positions: all_positions(&file) - ours });
+            self.delete_files.push(DeletedRows { path, partition, positions: all_positions(&file) - &ours });
+            self.added.push(Rows { file, positions: ours });
             self.change.added.push(entry);
             return Ok(());
         }
@@ -86,6 +89,13 @@ impl<'a> Merge<'a> {
             let candidates = self.candidates().await?;
             self.deleted.extend(matching::find(self.sides, &mut self.displaced, &candidates).await?);
         }
+        // A row that we have merely copied to a new file is no conflict: the other side's change applies to the copy.
+        if self.has_displaced_rows() && copy_on_write::is_requested(self.sides.ours) {
+            let mut copies = matching::find(self.sides, &mut self.displaced, &self.added).await?;
+            self.delete_files
+                .iter_mut()
+                .for_each(|rows| rows.positions |= copies.remove(&rows.path).unwrap_or_default());
+        }
         if self.has_displaced_rows() {
             report = Some(conflict::report(self.sides, &self.displaced, written).await?);
         }
@@ -97,7 +107,7 @@ impl<'a> Merge<'a> {
         };
         add(write::position_deletes(io, metadata, self.delete_files).await?);
         if !self.copied.is_empty() {
-            add(copy(self.sides, &self.copied).await?);
+            add(values::copy(self.sides.reader, metadata, &self.copied, Options::default()).await?);
         }
         Ok((self.change, report))
     }
@@ -138,23 +148,4 @@ impl<'a> Merge<'a> {
         }
         Ok(())
     }
-}
-
-/// Writes rows to new data files.
-async fn copy(sides: Sides<'_>, sources: &[Rows]) -> Result<Vec<NewFile>> {
-    let mut writer = TableWriter::new(sides.reader.io().clone(), Arc::new(sides.head.clone()), Options::default())?;
-    let copied = async {
-        for rows in sources {
-            let mut batches = values::read(sides, rows).await?;
-            while let Some(batch) = batches.try_next().await? {
-                writer.write(&batch).await?;
-            }
-        }
-        Ok(())
-    };
-    if let Err(error) = copied.await {
-        writer.abort().await;
-        return Err(error);
-    }
-    writer.finish().await
 }

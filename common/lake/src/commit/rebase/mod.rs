@@ -7,8 +7,6 @@
 pub mod conflict;
 mod matching;
 mod merge;
-mod state;
-mod values;
 
 use iceberg::spec::{DataContentType, Operation, PartitionSpecRef, Snapshot, TableMetadata};
 

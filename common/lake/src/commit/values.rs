@@ -1,4 +1,4 @@
-//! Reads rows in the schema of the head, and encodes their values so that they can be compared.
+//! Reads rows in a table's current schema, copies them, and encodes their values so that they can be compared.
 
 use std::sync::Arc;
 
@@ -11,15 +11,17 @@ use arrow_array::{
 use arrow_buffer::ToByteSlice;
 use arrow_schema::{DataType, Field, Fields, Schema};
 use arrow_select::filter::filter_record_batch;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, NameMapping, PrimitiveLiteral, TableMetadata, Transform};
 
-use super::Sides;
 use super::state::Rows;
 use crate::error::{InArrow, InParquet, LakeError, Result};
+use crate::metadata::NewFile;
 use crate::parquet::adapt;
+use crate::read::Reader;
 use crate::view::File;
+use crate::write::{Options, TableWriter};
 
 /// Where the values of a column come from. Spec, "Column Projection".
 enum Origin {
@@ -29,13 +31,17 @@ enum Origin {
 }
 
 /// Streams the given rows in the order of their positions.
-pub async fn read<'a>(sides: Sides<'_>, rows: &'a Rows) -> Result<BoxStream<'a, Result<RecordBatch>>> {
-    let (source, path) = (rows.file.open(sides.reader.io()).await?, &rows.file.path);
+pub async fn read<'a>(
+    reader: &Reader,
+    metadata: &TableMetadata,
+    rows: &'a Rows,
+) -> Result<BoxStream<'a, Result<RecordBatch>>> {
+    let (source, path) = (rows.file.open(reader.io()).await?, &rows.file.path);
     // An old row can be NULL in a column that has become required since.
-    let schema = adapt::arrow_schema(sides.head.current_schema())?;
+    let schema = adapt::arrow_schema(metadata.current_schema())?;
     let fields: Fields = schema.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
     let stored = source.footer.schema().fields().clone();
-    let origins: Vec<_> = fields.iter().map(|field| origin(sides.head, &rows.file, &stored, field)).collect();
+    let origins: Vec<_> = fields.iter().map(|field| origin(metadata, &rows.file, &stored, field)).collect();
     let (schema, what, mut first) = (Arc::new(Schema::new(fields)), format!("could not read {path}"), 0);
     let batches = source.into_batches().build().in_parquet(&what)?.map(move |batch| {
         let batch = batch.in_parquet(&what)?;
@@ -53,6 +59,30 @@ pub async fn read<'a>(sides: Sides<'_>, rows: &'a Rows) -> Result<BoxStream<'a, 
     Ok(batches.boxed())
 }
 
+/// Writes rows to new data files.
+pub async fn copy(
+    reader: &Reader,
+    metadata: &TableMetadata,
+    sources: &[Rows],
+    options: Options,
+) -> Result<Vec<NewFile>> {
+    let mut writer = TableWriter::new(reader.io().clone(), Arc::new(metadata.clone()), options)?;
+    let copied = async {
+        for rows in sources {
+            let mut batches = read(reader, metadata, rows).await?;
+            while let Some(batch) = batches.try_next().await? {
+                writer.write(&batch).await?;
+            }
+        }
+        Ok(())
+    };
+    if let Err(error) = copied.await {
+        writer.abort().await;
+        return Err(error);
+    }
+    writer.finish().await
+}
+
 fn origin(metadata: &TableMetadata, file: &File, stored: &Fields, field: &Field) -> Origin {
     let id = adapt::field_id(field);
     let by_id = stored.iter().position(|column| adapt::field_id(column) == id);
@@ -62,7 +92,12 @@ fn origin(metadata: &TableMetadata, file: &File, stored: &Fields, field: &Field)
             Some(mapping) => mapping.fields().iter().find(|mapped| mapped.field_id() == id)?.names().to_vec(),
             None => vec![field.name().clone()],
         };
-        stored.iter().position(|column| adapt::field_id(column).is_none() && names.contains(column.name()))
+        let find = |is_same: fn(&str, &str) -> bool| {
+            let is_named = |column: &Field| names.iter().any(|name| is_same(name, column.name()));
+            stored.iter().position(|column| adapt::field_id(column).is_none() && is_named(column))
+        };
+        // Hive writes names in lower case, which scans accept too.
+        find(|a, b| a == b).or_else(|| find(|a, b| a.to_lowercase() == b.to_lowercase()))
     };
     if let Some(index) = by_id.or_else(by_name) {
         return Origin::Column(index);
