@@ -40,7 +40,7 @@ AS_JSONB = [
     "SELECT * FROM $r", "SELECT r, r['s'], r['missing'], r['v'][1], r -> 'n', r ->> 'ts', r #>> '{tags,0}', r::text, r['doc']::jsonb FROM $r",
     """SELECT r || '{"a": 1}', '[1]' || r['id'], r - 'id', r ? 's', r @> '{"id": 1}', r['id'] <@ '[1]', r @@ '$.id > 2', r || r FROM $r""",
     "SELECT jsonb_typeof(r['s']), to_jsonb(r['s']), to_json(r['doc']), jsonb_build_object('a', r['s']) FROM $r",
-    "SELECT coalesce(r['none'], '0'), nullif(r['s'], 'null') FROM $r",
+    "SELECT coalesce(r['none'], '0'), nullif(r['s'], 'null'), r['s']::text::jsonb FROM $r",
     "SELECT array_agg(r['id'] ORDER BY r['id']), jsonb_agg(r ORDER BY r), count(DISTINCT r['y']) FROM $r", "SELECT count(*) FROM $r",
     "SELECT DISTINCT r['y'] FROM $r ORDER BY 1", "SELECT r['y'], count(*) FROM $r GROUP BY ROLLUP (1)", "SELECT key, value FROM $r, jsonb_each(r)",
     "SELECT r['y'] FROM $r UNION SELECT r['id'] FROM $r ORDER BY 1 DESC", "SELECT r['y'] FROM $r UNION ALL SELECT r['id'] FROM $r",

@@ -213,6 +213,12 @@ impl Value<'_> {
     /// Applies PostgreSQL's cast from the column's type, or converts through text if there is none.
     pub fn cast(self, target: Oid) -> Option<Datum> {
         let (text, source, mut function) = (self.text()?, self.type_oid(), Oid::INVALID);
+        // This common case needs no catalog lookups.
+        match (target, text.parse::<i64>()) {
+            (pg_sys::INT8OID, Ok(number)) => return number.into_datum(),
+            (pg_sys::INT4OID, Ok(number)) if i32::try_from(number).is_ok() => return (number as i32).into_datum(),
+            _ => {}
+        }
         // SAFETY: the cast function gets a value of its source type. Only a modifier needs further arguments.
         unsafe {
             let element = pg_sys::get_element_type(target);

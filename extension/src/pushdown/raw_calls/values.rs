@@ -175,6 +175,10 @@ pub unsafe fn adapt(statement: *mut pg_sys::Query) {
                         compared.extend(elements);
                     }
                 }
+                Tag::T_CoerceViaIO if matches!(pg_sys::exprType(found), pg_sys::JSONOID | pg_sys::JSONBOID) => {
+                    let cast = found.cast::<pg_sys::CoerceViaIO>();
+                    (*cast).arg = keep_quotes((*cast).arg.cast(), &[]).cast();
+                }
                 Tag::T_RowCompareExpr => {
                     let rows = &*found.cast::<pg_sys::RowCompareExpr>();
                     compared.extend([rows.largs, rows.rargs].into_iter().flat_map(|row| node::members::<Node>(row)));
@@ -204,7 +208,7 @@ unsafe fn or_null(operand: *mut Node) -> *mut Node {
     }
 }
 
-/// Lets `r['a']::text = '"word"'`, which was written for jsonb, still compare the JSON.
+/// Lets `r['a']::text = '"word"'` and `r['a']::text::jsonb`, which were written for jsonb, still use the JSON.
 unsafe fn keep_quotes(operand: *mut Node, others: &[*mut Node]) -> *mut Node {
     // SAFETY: all operands are valid expressions.
     unsafe {
