@@ -71,6 +71,7 @@ def test_statements_that_overlap_all_the_time(db, stack, archiver, name, command
             while not done.is_set():
                 session.execute(f"SELECT count(*), (SELECT pg_sleep({seconds})) FROM {name}")
 
+    db.execute("ALTER ROLE CURRENT_USER SET coldfront.lock_queue_ms = '10s'")
     users = [threading.Thread(target=use, args=(delay,)) for delay in (0, seconds / 3, seconds * 2 / 3)]
     for user in users:
         user.start()
@@ -79,6 +80,7 @@ def test_statements_that_overlap_all_the_time(db, stack, archiver, name, command
         said = going.communicate(timeout=150)[1]
     finally:
         done.set()
+        db.execute("ALTER ROLE CURRENT_USER RESET coldfront.lock_queue_ms")
         for user in users:
             user.join()
     assert going.returncode == 0, said

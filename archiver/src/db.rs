@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use sqlx::postgres::types::Oid;
 use sqlx::postgres::{PgConnection, Postgres};
 use sqlx::{Connection, Transaction};
 
@@ -15,32 +14,13 @@ use crate::settings::Settings;
 /// The initial and the maximum delay between lock attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The initial lock timeout, which bounds how long others queue behind our request. It doubles every few attempts, in
-/// case longer statements are always running.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
-/// This is below PostgreSQL's `deadlock_timeout`, so the archiver backs off before a user's statement can fail.
-const LOCK_TIMEOUT_MAX: Duration = Duration::from_millis(800);
-/// The limit for a transaction's first lock. No other lock is held then, so there can be no deadlock.
-const FIRST_LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-const TRIES_BEFORE_DOUBLING: u32 = 3;
 
 pub async fn connect(settings: &Settings) -> Result<PgConnection> {
     Ok(database::open(&settings.connection, settings.lock_wait).await?)
 }
 
-/// The locks that an operation waits for.
-pub enum Queue {
-    /// Several locks, one after the other.
-    Locks,
-    /// A table's lock, behind all users of the table or its partitions, and then further locks with a short timeout.
-    Table { schema: String, table: String },
-    /// A partition's lock, behind its writers.
-    Partition(Oid),
-}
-
-/// The retry state for a lock: the timeout of the next attempt and the delay after it.
+/// The retry state for a lock.
 pub struct LockRetries {
-    queue: Queue,
     began: Instant,
     wait: Duration,
     failed: u32,
@@ -49,47 +29,13 @@ pub struct LockRetries {
 
 impl LockRetries {
     /// Allows retries for the duration `wait`.
-    pub fn new(queue: Queue, wait: Duration) -> Self {
-        Self { queue, began: Instant::now(), wait, failed: 0, pause: PAUSE }
-    }
-
-    fn timeout(&self) -> Duration {
-        let longest = match self.queue {
-            Queue::Locks => LOCK_TIMEOUT_MAX,
-            Queue::Table { .. } | Queue::Partition(_) => FIRST_LOCK_TIMEOUT_MAX,
-        };
-        (LOCK_TIMEOUT * 2_u32.saturating_pow(self.failed / TRIES_BEFORE_DOUBLING)).min(longest)
-    }
-
-    /// Describes a transaction that has held the table for longer than the next attempt would wait. It will probably
-    /// hold it for as long again, so the attempt would only block other sessions.
-    pub async fn long_blocker(
-        &self,
-        connection: &mut PgConnection,
-    ) -> std::result::Result<Option<String>, sqlx::Error> {
-        let query = match &self.queue {
-            Queue::Locks => return Ok(None),
-            Queue::Table { schema, table } => {
-                let sql = "SELECT h.pid, h.seconds FROM coldfront._relations_of($1, $2) AS r, coldfront._longest_holder(r, true) AS h";
-                sqlx::query_as(sql).bind(schema).bind(table)
-            }
-            Queue::Partition(partition) => {
-                let sql = "SELECT pid, seconds FROM coldfront._longest_holder(ARRAY[$1], false)";
-                sqlx::query_as(sql).bind(partition)
-            }
-        };
-        let holder: Option<(Option<i32>, Option<f64>)> = query.fetch_optional(connection).await?;
-        let Some((pid, Some(seconds))) = holder else { return Ok(None) };
-        Ok((seconds > self.timeout().as_secs_f64()).then(|| match pid {
-            Some(pid) => format!("the transaction of process {pid} has used it for {seconds:.0} s"),
-            None => "a prepared transaction uses it (pg_prepared_xacts)".to_owned(),
-        }))
+    pub fn new(wait: Duration) -> Self {
+        Self { began: Instant::now(), wait, failed: 0, pause: PAUSE }
     }
 
     /// Sets `lock_timeout` for the next attempt's transaction.
     pub async fn limit(&self, transaction: &mut PgConnection) -> std::result::Result<(), sqlx::Error> {
-        sqlx::query("SELECT set_config('lock_timeout', $1, true)")
-            .bind(format!("{}ms", self.timeout().as_millis()))
+        sqlx::query("SELECT set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), true)")
             .execute(transaction)
             .await
             .map(|_| ())
@@ -108,7 +54,7 @@ impl LockRetries {
 
     /// Like [`Self::pause`], for an attempt that was skipped. The delay is shorter, because no session was blocked.
     pub async fn skip(&mut self, what: &str, why: String) -> Result<()> {
-        self.pause_for((self.timeout() / 2).min(PAUSE_MAX), what, why).await
+        self.pause_for(2 * PAUSE, what, why).await
     }
 
     async fn pause_for(&mut self, pause: Duration, what: &str, why: String) -> Result<()> {
@@ -127,16 +73,11 @@ impl LockRetries {
 pub async fn with_lock_retries<T>(
     connection: &mut PgConnection,
     what: &str,
-    queue: Queue,
     wait: Duration,
     mut work: impl AsyncFnMut(&mut Transaction<'_, Postgres>) -> std::result::Result<T, sqlx::Error>,
 ) -> Result<T> {
-    let mut tries = LockRetries::new(queue, wait);
+    let mut tries = LockRetries::new(wait);
     loop {
-        if let Some(why) = tries.long_blocker(connection).await.during(what)? {
-            tries.skip(what, why).await?;
-            continue;
-        }
         let outcome = async {
             let mut transaction = connection.begin().await?;
             tries.limit(&mut transaction).await?;

@@ -21,3 +21,5 @@ DROP FUNCTION IF EXISTS coldfront._check_collations, coldfront._create_decoupled
     coldfront._definition_statements, coldfront._drop_view, coldfront._make_read_only, coldfront._make_view,
     coldfront._table_statement, coldfront._keep_relation, coldfront._refuse_to_lose_rows, coldfront._repeat_drop,
     coldfront._untier;
+DROP FUNCTION IF EXISTS coldfront._lock_exclusively, coldfront._lock_for_cutoff, coldfront._longest_holder,
+    coldfront._relations_of;

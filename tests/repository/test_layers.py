@@ -124,7 +124,8 @@ def test_a_module_without_a_layer_is_found():
 def test_each_hook_is_installed_once_in_the_hooks_module():
     installed = defaultdict(list)
     for name, text in FILES.items():
-        for hook in re.findall(r"\b\w+_hook(?=\s*=[^=])|\bRegister\w+(?:Callback|Methods)(?=\()", code(text)):
+        # The callback of an expression context belongs to one plan node.
+        for hook in re.findall(r"\b\w+_hook(?=\s*=[^=])|\bRegister(?!ExprContext)\w+(?:Callback|Methods)(?=\()", code(text)):
             installed[hook].append(module_of(name)[0])
     assert {"planner_hook", "ProcessUtility_hook", "RegisterXactCallback"} <= set(installed)
     assert {hook: modules for hook, modules in installed.items() if modules != ["hooks"]} == {}

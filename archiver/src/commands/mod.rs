@@ -14,7 +14,7 @@ use coldfront_program::output;
 use sqlx::AssertSqlSafe;
 
 use crate::cli::PrintSql;
-use crate::db::{self, Queue};
+use crate::db::{self};
 use crate::error::{Error, Result};
 use crate::settings::Settings;
 
@@ -26,7 +26,7 @@ async fn write(statements: &[String], what: &str, print: &PrintSql, settings: &S
     }
     let mut connection = db::connect(settings).await?;
     // A change may abandon an attempt, and stopping its change capture locks the partitions.
-    let changed = db::with_lock_retries(&mut connection, what, Queue::Locks, settings.lock_wait, async |transaction| {
+    let changed = db::with_lock_retries(&mut connection, what, settings.lock_wait, async |transaction| {
         let mut changed = 0;
         for statement in statements {
             // All names and values in the statement went through the quoting module.

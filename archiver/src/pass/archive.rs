@@ -9,7 +9,7 @@ use super::cutover;
 use super::replay::{replay, verify};
 use crate::cold::{self, Rows};
 use crate::copy;
-use crate::db::{During, Queue, with_lock_retries};
+use crate::db::{During, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -100,20 +100,14 @@ async fn prepare(work: &mut Work<'_>, upper: &str, progress: &Progress) -> Resul
 
 async fn open(work: &mut Work<'_>, upper: &str) -> Result<i64> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    with_lock_retries(
-        &mut work.connection,
-        "starting an archive attempt",
-        Queue::Locks,
-        work.settings.lock_wait,
-        async |t| {
-            sqlx::query_scalar("SELECT coldfront._attempt_open($1, $2, $3)")
-                .bind(&schema)
-                .bind(&name)
-                .bind(upper)
-                .fetch_one(&mut **t)
-                .await
-        },
-    )
+    with_lock_retries(&mut work.connection, "starting an archive attempt", work.settings.lock_wait, async |t| {
+        sqlx::query_scalar("SELECT coldfront._attempt_open($1, $2, $3)")
+            .bind(&schema)
+            .bind(&name)
+            .bind(upper)
+            .fetch_one(&mut **t)
+            .await
+    })
     .await
 }
 
@@ -127,8 +121,7 @@ async fn watch(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     .await
     .during("listing partitions")?;
     for (leaf, _) in &leaves {
-        let queue = Queue::Partition(*leaf);
-        with_lock_retries(&mut work.connection, "capturing changes", queue, work.settings.lock_wait, async |t| {
+        with_lock_retries(&mut work.connection, "capturing changes", work.settings.lock_wait, async |t| {
             sqlx::query("SELECT coldfront._attempt_watch($1, $2)").bind(attempt).bind(*leaf).execute(&mut **t).await
         })
         .await?;
@@ -167,19 +160,14 @@ async fn export(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>> {
     let began = Instant::now();
     cold::check_owner(&mut work.connection, &work.table).await?;
-    let dropped: Vec<String> = with_lock_retries(
-        &mut work.connection,
-        "dropping archived partitions",
-        Queue::Locks,
-        work.settings.lock_wait,
-        async |t| {
+    let dropped: Vec<String> =
+        with_lock_retries(&mut work.connection, "dropping archived partitions", work.settings.lock_wait, async |t| {
             let dropped =
                 sqlx::query_scalar("SELECT coldfront._attempt_drop($1)").bind(attempt).fetch_one(&mut **t).await?;
             failpoint::reach(failpoint::DROPPING).await;
             Ok(dropped)
-        },
-    )
-    .await?;
+        })
+        .await?;
     failpoint::reach(failpoint::DROPPED).await;
     for partition in &dropped {
         tracing::info!(table = %work.table, partition, "archived and dropped");
@@ -192,7 +180,7 @@ async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>>
 /// errors for those that remain.
 pub async fn finish_earlier(work: &mut Work<'_>) -> Result<Vec<String>> {
     let what = "removing orphaned change captures";
-    let strays = with_lock_retries(&mut work.connection, what, Queue::Locks, work.settings.lock_wait, async |t| {
+    let strays = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
         sqlx::query("SELECT coldfront._drop_stray_captures()").execute(&mut **t).await
     })
     .await;

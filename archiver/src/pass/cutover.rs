@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use sqlx::{Connection, PgConnection};
 
 use super::replay;
-use crate::db::{self, During, LockRetries, Queue, is_retryable};
+use crate::db::{self, During, LockRetries, is_retryable};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::settings::Settings;
@@ -31,14 +31,9 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
     progress.step("cutting over");
     note_snapshot(&mut work.connection, attempt).await?;
     let began = Instant::now();
-    let queue = Queue::Table { schema: work.table.schema.clone(), table: work.table.name.clone() };
-    let mut tries = LockRetries::new(queue, work.settings.lock_wait);
+    let mut tries = LockRetries::new(work.settings.lock_wait);
     let (mut behind, mut took) = (0, Duration::ZERO);
     loop {
-        if let Some(why) = tries.long_blocker(&mut work.connection).await.during("cutting over")? {
-            tries.skip("cutting over", why).await?;
-            continue;
-        }
         match once(work, attempt, &tries, behind >= OPEN_TRIES && took < LOCKED_REPLAY_MAX).await? {
             Outcome::Committed => break,
             Outcome::Locked(source) => {
@@ -63,7 +58,7 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
     Ok(())
 }
 
-/// LockRetries the cutover once.
+/// Tries the cutover once.
 async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool) -> Result<Outcome> {
     let what = "cutting over";
     let mut transaction = work.connection.begin().await.during(what)?;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::cold::{self, Rows};
-use crate::db::{During, Queue, with_lock_retries};
+use crate::db::{During, with_lock_retries};
 use crate::error::Result;
 use crate::metrics;
 use crate::work::Work;
@@ -39,20 +39,14 @@ pub async fn partitions(work: &mut Work<'_>) -> Result<usize> {
             .await
             .during("looking for expired partitions")?;
     for (leaf, partition) in &expired {
-        with_lock_retries(
-            &mut work.connection,
-            "expiring a partition",
-            Queue::Locks,
-            work.settings.lock_wait,
-            async |t| {
-                sqlx::query("SELECT coldfront._expire_partition($1, $2, $3)")
-                    .bind(&schema)
-                    .bind(&name)
-                    .bind(*leaf)
-                    .execute(&mut **t)
-                    .await
-            },
-        )
+        with_lock_retries(&mut work.connection, "expiring a partition", work.settings.lock_wait, async |t| {
+            sqlx::query("SELECT coldfront._expire_partition($1, $2, $3)")
+                .bind(&schema)
+                .bind(&name)
+                .bind(*leaf)
+                .execute(&mut **t)
+                .await
+        })
         .await?;
         tracing::info!(table = %work.table, partition, "expired");
     }

@@ -7,7 +7,7 @@ use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
 use sqlx::{AssertSqlSafe, Postgres};
 
-use crate::db::{During, LockRetries, Queue, with_lock_retries};
+use crate::db::{During, LockRetries, with_lock_retries};
 use crate::error::Result;
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -79,7 +79,7 @@ impl Tier<'_, '_> {
         T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
     {
         let (id, wait) = (self.id, self.work.settings.lock_wait);
-        with_lock_retries(&mut self.work.connection, what, Queue::Locks, wait, async |transaction| {
+        with_lock_retries(&mut self.work.connection, what, wait, async |transaction| {
             let row = sqlx::query_as(query).bind(id).bind(number).fetch_one(&mut **transaction).await?;
             if let Some(point) = point {
                 failpoint::reach(point).await;
@@ -125,10 +125,8 @@ impl Tier<'_, '_> {
 
     /// The old rows lay at the start of the table, and VACUUM returns only the space at its end.
     async fn shrink(&mut self) -> Result<bool> {
-        let (pack, size) = (
-            "SELECT coldfront._pack_rows($1, $2), coldfront._blocks_others() FROM coldfront._lock_for_batch($1)",
-            "SELECT pg_relation_size($1)",
-        );
+        let (pack, size) =
+            ("SELECT coldfront._pack_rows($1, $2), coldfront._blocks_others()", "SELECT pg_relation_size($1)");
         self.vacuum_after_snapshots().await?;
         for _ in 0..SHRINK_ROUNDS {
             let (before,): (i64,) = self.step("measuring the table", size, 0, None).await?;
@@ -154,7 +152,7 @@ impl Tier<'_, '_> {
     async fn vacuum_after_snapshots(&mut self) -> Result<()> {
         let (what, now) = ("shrinking the heap", "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint");
         let (horizon,): (i64,) = self.step(what, now, 0, None).await?;
-        let mut tries = LockRetries::new(Queue::Locks, self.work.settings.lock_wait);
+        let mut tries = LockRetries::new(self.work.settings.lock_wait);
         while let (Some::<i32>(pid),) =
             self.step(what, "SELECT coldfront._holder_of_old_rows($2)", horizon, None).await?
         {

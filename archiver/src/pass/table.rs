@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::{Outcome, archive, expire, lock, rows};
 use crate::cold;
-use crate::db::{self, During, Queue, with_lock_retries};
+use crate::db::{self, During, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -69,16 +69,11 @@ async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> 
 async fn premake(work: &mut Work<'_>) -> Result<()> {
     let began = Instant::now();
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    let made: Vec<String> = with_lock_retries(
-        &mut work.connection,
-        "creating partitions",
-        Queue::Locks,
-        work.settings.lock_wait,
-        async |t| {
+    let made: Vec<String> =
+        with_lock_retries(&mut work.connection, "creating partitions", work.settings.lock_wait, async |t| {
             sqlx::query_scalar("SELECT coldfront._premake($1, $2)").bind(&schema).bind(&name).fetch_all(&mut **t).await
-        },
-    )
-    .await?;
+        })
+        .await?;
     for partition in &made {
         tracing::info!(table = %work.table, partition, "created a partition");
     }
@@ -99,12 +94,8 @@ async fn convert(work: &mut Work<'_>) -> Result<()> {
     failpoint::reach(failpoint::PREPARED).await;
     let began = Instant::now();
     // For a table that is already converted, this only checks the definition.
-    let queue = match is_tiered(work).await? {
-        true => Queue::Locks,
-        false => Queue::Table { schema: schema.clone(), table: name.clone() },
-    };
     let converted =
-        with_lock_retries(&mut work.connection, "converting the table", queue, work.settings.lock_wait, async |t| {
+        with_lock_retries(&mut work.connection, "converting the table", work.settings.lock_wait, async |t| {
             let converted: bool = sqlx::query_scalar("SELECT coldfront._tier_convert($1, $2)")
                 .bind(&schema)
                 .bind(&name)

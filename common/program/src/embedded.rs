@@ -88,7 +88,10 @@ impl Pointers for CatalogSession {
                  WHERE catalog_name = $1 AND table_namespace = $2 AND table_name = $3 AND metadata_location = $4",
             );
             let query = query.bind(CATALOG_ALIAS).bind(table.namespace.join(".")).bind(&table.name).bind(from).bind(to);
-            let changed = query.execute(connection).await;
+            let changed = query.execute(&mut *connection).await;
+            // Until a cold tier has a new summary, its statements ask the lake. They also make a worker try again.
+            let refresh = sqlx::query("SELECT coldfront._refresh_summary(coldfront._table_ref($1, $2))");
+            _ = refresh.bind(table.namespace.join(".")).bind(&table.name).execute(connection).await;
             reset_on_error(&mut session, changed).map(|changed| changed.rows_affected() == 1)
         }
         .boxed()

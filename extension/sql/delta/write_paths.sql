@@ -47,7 +47,8 @@ CREATE OR REPLACE FUNCTION coldfront._drain_held_up_by(p_ref text) RETURNS integ
        AND hashtextextended('coldfront_rows:' || p_ref, 0) = (classid::bigint << 32 | objid::bigint);
 $$;
 
--- Removes a table's rows from coldfront.delta_base, so that they cannot affect a later table of the same name.
+-- Removes a table's rows from coldfront.delta_base and coldfront.lake_summary, so that they cannot affect a later
+-- table of the same name.
 CREATE OR REPLACE FUNCTION coldfront._forget_drains(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_drains_wrapper';
 
@@ -193,7 +194,7 @@ BEGIN
         RAISE NOTICE 'coldfront: % is not drained until the session that restores it has ended', p_relation;
         RETURN 0;
     END IF;
-    PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
+    PERFORM coldfront._lock_to_drain(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
     RETURN coldfront._drain(coldfront._foreign_table(v_entry.foreign_table));
 END
@@ -205,6 +206,13 @@ COMMENT ON FUNCTION coldfront.drain IS
 -- refer to rows in data files by position.
 CREATE OR REPLACE FUNCTION coldfront._lock_changes(p_ref text, p_foreign_table oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_changes_wrapper';
+
+CREATE OR REPLACE FUNCTION coldfront._lock_to_drain(p_ref text, p_foreign_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_to_drain_wrapper';
+
+-- Measures a cold tier again for coldfront.lake_summary.
+CREATE OR REPLACE FUNCTION coldfront._refresh_summary(p_ref text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_refresh_summary_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._wal_table(p_ref text) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$

@@ -25,22 +25,11 @@ CREATE OR REPLACE FUNCTION coldfront._session_unlock(p_key bigint) RETURNS boole
 CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_lock_wrapper';
 
--- Returns the oldest transaction that holds a lock on any of these relations, and its age in seconds. Readers count
--- only if p_by_readers is set. Autovacuum is ignored, because it yields to a waiter after a second. A prepared
--- transaction may never end, so its age is infinite. The function is SECURITY DEFINER because the archiver's role may
--- not be allowed to see other sessions.
-CREATE OR REPLACE FUNCTION coldfront._longest_holder(p_relations oid[], p_by_readers boolean, OUT pid integer,
-                                                     OUT seconds double precision)
-    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT l.pid, CASE WHEN l.pid IS NULL THEN 'infinity' ELSE extract(epoch FROM clock_timestamp() - a.xact_start) END
-      FROM pg_locks AS l LEFT JOIN pg_stat_activity AS a ON a.pid = l.pid
-     WHERE l.locktype = 'relation' AND l.granted AND l.relation = ANY (p_relations)
-       AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-       -- The predicate locks of SERIALIZABLE block nothing.
-       AND l.mode <> 'SIReadLock' AND (p_by_readers OR l.mode NOT IN ('AccessShareLock', 'RowShareLock'))
-       AND l.pid IS DISTINCT FROM pg_backend_pid() AND a.backend_type IS DISTINCT FROM 'autovacuum worker'
-     ORDER BY 2 DESC NULLS LAST LIMIT 1;
-$$;
+-- Locks relations for background work, so that other sessions queue for at most coldfront.lock_queue_ms. It keeps
+-- trying for the caller's lock_timeout. With p_is_upgrade, it never queues behind a reader that might still write.
+CREATE OR REPLACE FUNCTION coldfront._request_locks(p_relations oid[], p_mode text DEFAULT 'ACCESS EXCLUSIVE',
+                                                    p_is_upgrade boolean DEFAULT false) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_locks_wrapper';
 
 -- Reports whether other transactions that have read a relation might still write to it. Returns 'waiting' if one is
 -- blocked by this session, 'open' if one is in a multi-statement transaction, and NULL otherwise. The function is
@@ -62,22 +51,8 @@ CREATE OR REPLACE FUNCTION coldfront._lock_relation(p_relation regclass) RETURNS
 CREATE OR REPLACE FUNCTION coldfront._share_relation(p_relation regclass) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_relation_wrapper';
 
--- Locks a relation exclusively, including its partitions and underlying tables. The wait for p_first is limited by the
--- caller's lock_timeout. The remaining waits are short, because a holder of those locks may be waiting for p_first and
--- would get a deadlock error after deadlock_timeout.
-CREATE OR REPLACE FUNCTION coldfront._lock_exclusively(p_relation regclass, p_first regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM coldfront._lock_relation(p_first);
-    IF current_setting('lock_timeout')::interval > interval '400 ms' THEN
-        PERFORM set_config('lock_timeout', '400ms', true);
-    END IF;
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', p_relation);
-END
-$$;
-
 -- Makes autovacuum leave the partitions of a table. It yields only to a session that has waited for deadlock_timeout,
--- which _lock_exclusively never does. This wait blocks neither readers nor writers.
+-- which _request_locks never does. This wait blocks neither readers nor writers.
 CREATE OR REPLACE FUNCTION coldfront._interrupt_autovacuum(p_root regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

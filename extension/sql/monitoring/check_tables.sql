@@ -158,6 +158,14 @@ BEGIN
          WHERE d.trouble IS NOT NULL
         UNION ALL
         SELECT 'warning',
+               format('changes of %I.%I have waited for a drain since %s, because process %s has an open transaction',
+                      v.schema_name, v.table_name, date_trunc('second', d.since), array_to_string(h.pids, ', ')),
+               'End that transaction. If long transactions always overlap, increase coldfront.lock_queue_ms.'
+          FROM coldfront.tiered_views AS v, coldfront._drain_held_up_by(v.iceberg_table) AS h (pids),
+               coldfront._delta_status(CASE WHEN h.pids IS NOT NULL THEN coldfront._delta(v.foreign_table) END) AS d
+         WHERE d.since < clock_timestamp() - 30 * nullif(current_setting('coldfront.drain_ms')::interval, '0')
+        UNION ALL
+        SELECT 'warning',
                format('the compactor has not processed %s for a week, so files and snapshots are accumulating',
                       string_agg(format('%I.%I', v.schema_name, v.table_name), ', '
                                  ORDER BY v.schema_name, v.table_name)),

@@ -21,7 +21,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._switch_access_method(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._lock_for_cutoff(p_table);
+    PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
     -- This changes nothing, but fails if a cursor or a deferred trigger of this session uses the table.
     EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
     UPDATE pg_class AS c SET relam = m.oid, reloptions = array_append(reloptions, 'has_cold_rows=true')

@@ -121,3 +121,15 @@ CREATE TABLE IF NOT EXISTS coldfront.last_pass (
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
 );
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;
+
+-- See extension/src/catalog/lake_summary.rs. The rows are derived from the lake, so they are not dumped.
+CREATE TABLE IF NOT EXISTS coldfront.lake_summary (
+    iceberg_table text COLLATE "C" PRIMARY KEY,
+    rows          bigint NOT NULL,
+    covers        text NOT NULL,
+    since         bigint NOT NULL,
+    columns       text NOT NULL
+);
+COMMENT ON TABLE coldfront.lake_summary IS 'The row count of each cold tier, and upper bounds of its indexed columns';
+-- The bounds are values of rows, which policies may hide even from pg_read_all_data.
+ALTER TABLE coldfront.lake_summary ENABLE ROW LEVEL SECURITY;

@@ -203,7 +203,7 @@ BEGIN
     IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_leaf AND tgname = v_name) THEN
         RETURN;
     END IF;
-    EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', v_leaf);
+    PERFORM coldfront._interrupt_autovacuum(v_leaf), coldfront._request_locks(ARRAY[p_leaf], 'SHARE ROW EXCLUSIVE');
     EXECUTE format('CREATE TRIGGER %1$I AFTER INSERT OR UPDATE OR DELETE ON %2$s FOR EACH ROW '
                    'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
                    v_name, v_leaf, p_attempt);

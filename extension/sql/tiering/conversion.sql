@@ -99,7 +99,7 @@ BEGIN
     PERFORM coldfront._create_cold_tier(p_schema, p_table, v_root, v_config.period, v_ref, v_foreign);
 
     PERFORM coldfront._interrupt_autovacuum(v_root);
-    PERFORM coldfront._lock_exclusively(v_root, v_root);
+    PERFORM coldfront._request_locks(coldfront._relation_tree(v_root));
     PERFORM coldfront._check_tree(p_schema, p_table, v_root), coldfront._check_tierable(p_schema, p_table, v_root);
     IF v_columns <> coldfront._placeholder_query(v_root) THEN
         RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_name

@@ -13,8 +13,8 @@ DECLARE
     v_waiting bigint;
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(v_table);
-    PERFORM coldfront._lock_exclusively(v.root, CASE WHEN p_hot_first THEN v.root ELSE v_table END);
-    PERFORM coldfront._lock_relation(v_table);
+    PERFORM coldfront._request_locks(CASE WHEN p_hot_first THEN coldfront._relation_tree(v.root) || v_table::oid
+                                          ELSE v_table::oid || coldfront._relation_tree(v.root) END);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;
 END

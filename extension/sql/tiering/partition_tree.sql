@@ -25,10 +25,13 @@ BEGIN
 END
 $$;
 
--- Returns a partitioned table and all of its partitions.
-CREATE OR REPLACE FUNCTION coldfront._relations_of(p_schema text, p_table text) RETURNS oid[]
+-- Returns a table and then all of its partitions. This takes no locks.
+CREATE OR REPLACE FUNCTION coldfront._relation_tree(p_root regclass) RETURNS oid[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT array_agg(relid::oid) FROM pg_partition_tree(to_regclass(format('%I.%I', p_schema, p_table)));
+    WITH RECURSIVE tree (relation) AS (SELECT p_root::oid
+                                       UNION ALL
+                                       SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = relation)
+    SELECT array_agg(relation) FROM tree;
 $$;
 
 -- Returns the range partition key of the root or, for a LIST root, the key that all its children share.

@@ -220,15 +220,16 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._lock_briefly(p_relation text, p_mode text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
-    v_others text;
+    v_is_upgrade boolean := EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'ExclusiveLock'
+                                       AND relation = p_relation::regclass);
 BEGIN
+    PERFORM set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), true);
     FOR v_try IN 0 .. 599 LOOP
         BEGIN
-            -- Wait longer on a busy table, but stay below deadlock_timeout so that no other session fails.
-            PERFORM set_config('lock_timeout', 100 * 2 ^ least(v_try / 3, 3) || 'ms', true);
-            v_others := CASE WHEN p_mode = 'ACCESS EXCLUSIVE' THEN coldfront._yield_to_writers(p_relation) END;
-            EXECUTE format('LOCK TABLE %s IN %s MODE %s',
-                           p_relation, p_mode, CASE WHEN v_others = 'open' THEN 'NOWAIT' END);
+            PERFORM coldfront._yield_to_writers(p_relation) WHERE p_mode = 'ACCESS EXCLUSIVE';
+            PERFORM coldfront._request_locks(coldfront._relation_tree(p_relation::regclass), p_mode, v_is_upgrade);
+            -- This adds the tables beneath a view, and partitions that were attached in the meantime.
+            EXECUTE format('LOCK TABLE %s IN %s MODE', p_relation, p_mode);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             PERFORM pg_sleep(least(0.05 * (v_try + 1), 1) * (0.5 + random()));

@@ -65,7 +65,7 @@ CREATE OR REPLACE FUNCTION coldfront._published_cutoff(p_ref text) RETURNS text
     SELECT coldfront._lake_property(p_ref, 'coldfront.cutoff');
 $$;
 
--- Takes the locks of a drain, which the table's writers wait for.
+-- Takes the locks of a drain, for which the writers of rows below the cutoff wait.
 CREATE OR REPLACE FUNCTION coldfront._lock_for_batch(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

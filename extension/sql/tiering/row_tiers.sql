@@ -143,24 +143,13 @@ BEGIN
 END
 $$;
 
--- A session without a lock_timeout must not stall the others while it waits.
-CREATE OR REPLACE FUNCTION coldfront._lock_for_cutoff(p_table regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF current_setting('lock_timeout') = '0' THEN
-        PERFORM coldfront._lock_briefly(p_table::text, 'ACCESS EXCLUSIVE');
-    END IF;
-    PERFORM coldfront._lock_relation(p_table);
-END
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._set_row_cutoff(p_table regclass, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v record := coldfront._table(coldfront._entry_of(p_table));
 BEGIN
     IF coldfront._is_below(v.cutoff, p_cutoff, coldfront._time_type(p_table, v.time_column)) THEN
-        PERFORM coldfront._lock_for_cutoff(p_table);
+        PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
         PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)',
                                             v.foreign_table, p_cutoff)),
                 coldfront._forget_plans(p_table);

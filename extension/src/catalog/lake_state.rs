@@ -93,11 +93,18 @@ pub fn request(table: &TableRef, pointer: &Pointer) -> Result<Option<String>> {
 /// # Safety
 /// `snapshot` stays registered or active.
 pub unsafe fn has_changed_since(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    with_lookup(table, ROWS_CHANGED_BY, |lookup| {
-        // SAFETY: the snapshot stays valid, and the column is a bigint.
-        let last = |snapshot| unsafe { lookup.find(snapshot, |row| row.get::<i64>(ROWS_CHANGED_BY)) }.flatten();
-        last(Some(snapshot)).unwrap_or(0) != last(None).unwrap_or(0)
-    })
+    // SAFETY: the snapshot stays valid.
+    unsafe { Ok(rows_changed_by(table, Some(snapshot))? != rows_changed_by(table, None)?) }
+}
+
+/// Returns [`Row::rows_changed_by`] as a snapshot sees it, or its latest value.
+///
+/// # Safety
+/// `snapshot` stays registered or active.
+pub unsafe fn rows_changed_by(table: &TableRef, snapshot: Option<pg_sys::Snapshot>) -> Result<i64> {
+    // SAFETY: the snapshot stays valid, and the column is a bigint.
+    let read = |lookup: &Lookup<'_>| unsafe { lookup.find(snapshot, |row| row.get(ROWS_CHANGED_BY)) };
+    Ok(with_lookup(table, ROWS_CHANGED_BY, read)?.flatten().unwrap_or(0))
 }
 
 /// Returns what the engine needs to find the state that a snapshot sees, or the latest state.

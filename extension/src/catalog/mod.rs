@@ -6,6 +6,7 @@ pub mod embedded;
 pub mod extension_version;
 pub mod lake;
 pub mod lake_state;
+pub mod lake_summary;
 pub mod own_tables;
 pub mod real_tables;
 pub mod registry;

@@ -75,6 +75,36 @@ impl Cutoff {
         Self { key, ty, value }
     }
 
+    /// Returns the least bound above the greatest value of a column, which is a datum or the bytes of a uuid. There is none
+    /// above the greatest value of a type.
+    pub fn above(key: i16, ty: pg_sys::Oid, greatest: Option<[u64; 2]>) -> Option<Self> {
+        let value = match (ty, greatest) {
+            // Any value is a bound for a column of NULLs.
+            (_, None) => [0, 0],
+            (pg_sys::UUIDOID, Some(bytes)) => {
+                let [high, low] = bytes.map(|half| u128::from(u64::from_be(half)));
+                let next = (high << 64 | low).checked_add(1)?;
+                [(next >> 64) as u64, next as u64].map(u64::to_be)
+            }
+            (pg_sys::INT2OID, Some([value, _])) => [(value as i16).checked_add(1)? as u64, 0],
+            // Comparisons across these types need valid values, and the one after -infinity is not.
+            (pg_sys::DATEOID, Some([value, _])) => [(value as i32).checked_add(1)?.max(0) as u64, 0],
+            (pg_sys::INT4OID, Some([value, _])) => [(value as i32).checked_add(1)? as u64, 0],
+            (pg_sys::INT8OID, Some([value, _])) => [(value as i64).checked_add(1)? as u64, 0],
+            (_, Some([value, _])) => [(value as i64).checked_add(1)?.max(0) as u64, 0],
+        };
+        Some(Self { key, ty, value })
+    }
+
+    pub fn ty(&self) -> pg_sys::Oid {
+        self.ty
+    }
+
+    /// Returns the value. That of a uuid points into the cutoff.
+    pub fn datum(&self) -> pg_sys::Datum {
+        if self.ty == pg_sys::UUIDOID { self.value.as_ptr().into() } else { self.value[0].into() }
+    }
+
     /// Lowers the cutoff to the key of a row, if that is below it. Returns the new value as text.
     ///
     /// # Safety
@@ -97,12 +127,19 @@ impl Cutoff {
         // SAFETY: the attribute has the type of the cutoff.
         unsafe {
             let key = pg_sys::slot_getattr(row, self.key.into(), &raw mut is_null);
-            match self.ty {
-                _ if is_null => false,
-                pg_sys::UUIDOID => io::uuid_bytes(key) < io::uuid_bytes(self.value.as_ptr().into()),
-                pg_sys::DATEOID | pg_sys::INT4OID => (key.value() as i32) < self.value[0] as i32,
-                _ => (key.value() as i64) < self.value[0] as i64,
-            }
+            !is_null && self.exceeds(key)
+        }
+    }
+
+    /// # Safety
+    /// The key has the type of the cutoff.
+    pub unsafe fn exceeds(&self, key: pg_sys::Datum) -> bool {
+        match self.ty {
+            // SAFETY: both datums are uuids.
+            pg_sys::UUIDOID => unsafe { io::uuid_bytes(key) < io::uuid_bytes(self.datum()) },
+            pg_sys::INT2OID => (key.value() as i16) < self.value[0] as i16,
+            pg_sys::DATEOID | pg_sys::INT4OID => (key.value() as i32) < self.value[0] as i32,
+            _ => (key.value() as i64) < self.value[0] as i64,
         }
     }
 
@@ -124,8 +161,7 @@ impl Cutoff {
         // SAFETY: entries of the type cache are never freed, and the copy of the constant owns its value.
         unsafe {
             let ty = &*pg_sys::lookup_type_cache(self.ty, pg_sys::TYPECACHE_BTREE_OPFAMILY as i32);
-            let value = if ty.typbyval { self.value[0].into() } else { self.value.as_ptr().into() };
-            let none = pg_sys::InvalidOid;
+            let (value, none) = (self.datum(), pg_sys::InvalidOid);
             let cutoff = node::copy(pg_sys::makeConst(self.ty, -1, none, ty.typlen.into(), value, false, ty.typbyval));
             let operator = pg_sys::get_opfamily_member(ty.btree_opf, self.ty, self.ty, strategy as i16);
             let condition =

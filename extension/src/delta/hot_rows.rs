@@ -20,8 +20,10 @@ use crate::{
     txn::row_sender::RowSender,
 };
 
-/// The statements that change rows wait while a batch is moved.
+/// The statements that change rows below the cutoff wait while a batch is moved.
 const BATCH_TIME: Duration = Duration::from_millis(200);
+/// All statements that change rows wait while the heap is packed.
+const PACK_TIME: Duration = Duration::from_millis(80);
 /// One search reads at most 1 GiB, because its snapshot holds back VACUUM.
 const SEARCH_BLOCKS: u32 = 1 << 17;
 
@@ -154,8 +156,8 @@ pub(super) unsafe fn drain(
 }
 
 /// Moves rows from the blocks before `end` to free space nearer the start of the table, last block first, so that VACUUM can
-/// truncate it. Returns the `end` with which to continue, unless the free space is used up. The transaction has just drained
-/// the table.
+/// truncate it. Returns the `end` with which to continue, unless the free space is used up. The transaction has locked out
+/// writers and drains. Tombstones keep the former TIDs of their successors, as they do after VACUUM FULL.
 pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
     super::shmem::note_packing();
@@ -174,7 +176,7 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
         pg_sys::ExecOpenIndices(target, false);
         let stored = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
         let (mut end, mut has_room) = (end.min(blocks(table)), true);
-        while has_room && end > 0 && began.elapsed() < BATCH_TIME {
+        while has_room && end > 0 && began.elapsed() < PACK_TIME {
             end -= 1;
             scan_blocks(table, end..end + 1, snapshot, |row| {
                 let copy = pg_sys::heap_copytuple(pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut()));

@@ -15,8 +15,6 @@ use crate::{
 
 /// Maximum number of deltas tracked at a time, across all databases.
 const DELTAS_MAX: usize = 512;
-const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 static STATE: PgLwLock<SharedState> =
     // SAFETY: no other shared memory object has this name.
@@ -53,8 +51,8 @@ struct Delta {
     marked: u64,
     drains: i64,
     drain_us: i64,
-    /// Age of the oldest row when a drain last extended its lock timeout.
-    escalated_at_age: i64,
+    /// A statement has used a summary of the lake that may be out of date.
+    needs_summary: bool,
     /// In the entry without a relation, the sequence number of an unfulfilled [`request_recovery`].
     recovery: u64,
     /// When to repeat the recovery, or zero.
@@ -244,7 +242,6 @@ pub fn end(begun: &Drain) {
     delta.amount.rows = delta.amount.rows.saturating_sub(begun.amount.rows);
     delta.amount.bytes = delta.amount.bytes.saturating_sub(begun.amount.bytes);
     delta.since = if delta.amount.rows == 0 { 0 } else { begun.at };
-    delta.escalated_at_age = 0;
     delta.failing = DrainFailures::default();
     if begun.has_moved {
         delta.marked = delta.marked.max(begun.wanted);
@@ -270,17 +267,16 @@ pub fn failing(relation: pg_sys::Oid) -> Option<DrainFailures> {
     STATE.exclusive().find(relation.to_u32()).map(|delta| delta.failing).filter(|failing| failing.drains > 0)
 }
 
-/// Returns how long a drain may wait for open writers. The timeout is short because new writers queue behind the drain.
-/// To avoid starvation, it is extended to a tenth of the oldest row's age each time that age has doubled.
-pub fn lock_timeout(relation: pg_sys::Oid) -> Duration {
+/// Makes the next drain worker refresh the summary of a delta's table.
+pub fn request_summary(relation: pg_sys::Oid) {
+    STATE.exclusive().find_or_insert(relation.to_u32()).into_iter().for_each(|delta| delta.needs_summary = true);
+}
+
+/// Returns and clears those requests of this database.
+pub fn take_summary_requests() -> Vec<pg_sys::Oid> {
     let mut state = STATE.exclusive();
-    let Some(delta) = state.find(relation.to_u32()).filter(|delta| delta.since != 0) else { return LOCK_TIMEOUT };
-    let age = now() - delta.since;
-    if age < 2 * delta.escalated_at_age {
-        return LOCK_TIMEOUT;
-    }
-    delta.escalated_at_age = age;
-    Duration::from_micros(age.unsigned_abs() / 10).clamp(LOCK_TIMEOUT, LOCK_TIMEOUT_MAX)
+    let here = state.deltas.iter_mut().filter(|delta| delta.database == database());
+    here.filter_map(|delta| std::mem::take(&mut delta.needs_summary).then(|| delta.relation.into())).collect()
 }
 
 /// Makes a worker complete this database's commits to a REST catalog, and retry until it succeeds.

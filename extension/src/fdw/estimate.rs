@@ -6,11 +6,14 @@ use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{embedded, lake},
+    catalog::{embedded, lake, lake_summary},
     engine::session,
     pg::{node, xact},
     tier::{self, bounds::Bound},
 };
+
+/// The fixed cost of a query in the engine, which covers the catalog lookup, manifests and Parquet footers.
+pub const QUERY_COST: f64 = 1_000.0;
 
 thread_local! {
     /// The latest metadata file of each table in the embedded lake, with its row count. The file never changes, so
@@ -18,11 +21,14 @@ thread_local! {
     static KNOWN: RefCell<HashMap<TableRef, (String, f64)>> = RefCell::default();
 }
 
-/// Returns the row count of a table's current snapshot. After an error, planning continues without it, and the scan
-/// reports the error.
+/// Returns the row count of a table's summary, or else of its current snapshot. After an error, planning continues without
+/// it, and the scan reports the error.
 pub fn table_rows(table: &TableRef) -> Option<f64> {
     if !xact::can_use_engine() || lake::require_configured().is_err() {
         return None;
+    }
+    if let Some((summary, _)) = lake_summary::newest(table).ok()? {
+        return Some(summary.rows as f64);
     }
     let location = if embedded::is_used() { embedded::newest(table).ok()? } else { None };
     if let Some((known, rows)) = KNOWN.with_borrow(|known| known.get(table).cloned())

@@ -21,6 +21,7 @@ use pgrx::{PgBox, pg_guard, pg_sys};
 use crate::error::Error;
 use scan::callbacks;
 
+pub use estimate::QUERY_COST;
 pub use nested::Nested;
 pub use outputs::{all_columns, select_list};
 pub use scan::{

@@ -3,7 +3,7 @@
 use pgrx::{PgList, pg_guard, pg_sys};
 
 use super::{
-    estimate,
+    estimate::{self, QUERY_COST},
     outputs::{is_target, key_columns, outputs, select_list},
     parallel_path,
     rel_state::{RelState, state},
@@ -32,8 +32,6 @@ use crate::{
 
 /// The row estimate if the engine has no statistics.
 const DEFAULT_ROWS: f64 = 1_000.0;
-/// The fixed cost of a scan, which covers the catalog lookup, manifests and Parquet footers.
-const STARTUP_COST: f64 = 1_000.0;
 /// Cost of one row through the engine, in units of `seq_page_cost`.
 const ROW_COST: f64 = 0.005;
 /// A scan that is expected to find at most this many rows looks up each of them in the delta.
@@ -153,9 +151,9 @@ pub unsafe extern "C-unwind" fn paths(
         let row_cost = pg_sys::cpu_tuple_cost + (*(*rel).reltarget).cost.per_tuple;
         let run_cost = remote_rows * (ROW_COST + filter.per_tuple) + (*rel).rows * row_cost;
         let share_of_rows = |share: f64| {
-            let (rows, total) = (pg_sys::clamp_row_est((*rel).rows * share), STARTUP_COST + run_cost * share);
+            let (rows, total) = (pg_sys::clamp_row_est((*rel).rows * share), QUERY_COST + run_cost * share);
             let none = std::ptr::null_mut();
-            &mut (*crate::pg::compat::create_foreignscan_path(root, rel, none, rows, STARTUP_COST, total, none.cast()))
+            &mut (*crate::pg::compat::create_foreignscan_path(root, rel, none, rows, QUERY_COST, total, none.cast()))
                 .path
         };
         let path = share_of_rows(1.0);

@@ -3,6 +3,7 @@
 pub(super) mod callbacks;
 pub(super) mod join_keys;
 pub mod parallel;
+mod stored_rows;
 mod whole_files;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::lake,
     delta::{self, Content},
-    deparse::{literal, template::Piece},
+    deparse::template::Piece,
     engine::{row_set::RowSet, session, version::Version},
     error::Result,
     pg::xact,
@@ -311,13 +312,10 @@ impl ForeignScan {
     fn join_conditions(&self) -> String {
         let mut sql = String::new();
         let Some(keys) = self.join_keys.as_ref().filter(|_| self.has_join_keys()) else { return sql };
-        for key in &keys.borrow().keys {
-            // SAFETY: the values have the key's type, and live as long as the executor.
-            if let Some(rows) = unsafe { literal::as_rows(key.ty, &key.values) } {
-                let is_first =
-                    sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
-                sql += &format!(" {} {} IN ({rows})", if is_first { "WHERE" } else { "AND" }, key.column);
-            }
+        for condition in keys.borrow().conditions() {
+            let is_first =
+                sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
+            sql += &format!(" {} {condition}", if is_first { "WHERE" } else { "AND" });
         }
         sql
     }

@@ -5,7 +5,7 @@
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
-use super::{outputs, rel_state, shortcut};
+use super::{estimate::QUERY_COST, outputs, rel_state, shortcut};
 use crate::{
     deparse::{
         aggregate::{Shape, shape},
@@ -25,7 +25,6 @@ use crate::{
 
 /// Cost of a row that the engine aggregates.
 const AGGREGATED_ROW_COST: f64 = 0.000_2;
-const STARTUP_COST: f64 = 1_000.0;
 const GROUP_COST: f64 = 0.01;
 /// The highest precision for which a sum over 10^10 rows fits in 38 digits.
 const SUMMABLE_DIGITS: u8 = 28;
@@ -209,9 +208,8 @@ unsafe fn add_aggregate_path(
         let mut private = PgList::<std::ffi::c_void>::from_pg(plan::pack(&plan));
         private.push(tlist.cast());
         private.push(node::list(deparser.values().iter().copied()).cast());
-        let total = STARTUP_COST + (*input).rows * AGGREGATED_ROW_COST + rows * GROUP_COST;
-        let path =
-            compat::create_foreign_upper_path(root, output, target, rows, STARTUP_COST, total, private.into_pg());
+        let total = QUERY_COST + (*input).rows * AGGREGATED_ROW_COST + rows * GROUP_COST;
+        let path = compat::create_foreign_upper_path(root, output, target, rows, QUERY_COST, total, private.into_pg());
         (*path).path.parallel_safe = false;
         pg_sys::add_path(output, path.cast());
         Some(())

@@ -6,6 +6,11 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
 static AUTO_MAINTENANCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static NAPTIME_S: GucSetting<i32> = GucSetting::<i32>::new(60);
+static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
+
+pub fn lock_queue_time() -> Duration {
+    Duration::from_millis(LOCK_QUEUE_MS.get().unsigned_abs().into())
+}
 
 pub fn is_enabled() -> bool {
     AUTO_MAINTENANCE.get()
@@ -16,6 +21,16 @@ pub fn naptime() -> Duration {
 }
 
 pub(super) fn init() {
+    GucRegistry::define_int_guc(
+        c"coldfront.lock_queue_ms",
+        c"Sets how long statements may queue behind background work that waits for a lock.",
+        c"Background work waits while longer transactions use the table without a break.",
+        &LOCK_QUEUE_MS,
+        1,
+        60_000,
+        GucContext::Suset,
+        GucFlags::UNIT_MS,
+    );
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",
         c"Starts the archiver and the compactor when tables need them.",

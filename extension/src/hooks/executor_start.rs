@@ -10,16 +10,17 @@ use crate::{
     catalog::registry,
     ddl::{new_tables, real_tables::settle},
     delta::{bulk, shmem},
+    deparse::table_rows,
     engine::{session, version::Version},
     error::OrRaise,
-    pg::{executor, xact},
+    pg::{executor, locks, node, xact},
     scan::verification,
-    table::{create_as, executor_start},
+    table::{create_as, custom_scan, executor_start},
     txn::joint,
     watermark,
 };
 
-type LockCounts = (usize, usize);
+type LockCounts = (usize, usize, usize);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
@@ -37,6 +38,7 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         if (*(*description).plannedstmt).parallelModeNeeded {
             restrict_parallelism(description);
         }
+        let unconnected = custom_scan::unconnected();
         loop {
             let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
@@ -49,6 +51,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
             }
         }
         verification::check_plan(description);
+        if custom_scan::unconnected() != unconnected {
+            custom_scan::connect((*description).planstate, std::ptr::null_mut());
+        }
         if is_writer(description, flags) {
             registry::note_targets((*description).estate);
             executor_start::begin_executor(description);
@@ -66,7 +71,7 @@ unsafe fn is_writer(description: *mut pg_sys::QueryDesc, flags: i32) -> bool {
 }
 
 /// Runs a plan without workers if its functions could read cold rows that the transaction has written. Workers see
-/// only those in the delta.
+/// only those in the delta. At SERIALIZABLE, only the leader records what it reads of a hot tier.
 #[pg_guard]
 unsafe extern "C-unwind" fn restrict_parallelism(description: *mut pg_sys::QueryDesc) {
     let has_lake_writes = session::try_with(|s| s.txn.write_count() > 0 || !s.txn.write_locks().is_empty());
@@ -74,7 +79,9 @@ unsafe extern "C-unwind" fn restrict_parallelism(description: *mut pg_sys::Query
     unsafe {
         let plan = (*description).plannedstmt;
         // The list has an entry for each user-defined function of the plan.
-        if !(*plan).invalItems.is_null() && (has_lake_writes == Some(true) || bulk::has_pending()) {
+        let may_miss_writes = !(*plan).invalItems.is_null() && (has_lake_writes == Some(true) || bulk::has_pending());
+        let is_hot_tier = |entry: *mut pg_sys::RangeTblEntry| table_rows::has_only_hot_rows(&*entry);
+        if may_miss_writes || (xact::is_serializable() && node::members((*plan).rtable).into_iter().any(is_hot_tier)) {
             let context = pg_sys::GetMemoryChunkContext(description.cast());
             let copy: *mut pg_sys::PlannedStmt = pg_sys::MemoryContextAlloc(context, size_of_val(&*plan)).cast();
             copy.write(pg_sys::PlannedStmt { parallelModeNeeded: false, ..*plan });
@@ -92,9 +99,11 @@ unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc)
     }
 }
 
-/// Returns the number of tables on which the transaction holds write locks, and row locks.
+/// Returns the number of tables on which the transaction holds write locks and row locks, and a count of the locks on hot
+/// tiers.
 fn lock_counts() -> LockCounts {
-    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len())).unwrap_or_default()
+    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len(), locks::places_taken()))
+        .unwrap_or_default()
 }
 
 /// Undoes the executor's start if a table that it locked was changed after the snapshot. Returns whether it did.

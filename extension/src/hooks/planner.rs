@@ -7,16 +7,21 @@ use crate::{
     ddl::{identity, replication},
     deparse::time_travel,
     legacy::older_views,
-    pg::{compat, planner},
+    pg::{compat, node, planner},
     pushdown::{
         self, Candidates, cursor, custom_path, placeholder, raw_calls,
         table_functions::{self, Inlined},
     },
-    table::{self, paths::union_recheck},
+    table::{
+        self,
+        paths::{ShortPlan, sizes, union_recheck},
+        reads::Tiers,
+    },
     tier::route,
 };
 
 static mut PREVIOUS_INFO: pg_sys::get_relation_info_hook_type = None;
+static mut PREVIOUS_STATISTICS: pg_sys::get_relation_stats_hook_type = None;
 
 type PathsHook = unsafe extern "C-unwind" fn(
     *mut pg_sys::PlannerInfo,
@@ -56,20 +61,26 @@ unsafe extern "C-unwind" fn plan(
             false => (Inlined::NONE, 0),
         };
         let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
+        let mut tiers = Tiers::Replaced;
         if may_have_real_table {
             table::ctid_calls::prepare(query);
-            // They also treat a real table that is only read like a view on its foreign table, and a tiered table like a
-            // view on its tiers.
-            table::reads::expand(query, options, params);
+            // They also treat a real table that is only read like a view on its foreign table.
+            tiers = table::reads::expand(query, options, params, true);
         }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
         identity::override_user_values(query);
-        // 2. Push work into the tiers of tiered tables.
+        // 2. Unless the statement is short, replace tiered tables with their tiers, and push work into those.
+        let short = if tiers == Tiers::WorthAPlan { plan_if_short(query, text, options, params) } else { None };
+        if tiers != Tiers::Replaced && short.is_none() {
+            table::reads::expand(query, options, params, false);
+        }
         let penalty = route::prepare(query, params);
         if may_have_real_table && options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
             table::cursor_places::add(query);
         }
-        let planned = if pushdown::may_read_cold(query) {
+        let planned = if let Some(short) = short {
+            short
+        } else if pushdown::may_read_cold(query) {
             // This has to look at the statement before pushdown and planning modify it.
             let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(query);
             // 3. Replace the queries that the engine can run with custom scans.
@@ -89,6 +100,22 @@ unsafe extern "C-unwind" fn plan(
         time_travel::end(level);
         planned
     }
+}
+
+unsafe fn plan_if_short(
+    query: *mut pg_sys::Query,
+    text: *const std::ffi::c_char,
+    options: i32,
+    params: pg_sys::ParamListInfo,
+) -> Option<*mut pg_sys::PlannedStmt> {
+    #[pgrx::pg_guard]
+    unsafe extern "C-unwind" fn copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
+        // SAFETY: the query is valid.
+        unsafe { node::copy(query) }
+    }
+    let short = ShortPlan::expect();
+    // SAFETY: the planner gets a copy, and no value here has a destructor that a long jump could skip.
+    unsafe { Some(planner::call_next(copy(query), text, options, params)).filter(|planned| short.is_met_by(*planned)) }
 }
 
 fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {
@@ -160,8 +187,26 @@ unsafe extern "C-unwind" fn relation_info(
         if time_travel::point(entry).is_some() {
             compat::forget_not_null(&mut *rel);
         } else if real_tables::may_be_open() && is_table(&*entry) {
-            table::paths::add_cold_rows(root, relation, rel);
+            sizes::add_cold_rows(root, relation, rel);
         }
+    }
+}
+
+/// Lets the planner know the selective columns of a cold partition.
+unsafe extern "C-unwind" fn statistics(
+    root: *mut pg_sys::PlannerInfo,
+    entry: *mut pg_sys::RangeTblEntry,
+    attribute: i16,
+    found: *mut pg_sys::VariableStatData,
+) -> bool {
+    // SAFETY: PostgreSQL passes valid arguments to the hook. The relation is null, or may be a subquery above the entry.
+    unsafe {
+        let is_partition =
+            |rel: &pg_sys::RelOptInfo| !rel.parent.is_null() && rel.rtekind == pg_sys::RTEKind::RTE_RELATION;
+        if real_tables::may_be_open() && attribute > 0 && (*found).rel.as_ref().is_some_and(is_partition) {
+            (*found).isunique |= sizes::is_nearly_unique(root, (*found).rel, attribute);
+        }
+        PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
     }
 }
 
@@ -173,6 +218,8 @@ pub fn install() {
         }
         planner::set_next(pg_sys::planner_hook);
         pg_sys::planner_hook = Some(plan);
+        PREVIOUS_STATISTICS = pg_sys::get_relation_stats_hook;
+        pg_sys::get_relation_stats_hook = Some(statistics);
         PREVIOUS_INFO = pg_sys::get_relation_info_hook;
         pg_sys::get_relation_info_hook = Some(relation_info);
     }

@@ -55,7 +55,7 @@ fn pre_commit() -> Result<()> {
         delta::drain_after_ddl().and_then(|()| delta::drain_shared())?;
         delta::drain::copy_on_write()?;
         commit_wait::before_commit();
-        commit::pre_commit()
+        table::summary::commit_with(commit::pre_commit)
     })
 }
 

@@ -16,6 +16,68 @@ pub unsafe fn attribute(descriptor: pg_sys::TupleDesc, at: i32) -> pg_sys::Form_
     }
 }
 
+/// Returns the ID of the process that runs a transaction, unless it is a prepared one.
+pub fn process_of(transaction: pg_sys::VirtualTransactionId) -> Option<i32> {
+    #[cfg(feature = "pg16")]
+    unsafe extern "C-unwind" {
+        fn BackendIdGetProc(backend: i32) -> *mut pg_sys::PGPROC;
+    }
+    // SAFETY: both functions accept any number, and the entry of a process is never freed.
+    unsafe {
+        #[cfg(feature = "pg16")]
+        let process = BackendIdGetProc(transaction.backendId).as_ref()?;
+        #[cfg(not(feature = "pg16"))]
+        let process = pg_sys::ProcNumberGetProc(transaction.procNumber).as_ref()?;
+        #[cfg(feature = "pg16")]
+        let running = process.lxid;
+        #[cfg(not(feature = "pg16"))]
+        let running = process.vxid.lxid;
+        (running == transaction.localTransactionId).then_some(process.pid)
+    }
+}
+
+pub fn descends(key: &pg_sys::PathKey) -> bool {
+    #[cfg(feature = "pg18")]
+    return key.pk_cmptype == pg_sys::CompareType::COMPARE_GT;
+    #[cfg(not(feature = "pg18"))]
+    return key.pk_strategy == pg_sys::BTGreaterStrategyNumber as i32;
+}
+
+/// Returns the members of an equivalence class, including those of the child relation `_relid`.
+///
+/// # Safety
+/// The class is valid.
+pub unsafe fn members_of_class(
+    class: *mut pg_sys::EquivalenceClass,
+    _relid: pg_sys::Index,
+) -> Vec<*mut pg_sys::EquivalenceMember> {
+    // SAFETY: the array of child members has the size that the class records.
+    unsafe {
+        #[cfg(feature = "pg18")]
+        let children =
+            ((_relid as i32) < (*class).ec_childmembers_size).then(|| *(*class).ec_childmembers.add(_relid as usize));
+        #[cfg(not(feature = "pg18"))]
+        let children = None;
+        children.into_iter().chain([(*class).ec_members]).flat_map(|list| super::node::members(list)).collect()
+    }
+}
+
+/// Builds an item of ORDER BY.
+pub fn sort_clause(reference: pg_sys::Index, operator: pg_sys::Oid, nulls_first: bool) -> *mut pg_sys::SortGroupClause {
+    // SAFETY: the node is new, and the lookup accepts any operator.
+    unsafe {
+        let (clause, mut is_reverse) =
+            (super::node::make::<pg_sys::SortGroupClause>(pg_sys::NodeTag::T_SortGroupClause), false);
+        ((*clause).tleSortGroupRef, (*clause).sortop, (*clause).nulls_first) = (reference, operator, nulls_first);
+        (*clause).eqop = pg_sys::get_equality_op_for_ordering_op(operator, &raw mut is_reverse);
+        #[cfg(feature = "pg18")]
+        {
+            (*clause).reverse_sort = is_reverse;
+        }
+        clause
+    }
+}
+
 /// `create_foreignscan_path` without lateral references, outer path and restriction list.
 ///
 /// # Safety

@@ -1,10 +1,14 @@
 //! Relation locks, and the cluster-wide advisory locks that serve as local write locks and as locks for the programs.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use pgrx::{IntoDatum, pg_sys};
 
+use super::lock_queue::{self, Blocker, Request};
+
 thread_local! {
+    /// Counts the locks that [`share_places`] has taken.
+    static PLACES: Cell<usize> = const { Cell::new(0) };
     /// The key of the lock that [`keep_rows`] has taken, and whether its first transaction is still running.
     static KEPT: Cell<Option<(i64, bool)>> = const { Cell::new(None) };
 }
@@ -34,6 +38,52 @@ pub fn rows_xact(table_ref: &str, is_exclusive: bool) {
         key("coldfront_rows:", table_ref),
         if is_exclusive { pg_sys::ExclusiveLock } else { pg_sys::ShareLock },
     );
+}
+
+/// Takes the exclusive lock on a table's rows for background work, behind which others queue for at most `queue_time`.
+pub fn request_rows(table_ref: &str, queue_time: Duration) -> Result<(), Blocker> {
+    let (key, mode) = (key("coldfront_rows:", table_ref), pg_sys::ExclusiveLock);
+    let take = |_: &_, waits: bool| acquire_for_transaction(key, mode, !waits);
+    lock_queue::acquire(&Request { tags: &[tag(key)], mode, queue_time, take: &take, may_queue: &|| true })
+}
+
+/// Like [`request_rows`], for relations.
+pub fn request_relations(
+    relations: &[pg_sys::Oid],
+    mode: u32,
+    queue_time: Duration,
+    may_queue: &dyn Fn() -> bool,
+) -> Result<(), Blocker> {
+    // SAFETY: any OID can be locked. Later users of the relation look it up again.
+    let take = |tag: &pg_sys::LOCKTAG, waits: bool| unsafe {
+        waits.then(|| pg_sys::LockRelationOid(tag.locktag_field2.into(), mode as i32)).is_some()
+            || pg_sys::ConditionalLockRelationOid(tag.locktag_field2.into(), mode as i32)
+    };
+    let tags: Vec<_> = relations.iter().copied().map(relation_tag).collect();
+    lock_queue::acquire(&Request { tags: &tags, mode, queue_time, take: &take, may_queue })
+}
+
+fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
+    pg_sys::LOCKTAG {
+        // SAFETY: the variable is process-local.
+        locktag_field1: unsafe { pg_sys::MyDatabaseId }.to_u32(),
+        locktag_field2: relation.to_u32(),
+        locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
+        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
+        ..Default::default()
+    }
+}
+
+/// Keeps the rows of a hot tier in their places. The lock is on its foreign table, because a weak lock on a relation needs
+/// no shared lock table, and because neither INSERT nor autovacuum uses that relation.
+pub fn share_places(foreign_table: pg_sys::Oid) {
+    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
+    let taken = unsafe { pg_sys::LockAcquire(&relation_tag(foreign_table), pg_sys::RowShareLock as i32, false, false) };
+    PLACES.set(PLACES.get() + usize::from(taken == pg_sys::LockAcquireResult::LOCKACQUIRE_OK));
+}
+
+pub fn places_taken() -> usize {
+    PLACES.get()
 }
 
 /// Takes the exclusive lock on a table's rows until the session's next transaction has ended, or this one aborts.

@@ -146,6 +146,18 @@ pub unsafe fn running(snapshot: pg_sys::Snapshot) -> Running {
     }
 }
 
+/// Whether a snapshot was taken before a transaction had ended.
+///
+/// # Safety
+/// `snapshot` is a valid MVCC snapshot.
+pub unsafe fn is_missed_by(id: i64, snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the snapshot is valid, and is asked only about an ID that has not wrapped around.
+    unsafe {
+        let age = pg_sys::ReadNextFullTransactionId().value as i64 - id;
+        age < i32::MAX.into() && pg_sys::XidInMVCCSnapshot((id as u32).into(), snapshot)
+    }
+}
+
 /// Runs `f` with an active snapshot, so that it can run SQL outside a statement.
 pub fn with_snapshot<T>(f: impl FnOnce() -> T) -> T {
     // SAFETY: a transaction is in progress. If `f` raises an error, the abort pops the snapshot.

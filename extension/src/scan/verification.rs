@@ -14,6 +14,7 @@ use pgrx::{
 
 use crate::{
     catalog::real_tables,
+    delta::heap_part,
     deparse::table_rows,
     error::Error,
     pg::{catalog, node},
@@ -87,12 +88,17 @@ unsafe extern "C-unwind" fn check_node(state: *mut pg_sys::PlanState, context: *
                 (1..=(*estate).es_range_table_size).filter(|at| pg_sys::bms_is_member(*at as i32, relids));
             indexes.find_map(|index| real_entry(estate, index)).inspect(|entry| refuse(entry.relid));
         };
+        let check_heap_scan = || match scanned() {
+            Some(entry) if table_rows::has_only_hot_rows(entry) => permit(estate, entry.relid),
+            Some(entry) => refuse(entry.relid),
+            None => {}
+        };
         match (*plan).type_ {
-            Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan => match scanned() {
-                Some(entry) if table_rows::has_only_hot_rows(entry) => permit(estate, entry.relid),
-                Some(entry) => refuse(entry.relid),
-                None => {}
-            },
+            Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan => check_heap_scan(),
+            Tag::T_SeqScan if (*plan).parallel_aware && scanned().is_some() => {
+                check_heap_scan();
+                (*state).ExecProcNode = Some(first_hot_row);
+            }
             // The access method finds cold rows by their TIDs too.
             Tag::T_TidScan => {
                 scanned().filter(|entry| table_rows::has_only_hot_rows(entry)).inspect(|entry| refuse(entry.relid));
@@ -118,8 +124,35 @@ unsafe extern "C-unwind" fn check_node(state: *mut pg_sys::PlanState, context: *
     }
 }
 
-unsafe fn permit(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
-    // SAFETY: the executor has started.
+/// Starts a parallel sequential scan of a hot tier. If its plan runs without workers, PostgreSQL would begin an ordinary scan,
+/// which goes on to the cold rows. It has no guard, so that errors keep all their fields.
+unsafe extern "C-unwind" fn first_hot_row(state: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
+    #[pg_guard]
+    unsafe extern "C-unwind" fn begin(scan: *mut pg_sys::ScanState) {
+        // SAFETY: the node has its table open, and ends the scan itself.
+        unsafe {
+            if (*scan).ss_currentScanDesc.is_null() {
+                let (table, snapshot) = ((*scan).ss_currentRelation, (*(*scan).ps.state).es_snapshot);
+                // The access method takes the predicate locks of a scan.
+                pg_sys::table_endscan(pg_sys::table_beginscan_tid(table, snapshot));
+                (*scan).ss_currentScanDesc = heap_part::begin_scan(table, snapshot, &mut []);
+            }
+            pg_sys::ExecSetExecProcNode(scan.cast(), (*scan).ps.ExecProcNodeReal);
+        }
+    }
+    // SAFETY: the node is an initialized scan. No value with a destructor is alive, so an error may jump out.
+    unsafe {
+        begin(state.cast());
+        (*state).ExecProcNode.expect("an initialized node has a function")(state)
+    }
+}
+
+/// Lets an executor read the heap part of a table by itself.
+///
+/// # Safety
+/// The executor has a snapshot.
+pub unsafe fn permit(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
+    // SAFETY: the executor is valid.
     let (snapshot, memory) = unsafe { ((*estate).es_snapshot, (*estate).es_query_cxt) };
     PERMITS.with_borrow_mut(|all| all.push((table, snapshot)));
     PgMemoryContexts::For(memory).leak_and_drop_on_delete(Permit(table, snapshot));
@@ -128,6 +161,11 @@ unsafe fn permit(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
 /// Whether a checked executor with this snapshot reads the heap part of a table by its indexes.
 pub fn is_permitted(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
     PERMITS.with_borrow(|all| all.contains(&(table, snapshot)))
+}
+
+/// Like [`is_permitted`], for a parallel scan, which has its own copy of the snapshot.
+pub fn is_permitted_in_parallel(table: pg_sys::Oid) -> bool {
+    PERMITS.with_borrow(|all| all.iter().any(|(permitted, _)| *permitted == table))
 }
 
 /// Raises the error for a scan that would not return each row once.

@@ -4,9 +4,10 @@ use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, p
 
 use crate::{
     catalog::registry,
-    delta::{self, base_snapshots, bulk, drain, epochs, has_rows, heap_part, layout, of, search, shmem},
+    delta::{self, base_snapshots, drain, epochs, has_rows, heap_part, of, search, shmem},
     error::OrRaise,
     pg::locks,
+    table::summary,
 };
 
 #[pg_extern]
@@ -69,9 +70,8 @@ fn _failing_drains(
 }
 
 #[pg_extern]
-fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
-    locks::rows_xact(table_ref, true);
-    of(foreign_table).is_some_and(|delta| bulk::has_changes(delta) || search::has(delta, layout::is_change))
+fn _refresh_summary(table_ref: &str) {
+    summary::refresh(&registry::parse_table_ref(table_ref)).or_raise();
 }
 
 #[pg_extern]
@@ -83,6 +83,7 @@ fn _keep_rows_locked(table_ref: &str) {
 fn _forget_drains(table_ref: &str) {
     let table = registry::parse_table_ref(table_ref);
     base_snapshots::clear(&table);
+    summary::forget(&table).or_raise();
 }
 
 #[pg_extern]

@@ -3,12 +3,14 @@
 use coldfront_core::sqlstate;
 use pgrx::{itemptr, iter::TableIterator, name, pg_extern, pg_sys};
 
-use super::tier_changes::require_ownership;
+use super::{locks::not_locked, tier_changes::require_ownership};
 use crate::{
     catalog::{table::Table, tier_tree::Cutoff},
     delta::{self, drain, hot_rows},
     error::{Error, OrRaise},
-    pg::{catalog, locks, xact},
+    gucs,
+    pg::{catalog, lock_queue::Blocker, locks},
+    txn,
 };
 
 /// Returns the foreign table and the cutoff of a table that is tiered by rows.
@@ -19,11 +21,6 @@ fn lock(table: pg_sys::Oid) -> (pg_sys::Oid, Cutoff) {
         let message = format!("coldfront: {} is not tiered by rows", catalog::qualified_name(table));
         Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message).raise()
     })
-}
-
-fn drain(foreign_table: pg_sys::Oid, batch: &mut hot_rows::Batch) -> u64 {
-    let delta = delta::of(foreign_table).expect("a real table has a delta");
-    drain::run_with_batch(foreign_table, delta, batch).or_raise()
 }
 
 #[pg_extern]
@@ -42,8 +39,9 @@ fn _drain_rows(
     table: pg_sys::Oid,
     rows: Vec<pg_sys::ItemPointerData>,
 ) -> TableIterator<'static, (name!(moved, i64), name!(next_block, Option<i64>))> {
-    let mut batch = rows.into_iter();
-    let moved = drain(lock(table).0, &mut batch);
+    let (foreign_table, mut batch) = (lock(table).0, rows.into_iter());
+    let delta = delta::of(foreign_table).expect("a real table has a delta");
+    let moved = drain::run_with_batch(foreign_table, delta, &mut batch).or_raise();
     TableIterator::once((moved as i64, batch.next().map(|at| itemptr::item_pointer_get_both(at).0.into())))
 }
 
@@ -55,8 +53,13 @@ fn _oldest_hot_time(table: pg_sys::Oid) -> Option<String> {
 
 #[pg_extern]
 fn _pack_rows(table: pg_sys::Oid, end_block: i64) -> Option<i64> {
-    // The drain excludes the writers, and removes the tombstones, which name rows by their TIDs.
-    drain(lock(table).0, &mut hot_rows::Batch::default());
-    xact::see_last_command();
+    let foreign_table = lock(table).0;
+    let (cold, queue_time) = (catalog::cold_table(foreign_table), gucs::maintenance::lock_queue_time());
+    txn::refuse_read_only(&cold.relation);
+    locks::relation_to_write(table);
+    // Once the writers are excluded, only a drain can have the second lock. They must not wait for it too.
+    locks::request_relations(&[foreign_table], pg_sys::ExclusiveLock, queue_time, &|| true)
+        .and_then(|()| locks::try_rows_xact(&cold.table.to_string()).then_some(()).ok_or(Blocker::Traffic))
+        .unwrap_or_else(|blocker| not_locked(&cold.relation, &blocker));
     hot_rows::pack(table, end_block.try_into().unwrap_or(u32::MAX)).or_raise().map(i64::from)
 }

@@ -6,7 +6,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{lake::Lake, old_rows};
+use super::{lake::Lake, old_rows, sort_keys::SortKey};
 use crate::{
     catalog::table_changes,
     deparse::table_rows,
@@ -31,6 +31,28 @@ pub struct Request<'a> {
     pub nested: Nested,
 }
 
+/// A sorted scan asks for its first rows, and for more of them each time that those are used up.
+#[derive(Clone, Copy, Default)]
+pub struct Order<'a> {
+    pub keys: &'a [SortKey],
+    /// Zero stands for all rows, in any order.
+    pub first_batch: i64,
+}
+
+impl Order<'_> {
+    const GROWTH: i64 = 16;
+    /// The engine keeps a batch in memory. After one of this size, all rows are fetched and sorted on disk.
+    pub const LARGEST_BATCH: i64 = 200_000;
+}
+
+/// The state of a sorted scan. Each batch begins with the first row again, because rows with equal keys have no fixed order.
+struct Batches {
+    /// The parameter of LIMIT.
+    limit: *mut pg_sys::ParamExternData,
+    fetched: i64,
+    returned: RowSet,
+}
+
 /// After an error, PostgreSQL releases what an open scan holds.
 pub struct ColdScan {
     table: pg_sys::Oid,
@@ -46,6 +68,7 @@ pub struct ColdScan {
     is_exact: bool,
     /// The request needs every attribute.
     is_complete: bool,
+    batches: Option<Batches>,
 }
 
 impl ColdScan {
@@ -53,17 +76,25 @@ impl ColdScan {
     /// The request's nodes are valid, and its snapshot is an MVCC snapshot. `parent` outlives the scan.
     pub unsafe fn open(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext) -> Self {
         // SAFETY: the arguments are passed on unchanged.
-        unsafe { Self::start(lake, request, parent, 0) }
+        unsafe { Self::sorted(lake, request, Order::default(), parent) }
+    }
+
+    /// # Safety
+    /// As for [`Self::open`]. The request needs the attributes of the keys.
+    pub unsafe fn sorted(lake: &Lake, request: &Request, order: Order, parent: pg_sys::MemoryContext) -> Self {
+        // SAFETY: the arguments are passed on unchanged.
+        unsafe { Self::start(lake, request, order, parent, 0) }
     }
 
     /// Adds the engine's statement to the output of EXPLAIN.
     ///
     /// # Safety
     /// As for [`Self::open`]. `output` is the argument of an EXPLAIN callback.
-    pub unsafe fn explain(lake: &Lake, request: &Request, output: *mut pg_sys::ExplainState) {
+    pub unsafe fn explain(lake: &Lake, request: &Request, order: Order, output: *mut pg_sys::ExplainState) {
         // SAFETY: the executor has started, and the tag is checked before the cast.
         unsafe {
-            let scan = Self::start(lake, request, pg_sys::CurrentMemoryContext, pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
+            let scan =
+                Self::start(lake, request, order, pg_sys::CurrentMemoryContext, pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
             let mut nodes =
                 std::iter::successors((*scan.description).planstate.as_mut(), |node| node.lefttree.as_mut());
             if let Some(foreign) =
@@ -75,7 +106,7 @@ impl ColdScan {
         }
     }
 
-    unsafe fn start(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext, flags: i32) -> Self {
+    unsafe fn start(lake: &Lake, request: &Request, order: Order, parent: pg_sys::MemoryContext, flags: i32) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
         unsafe {
             let context =
@@ -92,15 +123,16 @@ impl ColdScan {
                 has_started: false,
                 is_exact: false,
                 is_complete: (1..=count as i16).all(request.needs),
+                batches: None,
             };
             let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
+            let values = PgMemoryContexts::For(context).switch_to(|_| scan.sort(query, request, order));
             scan.description = scan.in_scope(request.snapshot, || {
                 let (text, parameters, none) = (c"".as_ptr(), request.parameters, std::ptr::null_mut());
                 let plan = || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, text, 0, parameters));
                 let (plan, receiver) = (config::with_all_relation_kinds(plan), pg_sys::None_Receiver);
                 let snapshot = pg_sys::GetActiveSnapshot();
-                let description =
-                    pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, parameters, none.cast(), 0);
+                let description = pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, values, none.cast(), 0);
                 (*plan).jitFlags = 0;
                 request.nested.clone().apply(|| pg_sys::standard_ExecutorStart(description, flags));
                 description
@@ -147,7 +179,9 @@ impl ColdScan {
                         },
                     )
                 });
-                (!lacks_column).then_some(copy)
+                // The engine takes no keyset with values that could fail. The query runs only now, so they are constant.
+                let fold = || pg_sys::estimate_expression_value(node::planner_state(request.parameters), copy);
+                (!lacks_column).then(|| if (*copy).type_ == Tag::T_RowCompareExpr { fold() } else { copy })
             };
             let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
             self.is_exact = conditions.len() == request.conditions.len();
@@ -163,18 +197,43 @@ impl ColdScan {
         query
     }
 
+    /// Adds ORDER BY and LIMIT to the query, and returns the parameters for its executor.
+    unsafe fn sort(&mut self, query: *mut pg_sys::Query, request: &Request, order: Order) -> pg_sys::ParamListInfo {
+        if order.first_batch == 0 {
+            return std::ptr::null_mut();
+        }
+        // SAFETY: the query has an output for each of `attributes`, and the list has room for the limit.
+        unsafe {
+            let outputs = node::members::<pg_sys::TargetEntry>((*query).targetList);
+            // A column that the lake lacks has the same value in all rows.
+            (*query).sortClause = node::list(order.keys.iter().filter_map(|key| {
+                let at = 1 + self.attributes.iter().position(|at| *at == key.attribute as usize - 1)?;
+                let output = outputs[at];
+                (*output).ressortgroupref = at as pg_sys::Index;
+                Some(compat::sort_clause(at as pg_sys::Index, key.operator.into(), key.nulls_first))
+            }));
+            // The planner replaces the other parameters with their values.
+            let before = request.parameters.as_ref().map_or(0, |list| list.numParams);
+            let (values, count) = (pg_sys::makeParamList(before + 1), node::make::<pg_sys::Param>(Tag::T_Param));
+            ((*count).paramid, (*count).paramtype, (*count).paramtypmod) = (before + 1, pg_sys::INT8OID, -1);
+            ((*query).limitCount, (*query).limitOption) = (count.cast(), pg_sys::LimitOption::LIMIT_OPTION_COUNT);
+            let all = (*values).params.as_mut_slice(before as usize + 1);
+            all.fill(pg_sys::ParamExternData::default());
+            let limit = &mut all[before as usize];
+            (limit.value, limit.ptype) = (order.first_batch.into(), pg_sys::INT8OID);
+            self.batches = Some(Batches { limit, fetched: 0, returned: RowSet::default() });
+            values
+        }
+    }
+
     unsafe fn in_scope<T>(&self, snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
         // SAFETY: the context lives until `close`, and the snapshot is registered.
         let run = || unsafe { PgMemoryContexts::For(self.context).switch_to(|_| xact::with_active(snapshot, f)) };
         if self.ignores_isolation { xact::ignoring_isolation(run) } else { run() }
     }
 
-    /// Stores the next row in a slot, and returns its ID.
-    ///
-    /// # Safety
-    /// The slot has the row type of the request.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Option<u64>> {
-        // SAFETY: the executor has started, and its rows have the row ID and then one value for each of `attributes`.
+    unsafe fn fetch(&mut self) -> Option<(u64, *mut pg_sys::TupleTableSlot)> {
+        // SAFETY: the executor has started, and its rows begin with the row ID.
         unsafe {
             let (plan, estate) = ((*self.description).planstate, (*self.description).estate);
             let fetch = || {
@@ -188,14 +247,51 @@ impl ColdScan {
                 false => self.in_scope((*self.description).snapshot, fetch),
             };
             if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
-                pg_sys::ExecClearTuple(slot);
-                return Ok(None);
+                return None;
             }
             pg_sys::slot_getallattrs(row);
+            Some((rowid::from_item_pointer((*(*row).tts_values).cast_mut_ptr()), row))
+        }
+    }
+
+    /// Like [`Self::fetch`], but continues with the next batch. A rescan reads the same state of the lake.
+    unsafe fn fetch_new(&mut self) -> Option<(u64, *mut pg_sys::TupleTableSlot)> {
+        // SAFETY: the executor has started, and its parameter lives as long as it does.
+        unsafe {
+            loop {
+                let found = self.fetch();
+                let Some(Batches { limit, fetched, returned }) = &mut self.batches else { return found };
+                let (size, is_last) = ((**limit).value.value() as i64, (**limit).isnull);
+                *fetched += 1;
+                match found {
+                    Some((id, _)) if returned.contains(id) => {}
+                    Some((id, _)) if !is_last => return found.inspect(|_| _ = returned.insert(id)),
+                    None if !is_last && std::mem::take(fetched) > size => {
+                        (**limit).value = Order::LARGEST_BATCH.min(size * Order::GROWTH).into();
+                        ((**limit).isnull, self.has_started) = (size >= Order::LARGEST_BATCH, false);
+                        let description = &*self.description;
+                        self.in_scope(description.snapshot, || pg_sys::ExecReScan(description.planstate));
+                    }
+                    _ => return found,
+                }
+            }
+        }
+    }
+
+    /// Stores the next row in a slot, and returns its ID.
+    ///
+    /// # Safety
+    /// The slot has the row type of the request.
+    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Option<u64>> {
+        // SAFETY: the rows of the executor have the row ID and then one value for each of `attributes`.
+        unsafe {
+            let Some((id, row)) = self.fetch_new() else {
+                pg_sys::ExecClearTuple(slot);
+                return Ok(None);
+            };
             for (at, output) in self.attributes.iter().zip(1..) {
                 (self.values[*at], self.nulls[*at]) = (*(*row).tts_values.add(output), *(*row).tts_isnull.add(output));
             }
-            let id = rowid::from_item_pointer((*(*row).tts_values).cast_mut_ptr());
             let (descriptor, values, nulls) =
                 ((*slot).tts_tupleDescriptor, self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
             old_rows::store(self.table, id, slot, self.is_complete, || {

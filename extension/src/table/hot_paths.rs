@@ -1,6 +1,6 @@
-//! Lets PostgreSQL's own index scans read the heap part of a table that is tiered by rows.
+//! Lets PostgreSQL's own index scans read the heap part of a real table.
 //!
-//! A plain read gets them directly, for a range table entry that is restricted to hot rows. Any other scan is the custom scan,
+//! A plain read of a hot tier gets them directly, for a range table entry that is restricted to hot rows. Any other scan is the custom scan,
 //! which then has the index scan as its child.
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
@@ -47,21 +47,16 @@ pub unsafe fn child_plan(mut plan: *mut pg_sys::Plan, relid: pg_sys::Index) -> *
     }
 }
 
-/// Stores the child's next row in a slot, or returns false at the end.
+/// Returns the slot with the child's next row.
 ///
 /// # Safety
-/// The child was planned by [`child_plan`], and the slot has the table's row type and can hold a tuple in a buffer.
-pub unsafe fn next(child: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableSlot) -> bool {
+/// The child was planned by [`child_plan`].
+pub unsafe fn next(child: *mut pg_sys::PlanState) -> Option<*mut pg_sys::TupleTableSlot> {
     // SAFETY: the child is a scan, whose slot has the row that it has just found. The boundary turns an ERROR into a panic.
     unsafe {
         let fetch = (*child).ExecProcNode.expect("an initialized node has a function");
         let output = pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(child));
         let is_found = !output.is_null() && u32::from((*output).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0;
-        if is_found {
-            let row = (*child.cast::<pg_sys::ScanState>()).ss_ScanTupleSlot;
-            pg_sys::ExecCopySlot(slot, row);
-            ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
-        }
-        is_found
+        is_found.then(|| (*child.cast::<pg_sys::ScanState>()).ss_ScanTupleSlot)
     }
 }

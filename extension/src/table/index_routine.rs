@@ -38,6 +38,8 @@ unsafe extern "C-unwind" {
 #[repr(C)]
 struct Fetch {
     heap: pg_sys::IndexFetchHeapData,
+    /// The scan [looks for a row](looks_for_row), and may wait for a lock. The B-tree's own check of a key must not.
+    is_search: bool,
     has_left_index: bool,
     /// Null, or a value that the memory context of this state owns.
     search: *mut Option<RowSearch>,
@@ -134,7 +136,13 @@ pub unsafe extern "C-unwind" fn fetch(
     // SAFETY: the arguments are those of the callback, in which `is_dead` may be null.
     unsafe {
         if !tid::is_cold(*at) {
-            let is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+            let root = *at;
+            let mut is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+            if is_found && (*scan.cast::<Fetch>()).is_search && lock_if_movable((*scan).rel, slot) {
+                // A drain may have moved the row during the wait.
+                (*at, *has_more) = (root, false);
+                is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
+            }
             if is_found && predicate::is_tracked(snapshot) {
                 serializable::read((*scan).rel, slot, snapshot);
             }
@@ -201,9 +209,9 @@ unsafe extern "C-unwind" fn rescan(
     unsafe {
         if looks_for_row(scan) {
             let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
-            (*fetch).has_left_index = false;
+            ((*fetch).is_search, (*fetch).has_left_index) = (true, false);
             end_search(fetch);
-            lock_rows((*scan).heapRelation);
+            lock_to_search((*scan).heapRelation);
         }
         guarded_rescan(scan, keys, count, order, order_count);
     }
@@ -220,26 +228,42 @@ unsafe extern "C-unwind" fn guarded_rescan(
     unsafe {
         let (table, snapshot) = ((*scan).heapRelation, (*scan).xs_snapshot);
         if !table.is_null() && (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC {
-            require_permit(table, snapshot);
+            require_permit(table, snapshot, !(*scan).parallel_scan.is_null());
         }
         original!((*scan).indexRelation, amrescan(scan, keys, count, order, order_count));
     }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Snapshot) {
+unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Snapshot, is_parallel: bool) {
     // SAFETY: the table is open. Its indexes keep their routines for a while after it has become a heap table again.
     unsafe {
-        if real_tables::is_real(table) && !verification::is_permitted((*table).rd_id, snapshot) {
+        if real_tables::is_real(table)
+            && !verification::is_permitted((*table).rd_id, snapshot)
+            && !(is_parallel && verification::is_permitted_in_parallel((*table).rd_id))
+        {
             verification::refuse((*table).rd_id);
         }
     }
 }
 
+/// A search in a hot tier excludes drains only once it meets a row that they could move, or goes on to the lake.
 #[pg_guard]
-unsafe extern "C-unwind" fn lock_rows(table: Relation) {
+unsafe extern "C-unwind" fn lock_to_search(table: Relation) {
     // SAFETY: the table is open.
-    unsafe { Lake::of(table) }.and_then(|lake| lake.map_or(Ok(()), |lake| lake.lock_rows())).or_raise();
+    match unsafe { Lake::of(table) }.or_raise() {
+        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_places(),
+        Some(lake) => lake.lock_rows().or_raise(),
+        None => {}
+    }
+}
+
+/// Returns whether the lock was newly taken.
+#[pg_guard]
+unsafe extern "C-unwind" fn lock_if_movable(table: Relation, row: *mut TupleTableSlot) -> bool {
+    // SAFETY: the slot has a row of the open table.
+    let lake = unsafe { Lake::of(table).or_raise().filter(|lake| lake.may_move(row) && !lake.holds_rows()) };
+    lake.inspect(|lake| lake.lock_rows().or_raise()).is_some()
 }
 
 unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDirection::Type) -> bool {
@@ -271,6 +295,10 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
         {
             let key = searched_key(scan);
             let is_exclusion = (*(*key.index).rd_index).indisexclusion;
+            if !is_exclusion && key.is_beyond(&lake).or_raise() {
+                return false;
+            }
+            lake.lock_rows().or_raise();
             if is_unique(&key) && !is_exclusion {
                 let rows = LakeState::of(&lake).and_then(|state| key.probe(&lake, state, true)).or_raise();
                 found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));

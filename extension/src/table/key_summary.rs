@@ -12,18 +12,22 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
-use coldfront_core::{frame::Scope, key_filter::KeyFilter, quote, types::ColumnType};
+use arrow_array::{cast::AsArray, types::Int64Type};
+use coldfront_core::{key_filter::KeyFilter, quote};
 use pgrx::pg_sys::{self, Datum};
 
-use super::{index_key::Key, lake::Lake, shared_filter};
+use super::{
+    index_key::Key,
+    lake::Lake,
+    lake_queries::{self, Rows, columns, scan},
+    shared_filter,
+};
 use crate::{
-    catalog::{embedded, lake_state},
-    engine::query,
+    catalog::{embedded, lake_state, lake_summary::Greatest},
     error::Result,
     fdw,
-    pg::{catalog, compat, interrupts, locks, memory::in_temporary_context, xact},
-    scan::{batch, output::Output},
+    pg::{catalog, compat, locks, memory::in_temporary_context, xact},
+    scan::batch,
 };
 
 /// About this many keys are added to a filter in a microsecond.
@@ -78,8 +82,8 @@ impl LakeState {
 struct Summary {
     /// The state that the other fields cover.
     state: Option<LakeState>,
-    /// The greatest value of the first column: its literal in the engine, and its bytes.
-    greatest: Option<(String, [u64; 2])>,
+    /// The greatest value of the first column.
+    greatest: Option<Greatest>,
     filter: Option<KeyFilter>,
     /// The files whose keys the filter has, including those of deleted rows.
     files: HashSet<String>,
@@ -138,53 +142,11 @@ pub unsafe fn unless_absent(
     Ok(found)
 }
 
-#[derive(Clone, Copy)]
-enum Rows {
-    Live,
-    WithDeleted,
-}
-
-/// Runs engine SQL on the newest state of the table.
-fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
-    let scope = if lake.own_changes() > 0 { Scope::Write } else { Scope::Read(0) };
-    let mut take = |batch: &RecordBatch| {
-        interrupts::serve();
-        in_temporary_context(|| take(batch)).map(|()| true)
-    };
-    let read = match rows {
-        Rows::Live => query::scan,
-        Rows::WithDeleted => query::scan_with_deleted,
-    };
-    // SAFETY: the snapshot is registered during the query.
-    let run = |snapshot| unsafe { xact::with_active(snapshot, || read(sql, scope, &mut take)) };
-    xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
-}
-
-/// Returns the foreign table's columns for a key, or `None` if a statement is changing one of them.
-unsafe fn columns(lake: &Lake, key: &Key) -> Result<Option<Vec<Output>>> {
-    // SAFETY: the foreign table is open while its columns are read.
-    let all = unsafe {
-        let opened = pg_sys::table_open(lake.foreign_table, pg_sys::AccessShareLock as i32);
-        let all = fdw::all_columns(opened, lake.foreign_table);
-        pg_sys::table_close(opened, pg_sys::NoLock as i32);
-        all?
-    };
-    let column = |number: &i16| {
-        let wanted = catalog::column_name(lake.table, *number);
-        all.iter().find(|column| matches!(column, Output::Column { name, .. } if *name == wanted)).cloned()
-    };
-    Ok(key.attributes().iter().map(column).collect())
-}
-
 /// Whether the first key column has a fixed-length type that the engine orders as PostgreSQL does.
 unsafe fn has_bound(key: &Key) -> bool {
     // SAFETY: the table is open, and the key has a column.
     let column = unsafe { &*compat::attribute((*key.table).rd_att, i32::from(key.attributes()[0]) - 1) };
-    use ColumnType::{Date, Int2, Int4, Int8, Timestamp, Timestamptz, Uuid};
-    matches!(
-        ColumnType::from_postgres(column.atttypid.to_u32(), column.atttypmod),
-        Ok(Int2 | Int4 | Int8 | Date | Timestamp | Timestamptz | Uuid)
-    )
+    lake_queries::has_bound(column.atttypid)
 }
 
 /// Returns the value of the key column with a zero-based index.
@@ -232,32 +194,11 @@ impl Summary {
     }
 
     unsafe fn refresh(&mut self, lake: &Lake, key: &Key) -> Result<()> {
-        // SAFETY: the key is valid, and the engine returns a value of its first column, which has at most 16 bytes.
+        let columns = columns(lake, key.attributes())?.ok_or_else(|| lake.changing())?;
+        // SAFETY: the key is valid.
         unsafe {
-            let columns = columns(lake, key)?.ok_or_else(|| lake.changing())?;
-            if let Output::Column { name, ty, .. } = &columns[0]
-                && has_bound(key)
-            {
-                // The condition lets the engine skip the files that it has seen.
-                let name = quote::ident(name);
-                let above = |(literal, _): &(String, _)| {
-                    format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type())
-                };
-                let condition = self.greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
-                let rows = format!("SELECT {name} FROM {} WHERE {condition} ORDER BY 1 DESC LIMIT 1", lake.cold.table);
-                let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({rows})", fdw::select_list(&columns[..1], false));
-                scan(lake, Rows::Live, &sql, |found| {
-                    let (converted, literals) =
-                        (batch::convert(&columns[..1], false, found)?, found.column(1).as_string::<i32>());
-                    if let Some(value) = (converted.rows > 0).then(|| converted.value(0, 0)).flatten() {
-                        let bytes = match ty {
-                            ColumnType::Uuid => value.cast_mut_ptr::<[u64; 2]>().read_unaligned(),
-                            _ => [value.value() as u64, 0],
-                        };
-                        self.greatest = Some((literals.value(0).to_owned(), bytes));
-                    }
-                    Ok(())
-                })?;
+            if has_bound(key) {
+                lake_queries::raise(lake, Rows::Live, &columns[0], &mut self.greatest)?;
             }
             if self.filter.is_some() { self.fill_filter(lake, key) } else { Ok(()) }
         }
@@ -290,7 +231,9 @@ impl Summary {
     /// Adds the keys of the files that the filter lacks, and replaces a filter that is missing or full.
     unsafe fn fill_filter(&mut self, lake: &Lake, key: &Key) -> Result<()> {
         // SAFETY: the key is valid.
-        let Some((hash, columns)) = (unsafe { hasher(key).zip(columns(lake, key)?) }) else { return Ok(()) };
+        let Some((hash, columns)) = (unsafe { hasher(key).zip(columns(lake, key.attributes())?) }) else {
+            return Ok(());
+        };
         let table = &lake.cold.table;
         loop {
             let mut files = HashMap::new();

@@ -10,6 +10,7 @@ use pgrx::{
 };
 
 use super::{
+    cold_bounds::ColdBounds,
     cold_row::is_visible,
     cold_scan::{ColdScan, Request},
     index_key::Key,
@@ -60,14 +61,26 @@ pub fn refuse_changing_columns(lake: &Lake) -> Result<()> {
 }
 
 impl Key {
-    /// Whether the key consists of columns that are compared like their types.
-    unsafe fn is_plain(&self) -> bool {
+    /// Returns the attribute number and the type of each part of the key that is a column, and is compared like its type.
+    unsafe fn plain_columns(&self) -> impl Iterator<Item = Option<(i16, pg_sys::Oid)>> {
         // SAFETY: both relations are open, and entries of the type cache are never freed.
-        self.attributes().iter().enumerate().all(|(at, number)| unsafe {
-            let ty = || (*compat::attribute((*self.table).rd_att, i32::from(*number) - 1)).atttypid;
-            let family = || (*pg_sys::lookup_type_cache(ty(), pg_sys::TYPECACHE_BTREE_OPFAMILY as i32)).btree_opf;
-            *number != 0 && family() == *(*self.index).rd_opfamily.add(at)
+        self.attributes().iter().enumerate().map(|(at, number)| unsafe {
+            let ty =
+                (*number != 0).then(|| (*compat::attribute((*self.table).rd_att, i32::from(*number) - 1)).atttypid)?;
+            let family = (*pg_sys::lookup_type_cache(ty, pg_sys::TYPECACHE_BTREE_OPFAMILY as i32)).btree_opf;
+            (family == *(*self.index).rd_opfamily.add(at)).then_some((*number, ty))
         })
+    }
+
+    /// Whether the newest bounds of a cold tier exclude this key.
+    pub unsafe fn is_beyond(&self, lake: &Lake) -> Result<bool> {
+        // SAFETY: the values have the types of the key columns.
+        let excludes = |bounds: ColdBounds| unsafe {
+            let mut parts = self.plain_columns().zip(&self.values);
+            bounds.has_no_rows()
+                || parts.any(|(column, value)| column.is_some_and(|(number, ty)| bounds.excludes(number, ty, *value)))
+        };
+        Ok(lake.upper_bound.is_some() && (excludes(ColdBounds::of_cutoff(lake)) || excludes(ColdBounds::newest(lake)?)))
     }
 
     /// Returns the cold rows of the newest state that have this key. They may have tombstones.
@@ -108,7 +121,7 @@ impl Key {
                 pg_sys::ExecDropSingleTupleTableSlot(slot);
                 found
             };
-            match self.is_plain() {
+            match self.plain_columns().all(|column| column.is_some()) {
                 true => key_summary::unless_absent(lake, self, state, image, probe),
                 false => in_temporary_context(probe),
             }
@@ -143,6 +156,10 @@ unsafe extern "C-unwind" fn is_free(
         let is_distinct = !form.indnullsnotdistinct && values.contains(&None);
         let Some(lake) = Lake::of(table).or_raise().filter(|_| !is_distinct) else { return true };
         let key = Key { table, index, values };
+        if key.is_beyond(&lake).or_raise() {
+            CHECKED.set(LakeState::UNKNOWN);
+            return true;
+        }
         loop {
             let state = LakeState::of(&lake).or_raise();
             if CHECKED.replace(state) == state && is_repeat {

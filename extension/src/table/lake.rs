@@ -14,7 +14,7 @@ use crate::{
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
     mesh,
-    pg::{catalog, config, index, xact},
+    pg::{catalog, config, index, locks, xact},
     txn::{self, joint, row_sender::ModifyKind},
 };
 
@@ -33,6 +33,8 @@ pub struct Lake {
     pub is_on_path_lake: bool,
     /// The delta shows that this session has written on the current timeline, or need not.
     has_timeline: Cell<bool>,
+    /// The second in which this process last checked whether the summary needs a refresh.
+    pub summary_reviewed: Cell<i64>,
 }
 
 thread_local! {
@@ -90,11 +92,29 @@ impl Lake {
             upper_bound: cutoff.or_else(|| Cutoff::of_rows(table)),
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
+            summary_reviewed: Cell::new(0),
         })
+    }
+
+    /// Keeps an archive pass from moving rows within a hot tier. Its holder never waits for the lake.
+    pub fn lock_hot_places(&self) {
+        if self.keeps_hot_rows {
+            locks::share_places(self.foreign_table);
+        }
+    }
+
+    /// Whether a drain could move a row of the heap part.
+    ///
+    /// # Safety
+    /// The slot has a row of the table.
+    pub unsafe fn may_move(&self, row: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: the slot has a row of the table.
+        self.upper_bound.is_none_or(|cutoff| unsafe { cutoff.is_above(row) })
     }
 
     /// Keeps drains and compaction from moving rows until the transaction ends.
     pub fn lock_rows(&self) -> Result<()> {
+        self.lock_hot_places();
         match self.is_on_path_lake {
             true => txn::lock_rows_alone(&self.cold.table, &self.cold.relation),
             false => txn::lock_rows(&self.cold.table, &self.cold.relation),

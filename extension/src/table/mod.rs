@@ -7,6 +7,7 @@
 //! Plain reads become reads of the table's foreign table ([`reads`]), to which pushdown applies. Every other scan is a
 //! custom scan ([`paths`], [`custom_scan`]).
 
+mod cold_bounds;
 mod cold_row;
 mod cold_scan;
 pub mod create_as;
@@ -24,6 +25,7 @@ mod inserts;
 mod key_summary;
 mod keys;
 mod lake;
+mod lake_queries;
 pub mod load;
 mod lookups;
 pub mod method;
@@ -38,8 +40,10 @@ mod row_search;
 mod sequential;
 pub mod serializable;
 mod shared_filter;
+mod sort_keys;
 pub mod statement;
 mod successors;
+pub mod summary;
 mod tid;
 mod tier_expansion;
 pub mod validation;

@@ -12,7 +12,7 @@ use super::{tid, xmin};
 use crate::{
     delta::bulk::spool::{Place, Spool},
     error::{Error, Result},
-    pg::{catalog, inval, xact},
+    pg::{catalog, inval, io, memory::in_temporary_context, node, xact},
 };
 
 #[derive(Default)]
@@ -98,7 +98,51 @@ impl Rows {
     }
 }
 
-/// Records the row that a lookup has found. `key` identifies the lookup and the state of the lake.
+/// Identifies a lookup in a unique index, and the state of the lake.
+///
+/// # Safety
+/// Each value has the type that accompanies it.
+pub unsafe fn key_of(
+    index: pg_sys::Oid,
+    values: impl Iterator<Item = (pg_sys::Oid, Option<pg_sys::Datum>)>,
+    own_changes: u32,
+) -> Vec<u8> {
+    let number = |value: u32| (pg_sys::OIDOID, Some(value.into()));
+    let typed = values.flat_map(|(ty, value)| [number(ty.to_u32()), (ty, value)]);
+    // SAFETY: the numbers have the representation of an OID.
+    unsafe { io::image([number(index.to_u32()), number(own_changes)].into_iter().chain(typed)) }
+}
+
+/// Records that a remembered row is the only cold row with each of its keys. After its deletion, a foreign key looks for
+/// another.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn remember_keys(table: pg_sys::Relation, id: u64, own_changes: u32) -> Result<()> {
+    // SAFETY: each index is open while its columns are read, and the slot has a row of the table.
+    in_temporary_context(|| unsafe {
+        let row = pg_sys::table_slot_create(table, std::ptr::null_mut());
+        fetch((*table).rd_id, id, row)?;
+        for oid in node::oids(pg_sys::RelationGetIndexList(table)) {
+            let index = pg_sys::index_open(oid, pg_sys::AccessShareLock as i32);
+            let form = &*(*index).rd_index;
+            let columns = form.indkey.values.as_slice(form.indnkeyatts as usize);
+            let value = |(at, column): (usize, &i16)| {
+                let mut is_null = false;
+                let value = pg_sys::slot_getattr(row, (*column).into(), &raw mut is_null);
+                (*(*index).rd_opcintype.add(at), (!is_null).then_some(value))
+            };
+            if form.indisunique && form.indisvalid && !form.indisexclusion && !columns.contains(&0) {
+                remember_key(key_of(oid, columns.iter().enumerate().map(value), own_changes), id);
+            }
+            pg_sys::index_close(index, pg_sys::NoLock as i32);
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        Ok(())
+    })
+}
+
+/// Records the row that a lookup has found.
 pub fn remember_key(key: Vec<u8>, id: u64) {
     ROWS.with_borrow_mut(|rows| {
         if rows.by_key.len() == KEYS_MAX {

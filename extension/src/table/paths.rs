@@ -1,21 +1,52 @@
 //! Plans the scan of a real table. PostgreSQL's own paths would read the heap part only, so all of them are replaced.
 
 mod blocks;
+mod costs;
+pub mod sizes;
 pub mod union_recheck;
+
+use std::cell::Cell;
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
-use super::{custom_scan, hot_paths, lake::Lake, lookups, xmin};
-use crate::{catalog::real_tables, deparse::table_rows, fdw::estimate, pg::node};
+use super::{custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin};
+use crate::{catalog::real_tables, deparse::table_rows, fdw::QUERY_COST, pg::node};
+use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
 
-/// The cost of one query in the engine, of each row that it reads, and of each row that it returns.
-const QUERY_COST: f64 = 25.0;
-const READ_COST: f64 = 0.001;
-const ROW_COST: f64 = 0.025;
-const ROWS_PER_PAGE: f64 = 100.0;
+/// Pushdown and parallel scans cannot make a plan of this cost much faster.
+const SHORT_PLAN_COST: f64 = 5.0 * QUERY_COST;
+
+/// The cost of sorting a row of the heap part below a LIMIT.
+const SORT_COST: f64 = 0.03;
+
+thread_local! {
+    /// The numbers of scans that have been planned, of those that return a page of one table, and of those that are
+    /// expected to need a scan of the lake.
+    static PLANNED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
+}
+
+/// Tells whether a plan is short, and needs at most a few rows of the lake.
+#[derive(Clone, Copy)]
+pub struct ShortPlan([u64; 3]);
+
+impl ShortPlan {
+    /// Call this before the statement is planned.
+    pub fn expect() -> Self {
+        Self(PLANNED.get())
+    }
+
+    /// # Safety
+    /// The plan is valid.
+    pub unsafe fn is_met_by(self, planned: *mut pg_sys::PlannedStmt) -> bool {
+        let [all, pages, lake_scans] = std::array::from_fn(|at| PLANNED.get()[at] - self.0[at]);
+        // SAFETY: the plan is valid.
+        let (cost, is_parallel) = unsafe { ((*(*planned).planTree).total_cost, (*planned).parallelModeNeeded) };
+        lake_scans == 0 && !is_parallel && (cost < SHORT_PLAN_COST || (pages > 0 && pages == all))
+    }
+}
 
 /// Runs `f` if a relation is a real table. The planner has locked it.
 unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation)) {
@@ -26,34 +57,6 @@ unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation
             f(table);
         }
         pg_sys::table_close(table, pg_sys::NoLock as i32);
-    }
-}
-
-/// Adds the cold rows to the size of a real table.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: pg_sys::Oid, rel: *mut RelOptInfo) {
-    // SAFETY: the planner has just filled `rel`, whose index list holds IndexOptInfo nodes.
-    unsafe {
-        let statement = &*(*root).parse;
-        // The target of an INSERT is not scanned, and must not need the engine.
-        if statement.commandType == pg_sys::CmdType::CMD_INSERT
-            && statement.resultRelation as pg_sys::Index == (*rel).relid
-        {
-            return;
-        }
-        if table_rows::has_only_hot_rows(&**(*root).simple_rte_array.add((*rel).relid as usize)) {
-            return;
-        }
-        with_real_table(relation, |table| {
-            // An index build asks too, and needs no cold rows. A scan reports the error itself.
-            let lake = Lake::of(table).ok().flatten().filter(|lake| !lake.is_empty_tier());
-            let rows = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)).unwrap_or(0.0);
-            (*rel).tuples += rows;
-            (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);
-            for index in node::members::<pg_sys::IndexOptInfo>((*rel).indexlist) {
-                (*index).tuples += rows;
-            }
-        });
     }
 }
 
@@ -73,7 +76,9 @@ pub unsafe extern "C-unwind" fn replace(
             if lake.as_ref().is_some_and(|lake| lake.is_empty_tier()) {
                 return pg_sys::mark_dummy_rel(rel);
             }
-            ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
+            if !table_rows::has_only_hot_rows(&*entry) {
+                ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
+            }
             let restrictions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
             let paths = node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist));
             if restrictions.iter().any(|info| pgrx::is_a((**info).clause.cast(), Tag::T_CurrentOfExpr)) {
@@ -84,17 +89,13 @@ pub unsafe extern "C-unwind" fn replace(
                 return paths.into_iter().for_each(|path| add_hot_path(rel, path));
             }
             blocks::refuse(root, rel, &*entry);
-            if lake.is_some_and(|lake| lake.keeps_hot_rows) {
-                return paths.into_iter().for_each(|path| add_path(rel, table, (*path).param_info, false, Some(path)));
+            let conditions = repeatable(rel, restrictions);
+            let costs = Costs::new(root, rel, lake.as_deref(), &conditions);
+            if let Some(lake) = lake.as_ref().filter(|_| costs.verdict == Verdict::Excluded) {
+                sizes::remove_cold_rows(&mut *rel, lake, &paths);
             }
-            let complete = pg_sys::get_baserel_parampathinfo(root, rel, (*rel).lateral_relids);
-            add_path(rel, table, complete, false, None);
-            // The index paths show which joins could supply a key.
-            for parameters in
-                paths.into_iter().map(|path| (*path).param_info).filter(|info| !info.is_null() && *info != complete)
-            {
-                add_path(rel, table, parameters, true, None);
-            }
+            let is_hot_tier = lake.is_some_and(|lake| lake.keeps_hot_rows);
+            paths.into_iter().for_each(|own| add_paths((rel, table), (&costs, &conditions), own, is_hot_tier));
         });
     }
 }
@@ -140,31 +141,46 @@ unsafe fn add_hot_path(rel: *mut RelOptInfo, own: *mut pg_sys::Path) {
     }
 }
 
-/// `hot` is PostgreSQL's path for the heap part, if that is a hot tier and so too large to be read whole.
-unsafe fn add_path(
-    rel: *mut RelOptInfo,
-    table: pg_sys::Relation,
-    parameters: *mut pg_sys::ParamPathInfo,
-    needs_key: bool,
-    hot: Option<*mut pg_sys::Path>,
+/// Adds the scans that read the heap part as one of PostgreSQL's paths does: without order, and in the order of the query.
+unsafe fn add_paths(
+    (rel, table): (*mut RelOptInfo, pg_sys::Relation),
+    (costs, restrictions): (&Costs, &[*mut pg_sys::Node]),
+    own: *mut pg_sys::Path,
+    is_hot_tier: bool,
 ) {
-    // SAFETY: `parameters` is null or belongs to `rel`, and the path is new.
+    // SAFETY: `own` is a path of `rel` that is not in its list, and the other paths are new.
     unsafe {
-        let joins = parameters.as_ref().map_or_else(Vec::new, |info| node::members(info.ppi_clauses));
-        let conditions = repeatable(rel, node::members((*rel).baserestrictinfo).into_iter().chain(joins));
+        let joins =
+            repeatable(rel, (*own).param_info.as_ref().map_or_else(Vec::new, |it| node::members(it.ppi_clauses)));
+        let conditions = [restrictions, &joins].concat();
         let is_lookup = lookups::find(table, (*rel).relid, &conditions).is_some();
-        if needs_key && !is_lookup {
-            return;
+        let child = (!is_lookup).then(|| hot_paths::as_child(own)).flatten();
+        let add = |order: &[SortKey], sorts: bool| {
+            let custom = new_path(rel, (*own).param_info);
+            let path = &mut (*custom).path;
+            let cold = costs.of_scan((&conditions, &joins), path.rows, is_lookup, order.first());
+            // PostgreSQL has charged for the cold rows too. Any other heap part is small, so its cost only breaks ties.
+            let weight = if is_hot_tier { 1.0 } else { 0.001 };
+            let total = (*own).total_cost + if sorts { path.rows * SORT_COST } else { 0.0 };
+            path.startup_cost = cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost };
+            path.total_cost = cold.startup_cost + cold.run_cost + weight * total;
+            path.pathkeys = pg_sys::list_copy_head(costs.root.query_pathkeys, order.len() as i32);
+            ((*custom).custom_paths, (*custom).custom_private) =
+                (node::list(child), node::int_list([cold.need as i32, sorts.into()]));
+            pg_sys::add_path(rel, path);
+        };
+        add(&[], false);
+        let is_page = costs.stops_early() && !is_lookup && joins.is_empty();
+        let presorted = child.map(|child| costs.useful_order((*child).pathkeys)).unwrap_or_default();
+        if !presorted.is_empty() && (is_page || costs.verdict == Verdict::Excluded) {
+            add(&presorted, false);
         }
-        let custom = new_path(rel, parameters);
-        let path = &mut (*custom).path;
-        let returned = if conditions.is_empty() { (*rel).tuples } else { path.rows };
-        path.total_cost = QUERY_COST + if is_lookup { 0.0 } else { (*rel).tuples * READ_COST + returned * ROW_COST };
-        if let Some(hot) = hot.filter(|_| !is_lookup) {
-            path.total_cost += (*hot).total_cost;
-            (*custom).custom_paths = node::list(hot_paths::as_child(hot));
+        if is_page && costs.verdict != Verdict::Excluded {
+            let wanted = costs.useful_order(costs.root.query_pathkeys);
+            if wanted.len() > presorted.len() {
+                add(&wanted, true);
+            }
         }
-        pg_sys::add_path(rel, path);
     }
 }
 
@@ -179,7 +195,7 @@ static PATH_METHODS: custom_scan::Methods<pg_sys::CustomPathMethods> =
 unsafe extern "C-unwind" fn plan(
     root: *mut PlannerInfo,
     rel: *mut RelOptInfo,
-    _path: *mut pg_sys::CustomPath,
+    path: *mut pg_sys::CustomPath,
     targets: *mut pg_sys::List,
     clauses: *mut pg_sys::List,
     children: *mut pg_sys::List,
@@ -211,13 +227,30 @@ unsafe extern "C-unwind" fn plan(
         if uses_version {
             xmin::note_use();
         }
+        let keys = node::members::<pg_sys::PathKey>((*path).path.pathkeys).into_iter();
+        let order: Vec<_> = keys.map(|key| SortKey::of(&*key, relid).expect("the path has only such keys")).collect();
+        let private = node::integers((*path).custom_private);
+        let needs = |need: Need| private.first() == Some(&(need as i32));
+        let is_page = needs(Need::LaterRows) && pg_sys::bms_num_members((*root).all_baserels) == 1;
+        let [all, pages, lake_scans] = PLANNED.get();
+        PLANNED.set([all + 1, pages + u64::from(is_page), lake_scans + u64::from(needs(Need::Scan))]);
+        let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)
-                .filter(|number| is_fetched_again || uses_version || is_used(0) || is_used((*number).into()))
+                .filter(|number| is_fetched_again || uses_version || is_used(0) || is_read(*number))
                 .collect(),
             is_for_write,
             is_fetched_again,
             has_only_hot_rows: table_rows::has_only_hot_rows(entry),
+            uses_xmax: is_used(pg_sys::MaxTransactionIdAttributeNumber),
+            // Row locks, joins and policies may discard some rows.
+            first_batch: order
+                .first()
+                .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * PAGE_ROWS_MAX) as i64),
+            sorts_heap_part: private.get(1) == Some(&1),
+            is_joined: !(*path).path.param_info.is_null(),
+            is_only_a_page: is_page && (*root).query_level == 1 && (*(*root).glob).subplans.is_null(),
+            order,
             index: lookup.as_ref().map(|lookup| lookup.index.to_u32()),
             operators: lookup.iter().flat_map(|lookup| &lookup.keys).map(|(operator, _)| operator.to_u32()).collect(),
         };

@@ -1,6 +1,9 @@
 //! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for a
 //! view. Pushdown, parallel scans and the statistics of cold rows then apply to it. A tiered table becomes a union
 //! ([`tier_expansion`]).
+//!
+//! A short statement gains nothing from that, and would lose the indexes, the order and the independence of the hot tier. If its
+//! only cold rows are those of tiered tables, it is first planned as it is. [`super::paths::ShortPlan`] judges that plan.
 
 use pgrx::{
     pg_guard,
@@ -19,6 +22,15 @@ use crate::{
     tier::{self, Tiered},
 };
 
+#[repr(C)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tiers {
+    Replaced,
+    Left,
+    /// The statement may be short.
+    WorthAPlan,
+}
+
 /// A cheap test of whether a statement might use a tiered table.
 ///
 /// # Safety
@@ -36,14 +48,26 @@ pub unsafe fn may_have_partitioned_table(query: *mut pg_sys::Query) -> bool {
     }
 }
 
+/// With `keeps_tiers`, tiered tables are not replaced. The result tells whether any is left.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i32, params: pg_sys::ParamListInfo) {
+pub unsafe extern "C-unwind" fn expand(
+    statement: *mut pg_sys::Query,
+    options: i32,
+    params: pg_sys::ParamListInfo,
+    keeps_tiers: bool,
+) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
+    let (mut has_kept, mut has_foreign_table) = (false, false);
+    let mut union = |tiered: &Tiered| {
+        has_kept |= keeps_tiers;
+        (!keeps_tiers).then(|| tier_expansion::union(tiered))
+    };
     // SAFETY: the planner owns the tree, and its relations are locked.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
             for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
+                has_foreign_table |= (*entry).relkind as u8 == b'f';
                 let is_inserted =
                     (*query).commandType == pg_sys::CmdType::CMD_INSERT && (*query).resultRelation == index;
                 if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION
@@ -67,9 +91,10 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                                 table_rows::restrict_to_hot_rows(&mut *entry);
                                 return None;
                             }
-                            Some(tier_expansion::union(&tiered))
+                            union(&tiered)
                         }),
                         lake => lake
+                            .inspect(|_| has_foreign_table = true)
                             .filter(|lake| {
                                 query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
                             })
@@ -82,7 +107,7 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
                     let is_split = is_wanted() && !tier::reads_only_hot_rows(query, index, &tiered, params);
                     // ONLY had no effect when a tiered table was a view, and would now hide all rows.
                     (*entry).inh = true;
-                    is_split.then(|| tier_expansion::union(&tiered))
+                    is_split.then(|| union(&tiered)).flatten()
                 } else {
                     None
                 };
@@ -94,6 +119,11 @@ pub unsafe extern "C-unwind" fn expand(statement: *mut pg_sys::Query, options: i
             whole_rows::protect(query);
             Step::Into
         });
+    }
+    match has_kept {
+        true if is_cursor || has_foreign_table => Tiers::Left,
+        true => Tiers::WorthAPlan,
+        false => Tiers::Replaced,
     }
 }
 

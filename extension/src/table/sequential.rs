@@ -126,7 +126,7 @@ pub unsafe extern "C-unwind" fn next(
     // SAFETY: `begin` has started the scan, and the slot has the row type that the caller expects.
     unsafe {
         // A parallel index build begins such a scan too, but continues it with heap's own routine.
-        if !(*scan).rs_parallel.is_null() {
+        if !(*scan).rs_parallel.is_null() && !verification::is_permitted_in_parallel((*(*scan).rs_rd).rd_id) {
             verification::refuse((*(*scan).rs_rd).rd_id);
         }
         let Some(state) = State::of(scan) else { return pg_sys::heap_getnextslot(scan, direction, slot) };

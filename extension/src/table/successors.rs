@@ -82,6 +82,15 @@ pub unsafe extern "C-unwind" fn depart(
         };
         let Some(old) = old.filter(is_followed) else { return unnoticed };
         let departure = Departure { is_followed: true, hash: old.hash, is_keyless: old.key.is_empty(), ..unnoticed };
+        if lake.keeps_hot_rows && !lake.holds_rows() {
+            if Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.with_key_locks(old.hash, |_| true))
+                .is_empty()
+            {
+                return unnoticed;
+            }
+            // The row may be above the cutoff now, but a drain would remove its tombstone.
+            lake.lock_rows().or_raise();
+        }
         if new.is_some_and(|new| new.key == old.key) {
             return departure;
         }

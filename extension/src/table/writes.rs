@@ -227,6 +227,9 @@ unsafe extern "C-unwind" fn delete_cold(
                 pg_sys::heap_delete(table, &raw mut copy, later, null_mut(), true, failure, moves);
             }
             row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
+            if (*table).trigdesc.as_ref().is_some_and(|triggers| triggers.trig_delete_after_row) {
+                old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
+            }
             TM_Result::TM_Ok
         })
     }

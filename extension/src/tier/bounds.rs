@@ -119,6 +119,12 @@ impl Bound {
             if let Some(op) = node::cast::<pg_sys::ScalarArrayOpExpr, _>(clause, pg_sys::NodeTag::T_ScalarArrayOpExpr) {
                 return self.needs_any(op);
             }
+            if let Some(rows) = node::cast::<pg_sys::RowCompareExpr, _>(clause, pg_sys::NodeTag::T_RowCompareExpr) {
+                // The first fields may also be equal, which only the test for cold rows allows for.
+                let [left, right] = [(*rows).largs, (*rows).rargs].map(|fields| node::members(fields)[0]);
+                let first = || comparison(node::oids((*rows).opnos)[0], left, right);
+                return self.below.then(|| self.needs_comparison(first().cast()))?;
+            }
             is_a(clause, pg_sys::NodeTag::T_Const).then_some(clause)
         }
     }

@@ -17,12 +17,15 @@ use pgrx::{
     pg_sys::{self, panic::CaughtError},
 };
 
-use super::{maintenance::Rounds, reload_config, start_worker};
+use super::{attempt::try_transaction, maintenance::Rounds, reload_config, start_worker};
 use crate::{
+    catalog::table::Table,
     delta::{self, shmem},
     engine::transaction,
+    error::OrRaise,
     gucs,
     pg::catalog,
+    table::summary,
 };
 
 /// How often the launcher wakes if periodic drains are disabled.
@@ -36,6 +39,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(8);
 const LINGER: Duration = Duration::from_millis(1500);
 /// How long a worker yields to open writers before it retries a drain that a COMMIT is waiting for.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// How long a worker waits for the writers of one table before it turns to the next.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a lingering worker checks for waiters.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -172,6 +177,7 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
         let outcome = drain_all();
         BackgroundWorker::transaction(delta::forget_empty);
         report_metrics();
+        refresh_summaries();
         let pause = match outcome {
             _ if shmem::recovery_request().is_some() => return,
             Outcome::Done if had_waiters => LINGER,
@@ -208,7 +214,7 @@ fn drain_all() -> Outcome {
         // Requests made after this point are served by the next drain.
         let begun = shmem::begin(delta);
         let outcome = PgTryBuilder::new(|| {
-            BackgroundWorker::transaction(|| drain(&relation, delta));
+            BackgroundWorker::transaction(|| drain(&relation));
             Outcome::Done
         })
         .catch_others(|error| {
@@ -220,6 +226,20 @@ fn drain_all() -> Outcome {
         worst = worst.max(outcome);
     }
     worst
+}
+
+/// Refreshes the summaries that statements have asked for. A failure ends the round, and the statements ask again.
+fn refresh_summaries() {
+    let refresh = |delta: pg_sys::Oid| {
+        try_transaction(|| {
+            let table = (catalog::relation_kind(delta) != 0).then(|| delta::heap_part::of_delta(delta)).flatten();
+            table.and_then(Table::find).map_or(Ok(()), |table| summary::refresh(&table.iceberg())).or_raise();
+            Ok(())
+        })
+    };
+    if let Err(cause) = shmem::take_summary_requests().into_iter().try_for_each(refresh) {
+        pgrx::debug1!("coldfront: could not refresh the summary of a cold tier: {cause}");
+    }
 }
 
 /// Sends delta metrics to the engine. Errors are ignored, because failing drains already report an engine outage.
@@ -264,8 +284,8 @@ fn delta_of(relation: &str) -> pg_sys::Oid {
     delta.ok().flatten().unwrap_or_default()
 }
 
-fn drain(relation: &str, delta: pg_sys::Oid) {
-    let lock_timeout = shmem::lock_timeout(delta);
+fn drain(relation: &str) {
+    let lock_timeout = LOCK_TIMEOUT.max(gucs::maintenance::lock_queue_time());
     let done = Spi::run(&format!("SET LOCAL lock_timeout = {}", lock_timeout.as_millis()))
         .and_then(|()| Spi::run_with_args("SELECT coldfront.drain($1::pg_catalog.regclass)", &[relation.into()]));
     if let Err(error) = done {

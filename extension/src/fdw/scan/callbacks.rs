@@ -196,5 +196,9 @@ pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>
         Output::Column { attribute, name, ty, .. } if is_plain(*attribute) => Some((*attribute, name.clone(), *ty)),
         _ => None,
     };
-    Some(JoinSide { columns: scan.plan.outputs.iter().filter_map(column).collect(), keys: &mut scan.join_keys })
+    Some(JoinSide {
+        columns: scan.plan.outputs.iter().filter_map(column).collect(),
+        places: None,
+        keys: &mut scan.join_keys,
+    })
 }

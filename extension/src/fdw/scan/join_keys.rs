@@ -1,18 +1,27 @@
-//! Restricts a scan on one side of a hash join to the keys of the other side.
+//! Restricts a scan on one side of a hash or merge join to the keys of the other side.
 //!
 //! Statements that change rows are joined by PostgreSQL. Without this, a MERGE of a few rows would fetch the whole
-//! table. The keys of a build side are copied while the hash table is built. A probe side is read twice, so it must be
-//! a simple scan that returns the same rows again.
+//! table. The keys are copied while that side is hashed or sorted. Any other side is read in advance. A simple scan
+//! is then read again, and the rows of other nodes are stored.
 
 use std::{
     cell::RefCell,
+    collections::BTreeSet,
     rc::{Rc, Weak},
 };
 
 use coldfront_core::{quote, types::ColumnType};
-use pgrx::{IntoDatum, PgMemoryContexts, pg_guard, pg_sys};
+use pgrx::{
+    IntoDatum, PgMemoryContexts, pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
 
-use crate::pg::{io, node};
+use super::stored_rows::StoredRows;
+use crate::{
+    deparse::literal,
+    engine::rowid,
+    pg::{catalog, io, node},
+};
 
 /// If the keys are larger than this, the scan is not restricted.
 const KEYS_MAX_BYTES: usize = 4 << 20;
@@ -30,118 +39,264 @@ pub type SharedKeys = Rc<RefCell<JoinKeys>>;
 pub struct JoinSide<'a> {
     /// The attribute number, name and type of each column whose stored values equal those that the scan returns.
     pub columns: Vec<(i16, String, ColumnType)>,
+    /// Set if the scan can be restricted by `ctid`.
+    pub places: Option<Places>,
     pub keys: &'a mut Option<SharedKeys>,
 }
+
+/// Returns `None` for a TID in a heap, and otherwise the ID of its row if that is known.
+type Places = fn(pg_sys::ItemPointerData) -> Option<Option<u64>>;
+type Side<'a> = unsafe fn(*mut pg_sys::PlanState) -> Option<JoinSide<'a>>;
 
 pub struct JoinKeys {
     source: *mut pg_sys::PlanState,
     original: pg_sys::ExecProcNodeMtd,
-    pub(super) keys: Vec<Key>,
+    /// The outer side of a merge join with its function, and the inner node that has to run before it.
+    waiting: Option<(*mut pg_sys::PlanState, pg_sys::ExecProcNodeMtd, *mut pg_sys::PlanState)>,
+    stored: Option<StoredRows>,
+    keys: Vec<Key>,
     bytes: usize,
     pub(super) is_complete: bool,
 }
 
-pub(super) struct Key {
+struct Key {
     /// The quoted name of the scan's column.
-    pub(super) column: String,
+    column: String,
     /// The zero-based position and the type of the value in a row of the source.
     position: usize,
-    pub(super) ty: ColumnType,
-    pub(super) values: Vec<Option<pg_sys::Datum>>,
+    ty: ColumnType,
+    /// Set if the key is the `ctid`. The values are then row IDs.
+    places: Option<Places>,
+    values: Vec<Option<pg_sys::Datum>>,
+}
+
+impl JoinKeys {
+    /// Returns the conditions for the engine.
+    pub(super) fn conditions(&self) -> impl Iterator<Item = String> {
+        let among = |column: &str, ty, values: &[_]| {
+            // SAFETY: the values have the key's type, and live as long as the executor.
+            Some(format!("{column} IN ({})", unsafe { literal::as_rows(ty, values) }?))
+        };
+        self.keys.iter().filter_map(move |key| {
+            if key.places.is_none() {
+                return among(&key.column, key.ty, &key.values);
+            }
+            let place = |id: &pg_sys::Datum| {
+                rowid::resolve(id.value() as u64, |file, at| (quote::literal(file), Some(at.into())))
+            };
+            let (mut files, positions): (BTreeSet<_>, Vec<_>) = key.values.iter().flatten().map(place).unzip();
+            files.insert("''".to_owned());
+            Some(format!(
+                "filename IN ({}) AND {}",
+                Vec::from_iter(files).join(", "),
+                among("file_row_number", key.ty, &positions)?
+            ))
+        })
+    }
+}
+
+/// An equality of a join. The outer operand comes first.
+struct Clause {
+    operands: [*mut pg_sys::Expr; 2],
+    operator: pg_sys::Oid,
+    collation: pg_sys::Oid,
+}
+
+unsafe fn clauses(join: *mut pg_sys::Plan) -> Vec<Clause> {
+    // SAFETY: the tags are checked before the casts. Both lists hold calls of operators with the outer operand first.
+    unsafe {
+        let calls = match (*join).type_ {
+            Tag::T_HashJoin => (*join.cast::<pg_sys::HashJoin>()).hashclauses,
+            Tag::T_MergeJoin => (*join.cast::<pg_sys::MergeJoin>()).mergeclauses,
+            _ => return Vec::new(),
+        };
+        let clause = |call: *mut pg_sys::OpExpr| {
+            let operands = node::members((*call).args).try_into().ok()?;
+            Some(Clause { operands, operator: (*call).opno, collation: (*call).inputcollid })
+        };
+        node::members(calls).into_iter().filter_map(clause).collect()
+    }
+}
+
+/// Returns the scans whose rows a node passes on unchanged.
+unsafe fn scans<'a>(plan: *mut pg_sys::PlanState, side: Side<'a>) -> Vec<(*mut pg_sys::Plan, JoinSide<'a>)> {
+    // SAFETY: the node is initialized, and each cast follows a check of its tag.
+    unsafe {
+        let (children, count) = match (*plan).type_ {
+            Tag::T_HashState | Tag::T_SortState | Tag::T_MaterialState => (&raw mut (*plan).lefttree, 1),
+            Tag::T_AppendState => {
+                ((*plan.cast::<pg_sys::AppendState>()).appendplans, (*plan.cast::<pg_sys::AppendState>()).as_nplans)
+            }
+            Tag::T_MergeAppendState => {
+                let merge = &*plan.cast::<pg_sys::MergeAppendState>();
+                (merge.mergeplans, merge.ms_nplans)
+            }
+            _ => return side(plan).map(|scan| ((*plan).plan, scan)).into_iter().collect(),
+        };
+        (0..count as usize).flat_map(|at| scans(*children.add(at), side)).collect()
+    }
 }
 
 /// Finds the eligible joins below `plan`. It visits only nodes that are never rescanned.
 ///
 /// # Safety
 /// `plan` is null or an initialized node that runs at most once and has not started.
-pub unsafe fn collect_join_keys<'a>(
-    plan: *mut pg_sys::PlanState,
-    side: unsafe fn(*mut pg_sys::PlanState) -> Option<JoinSide<'a>>,
-) {
+pub unsafe fn collect_join_keys(plan: *mut pg_sys::PlanState, side: Side<'_>) {
     use pg_sys::JoinType::{JOIN_ANTI, JOIN_INNER, JOIN_LEFT, JOIN_RIGHT, JOIN_RIGHT_ANTI, JOIN_SEMI};
-    // SAFETY: the tag is checked before the cast, and the inner child of a hash join is a Hash node with one child.
+    // SAFETY: a node with clauses is a join, which has two children.
     unsafe {
-        let Some(outer) = plan.as_ref().map(|plan| plan.lefttree) else { return };
-        collect_join_keys(outer, side);
-        let Some(join) = node::cast::<pg_sys::HashJoinState, _>(plan, pg_sys::NodeTag::T_HashJoinState) else { return };
-        let hash = (*plan).righttree;
-        collect_join_keys(hash, side);
-        let (inner, kind, planned) = ((*hash).lefttree, (*join).js.jointype, (*plan).plan.cast::<pg_sys::HashJoin>());
-        let (outer_keys, inner_keys) = ((*planned).hashkeys, (*(*hash).plan.cast::<pg_sys::Hash>()).hashkeys);
-        // The join must discard the rows of the scan that have no match.
-        let (keys, scan, source) = match (side(outer), side(inner)) {
-            (Some(scan), _) if matches!(kind, JOIN_INNER | JOIN_SEMI | JOIN_RIGHT | JOIN_RIGHT_ANTI) => {
-                (keys(&scan, (*outer).plan, planned, [outer_keys, inner_keys]), scan, inner)
-            }
-            (_, Some(scan))
-                if matches!(kind, JOIN_INNER | JOIN_SEMI | JOIN_LEFT | JOIN_ANTI)
-                    && (*(*outer).plan).plan_rows < (*(*inner).plan).plan_rows
-                    && is_repeatable((*outer).plan) =>
-            {
-                (keys(&scan, (*inner).plan, planned, [inner_keys, outer_keys]), scan, outer)
-            }
-            _ => return,
-        };
-        if keys.is_empty() {
+        let Some(children) = plan.as_ref().map(|plan| [plan.lefttree, plan.righttree]) else { return };
+        collect_join_keys(children[0], side);
+        let clauses = clauses((*plan).plan);
+        if clauses.is_empty() {
             return;
         }
-        let keys = JoinKeys { source, original: (*source).ExecProcNodeReal, keys, bytes: 0, is_complete: false };
-        let keys = scan.keys.insert(Rc::new(RefCell::new(keys)));
+        collect_join_keys(children[1], side);
+        // The join must discard the rows of the scan that have no match.
+        let sides: &[usize] = match (*plan.cast::<pg_sys::JoinState>()).jointype {
+            JOIN_INNER | JOIN_SEMI => &[1, 0],
+            JOIN_RIGHT | JOIN_RIGHT_ANTI => &[0],
+            JOIN_LEFT | JOIN_ANTI => &[1],
+            _ => &[],
+        };
+        let is_inner_larger = (*(*children[0]).plan).plan_rows < (*(*children[1]).plan).plan_rows;
+        sides
+            .iter()
+            .filter(|at| **at == 0 || is_inner_larger)
+            .find_map(|at| restrict((plan, children), *at, &clauses, side));
+    }
+}
+
+/// Restricts the scans of the child with the index `at` to the keys of the other child.
+unsafe fn restrict(
+    (join, children): (*mut pg_sys::PlanState, [*mut pg_sys::PlanState; 2]),
+    at: usize,
+    clauses: &[Clause],
+    side: Side<'_>,
+) -> Option<()> {
+    // SAFETY: the nodes are initialized, and each cast follows a check of the tag.
+    unsafe {
+        let mut other = children[1 - at];
+        while matches!((*other).type_, Tag::T_MaterialState | Tag::T_UniqueState) {
+            other = (*other).lefttree;
+        }
+        let reads_all_first = matches!((*other).type_, Tag::T_HashState | Tag::T_SortState);
+        let source = if reads_all_first { (*other).lefttree } else { other };
+        let is_stored = !reads_all_first && !is_repeatable((*other).plan);
+        // A merge join may go back in these, which the stored rows would not follow.
+        let may_mark = matches!(
+            (*other).type_,
+            Tag::T_IndexScanState | Tag::T_IndexOnlyScanState | Tag::T_ResultState | Tag::T_CustomScanState
+        );
+        if is_stored && may_mark && other == children[1] {
+            return None;
+        }
+        let scans = scans(children[at], side);
+        let keys_of =
+            |(plan, scan): &(_, JoinSide)| Vec::from_iter(clauses.iter().filter_map(|it| key(scan, *plan, it, at)));
+        let keys = scans.first().map(keys_of).filter(|keys| !keys.is_empty())?;
+        let identify = |keys: &[Key]| Vec::from_iter(keys.iter().map(|key| (key.column.clone(), key.position)));
+        let (wanted, original) = (identify(&keys), (*source).ExecProcNodeReal);
+        let mut keys = JoinKeys {
+            source,
+            original,
+            waiting: None,
+            stored: is_stored.then(StoredRows::default),
+            keys,
+            bytes: 0,
+            is_complete: false,
+        };
+        pg_sys::ExecSetExecProcNode(source, Some(if reads_all_first { next_row } else { first_row }));
+        if let Some(join) = node::cast::<pg_sys::HashJoinState, _>(join, Tag::T_HashJoinState) {
+            // Unless this is set, the join fetches an outer row before it builds the hash table.
+            (*join).hj_OuterNotEmpty = at == 0;
+        } else if at == 0 {
+            // A sort then keeps its result for a rescan.
+            node::cast::<pg_sys::SortState, _>(other, Tag::T_SortState).inspect(|sort| (**sort).randomAccess = true);
+            keys.waiting = Some((children[0], (*children[0]).ExecProcNodeReal, other));
+            pg_sys::ExecSetExecProcNode(children[0], Some(after_inner_side));
+        }
+        let keys = Rc::new(RefCell::new(keys));
         COLLECTING.with_borrow_mut(|all| {
             all.retain(|other| other.strong_count() > 0);
-            all.push(Rc::downgrade(keys));
+            all.push(Rc::downgrade(&keys));
         });
-        pg_sys::ExecSetExecProcNode(source, Some(if source == inner { next_row } else { first_row }));
-        // Unless this is set, the join fetches an outer row before it builds the hash table.
-        (*join).hj_OuterNotEmpty = source == inner;
+        for (_, scan) in scans.into_iter().filter(|scan| identify(&keys_of(scan)) == wanted) {
+            *scan.keys = Some(keys.clone());
+        }
+        Some(())
     }
 }
 
 /// Whether a rescan of a node returns the same rows and has no side effects. Scans of functions and of WITH queries
 /// store their rows.
 unsafe fn is_repeatable(plan: *mut pg_sys::Plan) -> bool {
-    use pg_sys::NodeTag::{T_CteScan, T_FunctionScan, T_SeqScan, T_ValuesScan};
+    use pg_sys::NodeTag::{T_CteScan, T_FunctionScan, T_IndexOnlyScan, T_IndexScan, T_SeqScan, T_ValuesScan};
     // SAFETY: the tag is checked before the cast, and the lists hold expressions.
     unsafe {
         let values = node::cast::<pg_sys::ValuesScan, _>(plan, T_ValuesScan).map(|scan| (*scan).values_lists);
         let mut lists = [(*plan).targetlist, (*plan).qual].into_iter().chain(values);
-        matches!((*plan).type_, T_SeqScan | T_ValuesScan | T_FunctionScan | T_CteScan)
+        matches!((*plan).type_, T_SeqScan | T_IndexScan | T_IndexOnlyScan | T_ValuesScan | T_FunctionScan | T_CteScan)
             && !lists
                 .any(|list| pg_sys::contain_volatile_functions(list.cast()) || pg_sys::contain_subplans(list.cast()))
     }
 }
 
-/// Returns the join's keys that are plain columns, and whose equality is the same in the engine.
-unsafe fn keys(
-    scan: &JoinSide,
-    plan: *mut pg_sys::Plan,
-    join: *mut pg_sys::HashJoin,
-    [of_scan, of_source]: [*mut pg_sys::List; 2],
-) -> Vec<Key> {
-    use ColumnType::{Int2, Int4, Int8, Text, Uuid};
-    // SAFETY: the four lists are parallel, and a Var among the keys is a position in the target list of its side.
+/// Returns a clause as a key if it compares plain columns, and its equality is the same in the engine.
+unsafe fn key(scan: &JoinSide, plan: *mut pg_sys::Plan, clause: &Clause, at: usize) -> Option<Key> {
+    use ColumnType::{Date, Int2, Int4, Int8, Text, Timestamp, Timestamptz, Uuid};
+    // SAFETY: a Var among the operands is a position in the target list of its side.
     unsafe {
-        let (columns, values) = (node::members(of_scan), node::members(of_source));
-        let (operators, collations) = (node::oids((*join).hashoperators), node::oids((*join).hashcollations));
-        let key = |at: usize| {
-            let entry = pg_sys::get_tle_by_resno((*plan).targetlist, as_var(columns[at])?.varattno).as_ref()?;
-            let (column, value) = (as_var(entry.expr)?, as_var(values[at])?);
-            let (_, name, stored) = scan.columns.iter().find(|(attribute, ..)| *attribute == column.varattno)?;
-            let ty = ColumnType::from_postgres(value.vartype.to_u32(), value.vartypmod).ok()?;
-            let function = pg_sys::get_opcode(operators[at]).to_u32();
-            let is_exact = match (*stored, ty) {
-                (Int2 | Int4 | Int8, Int2 | Int4 | Int8) | (Uuid, Uuid) => function < pg_sys::FirstGenbkiObjectId,
-                (Text, Text) => {
-                    function == pg_sys::F_TEXTEQ
-                        && collations[at] != pg_sys::InvalidOid
-                        && pg_sys::get_collation_isdeterministic(collations[at])
-                }
-                _ => false,
-            };
-            let position = usize::try_from(value.varattno - 1).ok()?;
-            is_exact.then(|| Key { column: quote::ident(name), position, ty, values: Vec::new() })
+        let entry = pg_sys::get_tle_by_resno((*plan).targetlist, as_var(clause.operands[at])?.varattno).as_ref()?;
+        let (column, value) = (as_var(entry.expr)?, as_var(without_ctid_checks(clause.operands[1 - at]))?);
+        let (function, position) =
+            (pg_sys::get_opcode(clause.operator).to_u32(), usize::try_from(value.varattno - 1).ok()?);
+        if function == pg_sys::F_TIDEQ && i32::from(column.varattno) == pg_sys::SelfItemPointerAttributeNumber {
+            return Some(Key {
+                column: String::new(),
+                position,
+                ty: Int8,
+                places: Some(scan.places?),
+                values: Vec::new(),
+            });
+        }
+        let (_, name, stored) = scan.columns.iter().find(|(attribute, ..)| *attribute == column.varattno)?;
+        let ty = ColumnType::from_postgres(value.vartype.to_u32(), value.vartypmod).ok()?;
+        let is_exact = match (*stored, ty) {
+            (Int2 | Int4 | Int8, Int2 | Int4 | Int8) => true,
+            (Uuid | Date | Timestamp | Timestamptz, _) => *stored == ty,
+            (Text, Text) => {
+                function == pg_sys::F_TEXTEQ
+                    && clause.collation != pg_sys::InvalidOid
+                    && pg_sys::get_collation_isdeterministic(clause.collation)
+            }
+            _ => false,
         };
-        (0..columns.len()).filter_map(key).collect()
+        (is_exact && function < pg_sys::FirstGenbkiObjectId).then(|| Key {
+            column: quote::ident(name),
+            position,
+            ty,
+            places: None,
+            values: Vec::new(),
+        })
+    }
+}
+
+/// Removes the calls around a value that is compared with a `ctid`. They do not change that of a cold row.
+unsafe fn without_ctid_checks(value: *mut pg_sys::Expr) -> *mut pg_sys::Expr {
+    let function = |(name, ty)| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
+    let any = pg_sys::ANYELEMENTOID;
+    let names = [(c"_checked_ctid", any), (c"_untagged_ctid", any), (c"_shown_ctid", pg_sys::TIDOID)];
+    // SAFETY: the tag is checked before the cast, and these functions have arguments.
+    unsafe {
+        match node::cast::<pg_sys::FuncExpr, _>(value, Tag::T_FuncExpr)
+            .filter(|call| (**call).funcresulttype == pg_sys::TIDOID)
+        {
+            Some(call) if names.map(function).contains(&Some((*call).funcid)) => {
+                without_ctid_checks(node::members((*call).args)[0])
+            }
+            _ => value,
+        }
     }
 }
 
@@ -158,7 +313,25 @@ fn find(source: *mut pg_sys::PlanState) -> Option<SharedKeys> {
     COLLECTING.with_borrow(|all| all.iter().filter_map(Weak::upgrade).find(|keys| keys.borrow().source == source))
 }
 
-/// Returns the next row of a build side. It has no guard, so that errors keep all their fields.
+/// Returns the first outer row of a merge join, once the inner side has supplied its keys. Like [`next_row`], it has no guard.
+unsafe extern "C-unwind" fn after_inner_side(outer: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
+    let waiting = |keys: &Weak<RefCell<JoinKeys>>| keys.upgrade()?.borrow().waiting.filter(|(node, ..)| *node == outer);
+    let (_, original, inner) =
+        COLLECTING.with_borrow(|all| all.iter().find_map(waiting)).expect("a scan lives as long as its join");
+    // SAFETY: these are the nodes' own functions. No value with a destructor is alive, so an error may jump out.
+    unsafe {
+        if (*inner).type_ == Tag::T_SortState {
+            (*inner).ExecProcNodeReal.expect("an initialized node has a function")(inner);
+            restart(inner, (*inner).ExecProcNodeReal);
+        } else {
+            read_in_advance(inner);
+        }
+        pg_sys::ExecSetExecProcNode(outer, original);
+        original.expect("an initialized node has a function")(outer)
+    }
+}
+
+/// Returns the next row of a side that is hashed or sorted. It has no guard, so that errors keep all their fields.
 unsafe extern "C-unwind" fn next_row(source: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
     let original = find(source).and_then(|keys| keys.borrow().original).expect("a scan lives as long as its join");
     // SAFETY: this is the node's own function. No value with a destructor is alive, so an error may jump out.
@@ -169,15 +342,29 @@ unsafe extern "C-unwind" fn next_row(source: *mut pg_sys::PlanState) -> *mut pg_
     }
 }
 
-/// Collects the keys of a probe side, and then starts it again. Like [`next_row`], it has no guard.
-unsafe extern "C-unwind" fn first_row(source: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
-    let original = find(source).and_then(|keys| keys.borrow().original).expect("a scan lives as long as its join");
+/// Collects the keys of any other side, whose first row then comes next. Like [`next_row`], it has no guard.
+unsafe fn read_in_advance(source: *mut pg_sys::PlanState) {
+    let found = find(source).and_then(|keys| keys.borrow().original.zip(Some(keys.borrow().stored.is_some())));
+    let (original, is_stored) = found.expect("a scan lives as long as its join");
     // SAFETY: this is the node's own function. No value with a destructor is alive, so an error may jump out.
     unsafe {
         while record(source, original(source)) {}
-        restart(source, Some(original));
-        original(source)
+        if is_stored { pg_sys::ExecSetExecProcNode(source, Some(stored_row)) } else { restart(source, Some(original)) }
     }
+}
+
+unsafe extern "C-unwind" fn first_row(source: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
+    // SAFETY: the node is initialized. No value with a destructor is alive, so an error may jump out.
+    unsafe {
+        read_in_advance(source);
+        (*source).ExecProcNodeReal.expect("an initialized node has a function")(source)
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn stored_row(source: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
+    // SAFETY: the executor that stored the rows is running.
+    find(source).and_then(|keys| unsafe { keys.borrow().stored.as_ref()?.next() }).unwrap_or(std::ptr::null_mut())
 }
 
 #[pg_guard]
@@ -193,16 +380,26 @@ unsafe extern "C-unwind" fn restart(source: *mut pg_sys::PlanState, original: pg
 #[pg_guard]
 unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_sys::TupleTableSlot) -> bool {
     let Some(shared) = find(source) else { return false };
-    let JoinKeys { original, keys, bytes, is_complete, .. } = &mut *shared.borrow_mut();
+    let JoinKeys { original, stored, keys, bytes, is_complete, .. } = &mut *shared.borrow_mut();
     // SAFETY: the row is deformed before it is read, and each key has the type of its attribute.
     unsafe {
         if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
             *is_complete = true;
             return false;
         }
+        stored.iter_mut().for_each(|stored| stored.add((*source).state, row));
         pg_sys::slot_getallattrs(row);
         for key in keys.iter_mut().filter(|key| !*(*row).tts_isnull.add(key.position)) {
             let value = *(*row).tts_values.add(key.position);
+            let value = match key.places.map(|row_of| row_of(*value.cast_mut_ptr())) {
+                None => value,
+                Some(Some(Some(id))) => id.into(),
+                Some(place) => {
+                    // Only a whole scan finds a row of a file that this transaction has not seen yet.
+                    *bytes += place.map_or(0, |_| KEYS_MAX_BYTES + 1);
+                    continue;
+                }
+            };
             *bytes += KEY_BYTES + if key.ty == ColumnType::Text { io::with_varlena(value, <[u8]>::len) } else { 0 };
             key.values.push(Some(PgMemoryContexts::For((*(*source).state).es_query_cxt).switch_to(|_| match key.ty {
                 ColumnType::Text => pg_sys::pg_detoast_datum_copy(value.cast_mut_ptr()).into(),
@@ -214,6 +411,6 @@ unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_
             keys.clear();
             pg_sys::ExecSetExecProcNode(source, *original);
         }
-        !keys.is_empty()
+        !keys.is_empty() || stored.is_some()
     }
 }

@@ -1,0 +1,53 @@
+//! The functions through which background work takes its locks. See [`crate::pg::lock_queue`].
+
+use pgrx::{Spi, pg_extern, pg_sys};
+
+use super::tier_changes::require_ownership;
+use crate::{
+    catalog::table::Table,
+    delta::{bulk, layout, of, search},
+    error::Error,
+    gucs, mesh,
+    pg::{catalog, lock_queue::Blocker, locks, xact},
+};
+
+/// Raises the error for a lock that background work could not get within `lock_timeout`.
+pub(super) fn not_locked(relation: &str, blocker: &Blocker) -> ! {
+    let hint = "Try again later. If long transactions use the table without a break, increase coldfront.lock_queue_ms.";
+    Error::refused("55P03", format!("coldfront: could not obtain lock on {relation} because {blocker}"), hint).raise()
+}
+
+/// A drain that a session asks for joins the queue, like LOCK TABLE.
+#[pg_extern]
+fn _lock_to_drain(table_ref: &str, foreign_table: pg_sys::Oid) {
+    match xact::is_background_worker() {
+        true => _ = _lock_changes(table_ref, foreign_table),
+        false => locks::rows_xact(table_ref, true),
+    }
+}
+
+#[pg_extern]
+fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
+    // Other writers take the lock exclusively, so they queue anyway and would never leave a gap.
+    match Table::of(foreign_table).filter(|table| table.is_on_path_wal && !mesh::is_member()) {
+        Some(table) => locks::request_rows(table_ref, gucs::maintenance::lock_queue_time())
+            .unwrap_or_else(|blocker| not_locked(&table.relation(), &blocker)),
+        None => locks::rows_xact(table_ref, true),
+    }
+    of(foreign_table).is_some_and(|delta| bulk::has_changes(delta) || search::has(delta, layout::is_change))
+}
+
+#[pg_extern]
+fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool) {
+    let Some(first) = relations.first().copied().inspect(|first| require_ownership(*first)) else { return };
+    let mode = match mode {
+        "SHARE ROW EXCLUSIVE" => pg_sys::ShareRowExclusiveLock,
+        "EXCLUSIVE" => pg_sys::ExclusiveLock,
+        "ACCESS EXCLUSIVE" => pg_sys::AccessExclusiveLock,
+        _ => Error::value("22023", format!("coldfront: invalid lock mode \"{mode}\"")).raise(),
+    };
+    let query = "SELECT coldfront._yield_to_writers($1::pg_catalog.regclass::pg_catalog.text) IS NULL";
+    let may_queue = || !is_upgrade || Spi::get_one_with_args(query, &[first.into()]) == Ok(Some(true));
+    locks::request_relations(&relations, mode, gucs::maintenance::lock_queue_time(), &may_queue)
+        .unwrap_or_else(|blocker| not_locked(&catalog::qualified_name(first), &blocker));
+}

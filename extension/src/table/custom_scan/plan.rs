@@ -1,0 +1,43 @@
+//! The private data of the plan node.
+
+use pgrx::pg_sys;
+use serde::{Deserialize, Serialize};
+
+use crate::{pg::node, table::sort_keys::SortKey};
+
+/// The node's expressions are the operands of `operators`, and then the engine's conditions.
+#[derive(Serialize, Deserialize)]
+pub struct Plan {
+    pub attributes: Vec<i16>,
+    /// The statement may change or lock the rows.
+    pub is_for_write: bool,
+    /// The executor may fetch the rows by TID.
+    pub is_fetched_again: bool,
+    pub has_only_hot_rows: bool,
+    pub uses_xmax: bool,
+    /// The unique index that finds the row in the heap part.
+    pub index: Option<u32>,
+    pub operators: Vec<u32>,
+    /// Other relations supply values of the conditions.
+    pub is_joined: bool,
+    /// The statement returns a page of this table that begins with hot rows, and reads nothing else.
+    pub is_only_a_page: bool,
+    pub order: Vec<SortKey>,
+    /// No child has that order.
+    pub sorts_heap_part: bool,
+    /// The number of rows of each part that a sorted scan asks for at first.
+    pub first_batch: i64,
+}
+
+impl Plan {
+    /// Returns the values of the key and the conditions.
+    ///
+    /// # Safety
+    /// The node has this plan.
+    pub unsafe fn expressions(&self, scan: &pg_sys::ScanState) -> (Vec<*mut pg_sys::Node>, Vec<*mut pg_sys::Node>) {
+        // SAFETY: the node's plan is a custom scan.
+        let mut values = unsafe { node::members((*scan.ps.plan.cast::<pg_sys::CustomScan>()).custom_exprs) };
+        let conditions = values.split_off(self.operators.len());
+        (values, conditions)
+    }
+}

@@ -1,0 +1,82 @@
+//! Queries on the newest state of a table's data files, from which its summaries are built.
+
+use arrow_array::{RecordBatch, cast::AsArray};
+use coldfront_core::{frame::Scope, quote, types::ColumnType};
+use pgrx::pg_sys;
+
+use super::lake::Lake;
+use crate::{
+    catalog::lake_summary::Greatest,
+    engine::query,
+    error::Result,
+    fdw,
+    pg::{catalog, interrupts, memory::in_temporary_context, xact},
+    scan::{batch, output::Output},
+};
+
+#[derive(Clone, Copy)]
+pub enum Rows {
+    Live,
+    WithDeleted,
+    /// Like `WithDeleted`, in the state that the transaction is about to commit.
+    Committing,
+}
+
+pub fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
+    let is_written = lake.own_changes() > 0 || matches!(rows, Rows::Committing);
+    let scope = if is_written { Scope::Write } else { Scope::Read(0) };
+    let mut take = |batch: &RecordBatch| {
+        interrupts::serve();
+        in_temporary_context(|| take(batch)).map(|()| true)
+    };
+    let read = match rows {
+        Rows::Live => query::scan,
+        Rows::WithDeleted | Rows::Committing => query::scan_with_deleted,
+    };
+    // SAFETY: the snapshot is registered during the query.
+    let run = |snapshot| unsafe { xact::with_active(snapshot, || read(sql, scope, &mut take)) };
+    xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
+}
+
+/// Returns the foreign table's columns for attributes of the table, or `None` if a statement is changing one of them.
+pub fn columns(lake: &Lake, attributes: &[i16]) -> Result<Option<Vec<Output>>> {
+    // SAFETY: the foreign table is open while its columns are read.
+    let all = catalog::with_relation(lake.foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
+        fdw::all_columns(opened, lake.foreign_table)
+    })?;
+    let column = |number: &i16| {
+        let wanted = catalog::column_name(lake.table, *number);
+        all.iter().find(|column| matches!(column, Output::Column { name, .. } if *name == wanted)).cloned()
+    };
+    Ok(attributes.iter().map(column).collect())
+}
+
+/// Whether a type has a fixed length, and the engine orders it as PostgreSQL does.
+pub fn has_bound(ty: pg_sys::Oid) -> bool {
+    use pg_sys::{DATEOID, INT2OID, INT4OID, INT8OID, TIMESTAMPOID, TIMESTAMPTZOID, UUIDOID};
+    [INT2OID, INT4OID, INT8OID, DATEOID, TIMESTAMPOID, TIMESTAMPTZOID, UUIDOID].contains(&ty)
+}
+
+/// Raises `greatest` to the greatest value of a column that [`has_bound`].
+pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Greatest>) -> Result<()> {
+    let Output::Column { name, ty, .. } = column else { unreachable!("a table has no averages") };
+    let (name, outputs) = (quote::ident(name), std::slice::from_ref(column));
+    // The condition lets the engine skip the files that it has seen.
+    let above =
+        |(literal, _): &Greatest| format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type());
+    let condition = greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
+    let top = format!("SELECT {name} FROM {} WHERE {condition} ORDER BY 1 DESC LIMIT 1", lake.cold.table);
+    let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({top})", fdw::select_list(outputs, false));
+    scan(lake, rows, &sql, |found| {
+        let (converted, literals) = (batch::convert(outputs, false, found)?, found.column(1).as_string::<i32>());
+        if let Some(value) = (converted.rows > 0).then(|| converted.value(0, 0)).flatten() {
+            let bytes = match ty {
+                // SAFETY: a uuid has 16 bytes.
+                ColumnType::Uuid => unsafe { value.cast_mut_ptr::<[u64; 2]>().read_unaligned() },
+                _ => [value.value() as u64, 0],
+            };
+            *greatest = Some((literals.value(0).to_owned(), bytes));
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,166 @@
+//! Keeps the [summary](lake_summary) of each cold tier in step with its Iceberg table.
+//!
+//! It has the first column of each index. Bounds only grow, so a measurement reads only the files that can raise them, and the
+//! latest summary also serves older snapshots.
+
+use std::rc::Rc;
+
+use arrow_array::{cast::AsArray, types::Int64Type};
+use coldfront_core::{commit::Protocol, ident::TableRef, quote};
+use pgrx::pg_sys;
+
+use super::{
+    lake::Lake,
+    lake_queries::{self, Rows},
+};
+use crate::{
+    catalog::{
+        lake_summary::{self, Column, Summary},
+        registry,
+        table::Table,
+        table_changes,
+    },
+    engine::{session, table_context},
+    error::{OrRaise, Result},
+    pg::{catalog, locks, node, subxact, xact},
+    txn::publication,
+};
+
+/// Returns the cold tier that is stored in an Iceberg table. It does not wait for DDL, which may be waiting for the caller.
+fn cold_tier(table: &TableRef) -> Option<Rc<Lake>> {
+    let name = table.to_string();
+    let described = Table::find(registry::entry(|entry| entry.iceberg_table == name)?.cold())?;
+    let real = described.real_table.filter(|_| described.has_hot_table() || described.keeps_hot_rows())?;
+    // SAFETY: any OID can be locked, and the table is open while it is described.
+    unsafe {
+        let is_free = |part| pg_sys::ConditionalLockRelationOid(part, pg_sys::AccessShareLock as i32);
+        (is_free(real) && is_free(described.foreign_table?) && !table_changes::is_changing(real)).then_some(())?;
+        (catalog::relation_kind(real) == b'r').then_some(())?;
+        catalog::with_relation(real, pg_sys::NoLock, |opened| Lake::of(opened)).ok()?
+    }
+}
+
+/// Returns the attribute number and the type of each column that a summary should have.
+pub(super) fn wanted_columns(lake: &Lake) -> Vec<(i16, pg_sys::Oid)> {
+    // SAFETY: the table is locked, and each tuple is pinned while it is read.
+    let mut wanted: Vec<_> = catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe {
+        let first_column = |index: pg_sys::Oid| {
+            let tuple =
+                pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::INDEXRELID as i32, index.into()).as_mut()?;
+            let number = *(*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_index>()).indkey.values.as_ptr();
+            pg_sys::ReleaseSysCache(tuple);
+            Some((number, pg_sys::get_atttype(lake.table, number)))
+        };
+        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().filter_map(first_column).collect()
+    });
+    let time_column = lake.upper_bound.map(|cutoff| cutoff.key);
+    wanted.retain(|(number, ty)| lake_queries::has_bound(*ty) && Some(*number) != time_column);
+    wanted.sort_by_key(|(number, _)| *number);
+    wanted.dedup();
+    wanted
+}
+
+fn count(lake: &Lake, rows: Rows, source: &str) -> Result<i64> {
+    let mut count = 0;
+    lake_queries::scan(lake, rows, &format!("SELECT count(*) FROM {source}"), |found| {
+        count += found.column(0).as_primitive::<Int64Type>().values().iter().sum::<i64>();
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+/// Measures a table. If the result may not cover every state that `former` did, its `since` is zero.
+fn measure(lake: &Lake, rows: Rows, former: &lake_summary::Found) -> Result<Summary> {
+    let (table, wanted) = (&lake.cold.table, wanted_columns(lake));
+    let mut summary = Summary { rows: count(lake, rows, &table.to_string())?, ..Summary::default() };
+    // An emptied table begins anew, because its sequences may too.
+    let former = former.as_ref().filter(|(former, _)| summary.rows > 0 || former.rows == 0);
+    summary.since = former.filter(|(_, is_current)| *is_current).map_or(0, |(former, _)| former.since);
+    let attributes: Vec<_> = wanted.iter().map(|(attribute, _)| *attribute).collect();
+    let outputs = lake_queries::columns(lake, &attributes)?.ok_or_else(|| lake.changing())?;
+    for ((attribute, ty), output) in wanted.into_iter().zip(outputs) {
+        let is_same = |column: &&Column| (column.attribute, column.ty) == (attribute, ty.to_u32());
+        let mut column =
+            former.and_then(|(former, _)| former.columns.iter().find(is_same).cloned()).unwrap_or_else(|| {
+                summary.since = 0;
+                Column { attribute, ty: ty.to_u32(), greatest: None, has_nulls: false }
+            });
+        if summary.rows > 0 {
+            lake_queries::raise(lake, rows, &output, &mut column.greatest)?;
+            let name = quote::ident(&catalog::column_name(lake.table, attribute));
+            let any_null = format!("(SELECT 1 FROM {table} WHERE {name} IS NULL LIMIT 1)");
+            column.has_nulls = column.has_nulls || count(lake, rows, &any_null)? > 0;
+        }
+        summary.columns.push(column);
+    }
+    Ok(summary)
+}
+
+fn store(table: &TableRef, mut summary: Summary) {
+    if summary.since == 0 {
+        summary.since = xact::current_id();
+    }
+    lake_summary::write(table, Some(&summary));
+}
+
+/// Runs `commit`, and brings the summaries of the tables that it changes up to date in the same transaction.
+pub fn commit_with(commit: fn() -> Result<()>) -> Result<()> {
+    if !session::with(|s| s.txn.needs_commit()) || xact::is_on_standby() || !lake_summary::is_installed() {
+        return commit();
+    }
+    session::with(|s| s.refuse_doomed())?;
+    xact::see_last_command();
+    let mut tables: Vec<TableRef> = publication::call(&Protocol::ChangedTables)?;
+    tables.sort_by_key(ToString::to_string);
+    let mut measured = Vec::new();
+    for table in tables {
+        locks::commits_xact(&table.to_string());
+        let former = lake_summary::newest(&table)?;
+        // The commit does not depend on this: without a summary, statements ask the lake.
+        let attempt = |lake: Rc<Lake>| subxact::attempt(|| measure(&lake, Rows::Committing, &former).or_raise());
+        let new = xact::with_snapshot(|| cold_tier(&table).and_then(attempt));
+        if let Some((former, _)) = &former
+            && new.as_ref().is_none_or(|new| new.columns != former.columns || (former.rows == 0 && new.rows > 0))
+        {
+            // The lake must not get these rows unless PostgreSQL gets their bounds, so the commit has to be joint.
+            xact::current_id();
+        }
+        measured.extend((former.is_some() || new.is_some()).then_some((table, new)));
+    }
+    commit()?;
+    for (table, new) in measured {
+        match new {
+            Some(new) => store(&table, Summary { covers: lake_summary::state(&table)?, ..new }),
+            None => lake_summary::write(&table, None),
+        }
+    }
+    Ok(())
+}
+
+/// Removes the summary of a table that is being dropped or redefined.
+pub fn forget(table: &TableRef) -> Result<()> {
+    if lake_summary::newest(table)?.is_some() {
+        locks::commits_xact(&table.to_string());
+        lake_summary::write(table, None);
+    }
+    Ok(())
+}
+
+/// Measures a cold tier again, after a commit that has bypassed its summary or a new index.
+pub fn refresh(table: &TableRef) -> Result<()> {
+    let is_possible = lake_summary::is_installed() && session::with(|s| s.txn.write_count()) == 0;
+    let Some(lake) = is_possible.then(|| cold_tier(table)).flatten() else { return Ok(()) };
+    session::ensure_connected_within(0)?;
+    let observe = || lake_summary::state(table).and_then(|state| Ok((state, lake_summary::newest(table)?)));
+    let before = observe()?;
+    table_context::refresh_heads();
+    let new = Summary { covers: before.0.clone(), ..measure(&lake, Rows::WithDeleted, &before.1)? };
+    // A concurrent commit writes a summary of its own.
+    if before.1.as_ref().is_none_or(|(former, _)| **former != new)
+        && locks::try_commits_xact(&table.to_string())
+        && observe()? == before
+    {
+        store(table, new);
+    }
+    Ok(())
+}
