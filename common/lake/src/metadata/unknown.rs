@@ -136,7 +136,9 @@ fn has_field(part: &Value, id: &Value) -> bool {
 
 fn unknown_type<'a>(kind: &'a Value, other_types: &[&str]) -> Option<&'a str> {
     if let Some(name) = kind.as_str() {
-        let is_known = PrimitiveType::deserialize(kind).is_ok() || other_types.contains(&name.split('(').next()?);
+        // The inherent function of the same name rejects `decimal` and `fixed`.
+        let is_known =
+            <PrimitiveType as Deserialize>::deserialize(kind).is_ok() || other_types.contains(&name.split('(').next()?);
         return (!is_known).then_some(name);
     }
     match kind["type"].as_str()? {
@@ -157,4 +159,18 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn items_mut<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_type_of_the_crate_is_known() {
+        let plain = "boolean int long float double date time timestamp timestamptz timestamp_ns string uuid binary";
+        for name in plain.split(' ').chain(["decimal(9,2)", "decimal(38, 0)", "fixed[16]"]) {
+            assert_eq!(unknown_type(&json!(name), &[]), None);
+        }
+        assert_eq!(unknown_type(&json!({"type": "list", "element": "variant"}), &[]), Some("variant"));
+    }
 }
