@@ -20,6 +20,7 @@ from cloud import Response
 from conftest import SCRATCH
 from probe import Running, create, describe, fails, within
 from pyiceberg.table import Table
+from pyiceberg.table.update import UpgradeFormatVersionUpdate
 from stack import Stack, wait_until
 from warehouse import sql_catalog
 
@@ -130,6 +131,24 @@ def test_take_over_keeps_a_pending_commit_of_several_steps(t: Case) -> None:
         t.both("ALTER TABLE {0} ADD extra int; ALTER TABLE {0} ALTER v TYPE bigint")
         t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = 'extra', sort_by = 'id')")
         t.both(loop(5, "INSERT INTO {0} VALUES (i, 1e12, i), (-i - 1, 0, i); DELETE FROM {0} WHERE id = i - 2"))
+    fails(t.db, t.insert, "55000")
+    t.db.execute("SELECT coldfront.take_over('public', %s, 'database')", [t.name])
+    t.proxy.reset()
+    t.assert_like_twin()
+
+
+def test_pending_commits_in_format_version_3(t: Case) -> None:
+    # DuckDB puts a Puffin file next to its data file, and SeaweedFS accepts none in the bucket of its catalog.
+    lake.s3(t.stack.environment()).create_bucket(Bucket="vectors")
+    t.table().transaction().set_properties({"write.data.path": "s3://vectors/t"}).commit_transaction()
+    t.both("DELETE FROM {0}; INSERT INTO {0} SELECT generate_series(1, 20), 0")
+    table = t.table()
+    table.catalog.commit_table(table, (), (UpgradeFormatVersionUpdate(format_version=3),))
+    t.proxy.reject(lambda request: request.body.count(b'"add-snapshot"') > 1, 413)
+    t.both("UPDATE {0} SET v = 1 WHERE id < 4; DELETE FROM {0} WHERE id IN (2, 6)")
+    assert not t.warnings
+    t.proxy.reject(lambda request: publication_of(t.name)(request) and b"restored-snapshot" not in request.body, 400)
+    t.both("UPDATE {0} SET v = 2 WHERE id > 16; DELETE FROM {0} WHERE id IN (7, 18)")
     fails(t.db, t.insert, "55000")
     t.db.execute("SELECT coldfront.take_over('public', %s, 'database')", [t.name])
     t.proxy.reset()

@@ -10,7 +10,7 @@ use coldfront_core::{quote, sqlstate};
 use coldfront_lake::commit::{Change, restore};
 use coldfront_lake::history;
 use coldfront_lake::manifest::referenced_data_file;
-use coldfront_lake::metadata::NewFile;
+use coldfront_lake::metadata::{NewFile, writable};
 use iceberg::TableUpdate;
 use iceberg::spec::{DataContentType, DataFile, SnapshotRef};
 use serde_json::{Value, json};
@@ -41,6 +41,8 @@ impl Transaction {
         let found = match given.as_i64() {
             Some(id) => {
                 let (metadata, objects) = (self.table_metadata(request, table)?, &self.connection.instance.objects);
+                // In format version 3, restored rows get new row IDs, which only a takeover justifies.
+                writable::check(&format!("table {table}"), &metadata).map_err(|cause| objects.failure(&cause))?;
                 objects.wait(&|| request.is_cancelled(), history::find(&objects.table(&metadata), &metadata, id))?
             }
             // The `iceberg` crate parses a snapshot only as part of something else.

@@ -27,28 +27,40 @@ pub async fn plan(reader: &Reader, metadata: &TableMetadata, target: &Snapshot) 
     current.retain(|manifest| rewritten.contains(&manifest.manifest_path));
 
     let sequence = |entry: &ManifestEntry| entry.sequence_number.unwrap_or_default();
+    // The offset distinguishes the deletion vectors of one file.
+    let key = |entry: &ManifestEntry| (entry.file_path().to_owned(), entry.data_file.content_offset());
     let (mut unwanted, mut contents) = (HashMap::new(), reader.each_manifest(current));
     while let Some((_, content)) = contents.try_next().await? {
         let live = content.entries.iter().filter(|entry| entry.is_alive());
-        unwanted.extend(live.map(|entry| (entry.file_path().to_owned(), sequence(entry))));
+        unwanted.extend(live.map(|entry| (key(entry), sequence(entry))));
     }
-    let (mut restored, mut contents) = (Vec::new(), reader.each_manifest(wanted));
+    let (mut restored, mut shared, mut contents) = (Vec::new(), HashSet::new(), reader.each_manifest(wanted));
     while let Some((file, mut content)) = contents.try_next().await? {
         for entry in std::mem::take(&mut content.entries).into_iter().filter(ManifestEntry::is_alive) {
-            match unwanted.remove(entry.file_path()) {
+            match unwanted.remove(&key(&entry)) {
                 None => content.entries.push(entry),
-                Some(number) if number == sequence(&entry) => {}
-                Some(_) => return refused(&format!("{} has a different sequence number now", entry.file_path())),
+                Some(number) if number != sequence(&entry) => {
+                    return refused(&format!("{} has a different sequence number now", entry.file_path()));
+                }
+                Some(_) if entry.data_file.content_offset().is_some() => {
+                    shared.insert(key(&entry));
+                    content.entries.push(entry);
+                }
+                Some(_) => {}
             }
         }
-        if !content.entries.is_empty() {
-            restored.push((file.content, content));
-        }
+        restored.push((file.content, content));
     }
+    // A file is removed with all its vectors, so those that both snapshots have must then be added again.
+    let removed: HashSet<String> = unwanted.into_keys().map(|(path, _)| path).collect();
+    restored.retain_mut(|(_, content)| {
+        content.entries.retain(|entry| !shared.contains(&key(entry)) || removed.contains(entry.file_path()));
+        !content.entries.is_empty()
+    });
     Ok(Change {
         // Even if it only adds files, it is not an append, because older deletes apply to them.
         operation: Some(Operation::Overwrite),
-        removed: unwanted.into_keys().collect(),
+        removed,
         restored,
         rewritten,
         notes: HashMap::from([(RESTORED_SNAPSHOT.to_owned(), id.to_string())]),

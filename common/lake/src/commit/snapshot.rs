@@ -12,6 +12,7 @@ use iceberg::{TableRequirement, TableUpdate};
 use uuid::Uuid;
 
 use super::manifests::NewManifests;
+use super::restore::RESTORED_SNAPSHOT;
 use super::{Change, Prepared};
 use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
@@ -26,7 +27,11 @@ const CONCURRENT_UPLOADS: usize = 16;
 
 /// Builds a snapshot on top of `head`. Fails with [`LakeError::Conflict`] if a file to remove is not in the table.
 pub async fn build(reader: &Reader, table: &TableId, head: &Loaded, change: Change) -> Result<Prepared> {
-    writable::check(&table.to_string(), &head.metadata)?;
+    // A restore that adds no new file only relists what another writer has produced.
+    let only_restores = change.notes.contains_key(RESTORED_SNAPSHOT) && change.added.is_empty();
+    if !(only_restores && head.metadata.format_version() == FormatVersion::V3) {
+        writable::check(&table.to_string(), &head.metadata)?;
+    }
     build_unchecked(reader, table, head, change).await
 }
 
