@@ -2,38 +2,27 @@
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
-use coldfront_core::quote::literals;
-use coldfront_core::write::{Action, RowIds, Rows};
-use coldfront_lake::metadata::NewFile;
+use coldfront_core::quote::{literal, literals};
 
 use super::RawTransaction;
 use crate::request::Request;
+use crate::txn::RowChange;
+
+/// Limits the length of one statement.
+const POSITIONS_MAX: usize = 1 << 20;
 
 impl RawTransaction<'_> {
     /// Returns the number of deleted rows.
-    pub fn change_format_3(
-        &mut self,
-        request: &Request,
-        table: &TableRef,
-        actions: &[Action],
-        added: &[NewFile],
-    ) -> Result<u64, Failure> {
-        let mut deleted = 0;
-        for action in actions {
-            let source = match action {
-                Action::Update(Rows { input, .. }) | Action::Delete(RowIds::Input(input)) => {
-                    format!("coldfront_input({input})")
-                }
-                Action::Delete(RowIds::Query(sql)) => format!("({sql})"),
-                Action::Truncate => {
-                    self.execute(request, &format!("DELETE FROM {table}"))?;
-                    continue;
-                }
-                _ => continue,
-            };
-            let condition = "t.filename = s.f AND t.file_row_number = s.n";
-            deleted += self
-                .execute(request, &format!("DELETE FROM {table} AS t USING {source} AS s (f, n) WHERE {condition}"))?;
+    pub fn change_format_3(&mut self, request: &Request, table: &TableRef, change: &RowChange) -> Result<u64, Failure> {
+        let (added, mut deleted) = (&change.added, 0);
+        if change.truncate {
+            self.execute(request, &format!("DELETE FROM {table}"))?;
+        }
+        let mut rows =
+            change.deleted.iter().flat_map(|(file, rows)| rows.iter().map(move |row| (file, row))).peekable();
+        while rows.peek().is_some() {
+            let part: Vec<_> = rows.by_ref().take(POSITIONS_MAX).collect();
+            deleted += self.execute(request, &deletion(table, &part))?;
         }
         if !added.is_empty() {
             let files = literals(added.iter().map(|new| new.file.file_path()));
@@ -44,4 +33,17 @@ impl RawTransaction<'_> {
         }
         Ok(deleted)
     }
+}
+
+/// Builds a statement that deletes rows by their files and positions.
+fn deletion(table: &TableRef, rows: &[(&String, u64)]) -> String {
+    let files = rows.chunk_by(|one, other| one.0 == other.0).map(|rows| {
+        let positions: Vec<u64> = rows.iter().map(|(_, position)| *position).collect();
+        format!("({}, '{positions:?}')", literal(rows[0].0))
+    });
+    format!(
+        "DELETE FROM {table} AS t USING (SELECT f, unnest(CAST(p AS BIGINT[])) FROM (VALUES {}) AS v (f, p)) AS s (f, n) \
+         WHERE t.filename = s.f AND t.file_row_number = s.n",
+        files.collect::<Vec<_>>().join(", ")
+    )
 }

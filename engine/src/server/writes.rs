@@ -79,7 +79,7 @@ impl Transaction {
         let inserted = change.added.iter().map(|new| new.file.record_count()).sum();
         let deleted = match context.metadata.format_version() {
             _ if !write.actions.iter().any(Action::changes_rows) => 0,
-            FormatVersion::V3 => self.raw().change_format_3(request, table, &write.actions, &change.added)?,
+            FormatVersion::V3 => self.raw().change_format_3(request, table, &change)?,
             _ => self.lake.change_rows(table, change, &is_canceled)?,
         };
         if !updates.is_empty() {
