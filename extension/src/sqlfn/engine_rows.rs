@@ -1,5 +1,5 @@
 //! `query()` and `iceberg_scan()`, which return each row of raw engine SQL as one value. Each is declared both with the
-//! result `jsonb` and with `duckdb.value`. The planner appends a [`Request`] and its values to the arguments.
+//! result `jsonb` and with `duckdb.row`. The planner appends a [`Request`] and its values to the arguments.
 
 use coldfront_core::{frame::Scope, quote, sqlstate};
 use pgrx::{AnyElement, FromDatum, iter::SetOfIterator, pg_extern, pg_sys};
@@ -51,7 +51,8 @@ fn _scan_lake(sql: &str) -> SetOfIterator<'static, AnyElement> {
 
 /// Returns the columns of a query without running it.
 fn describe(sql: &str) -> Result<Vec<Column>> {
-    let sql = format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM ({sql}\n) AS q)");
+    // The keyword DESCRIBE would make the engine skip its check for damaged manifests, on which DuckDB aborts.
+    let sql = format!("SELECT column_name, column_type FROM (DESC SELECT * FROM ({sql}\n) AS q)");
     let rows = collect(&sql, read_scope(), true, usize::MAX, text_rows::rows)?.unwrap_or_default();
     let mut texts = rows.into_iter().flatten().map(text_rows::Value::text);
     Ok(std::iter::from_fn(|| Some(Column { name: texts.next()?, ty: texts.next()? })).collect())
