@@ -25,14 +25,14 @@ COLUMNS, SUBSCRIPTS = {name: name for name in TYPES}, {name: f"r['{name}']" for 
 # The engine returns no other rows for these conditions.
 APPLIED = [
     "{id} = 1", "2 > {id}", "{id} > 4", "{id} IN (1, 5)", "{id} = ANY (ARRAY[2, 3])", "{id}::int BETWEEN 2 AND 3", "{s} = 'done'", "{s}::text = 'done'",
-    "{s} IN ('done', 'it''s')", "{s} = '12e3'", "{s} = 'true'", "{s} = ''", "{s} IS NULL", "{id} = 2 OR {s}::varchar = 'done'", "{n} = 1", "{n} < 0.75",
+    "{s} IN ('done', 'it''s')", "{s} = '12e3'", "{s} = 'true'", "{s} = ''", "{s}::text IS NULL", "{id} = 2 OR {s}::varchar = 'done'", "{n} = 1", "{n} < 0.75",
     "{n}::numeric(8,2) > 1", "{ts} = '2025-01-11'", "{ts} > '2025-01-11'", "{ts}::timestamptz < '2025-02-20'", "{ts} < now()", "{at} <= 'Jan 21, 2025'",
     "{d} > '2025-01-11'", "{d} = date '2025-01-21'", "{ts}::date = '2025-01-21'", "{y} = true", "NOT {y}::boolean", "{y} = 't'", "{y}", "{f} = 0.1",
     "{u} = md5('3')::uuid", "{u} = 'C4CA4238A0B923820DCC509A6F75849B'", "{t} < '3:00'", "{s}::text > 'done' COLLATE \"C\"",
 ]  # fmt: skip
 CHECKED = [
     "{id} <> 1", "{id} < 2.4", "{id} < 1e30", "{id} NOT IN (1, 2)", "{id} = (SELECT 2)", "{n}::int = 1", "{n}::numeric(8,1) = 0.3", "{n} > 0.745", "{f} > 5",
-    "{f} = 'NaN'", "{s} <> 'done'", "{s} LIKE 'do%'", "{s} > 'e'", "{s} IS NOT NULL", "{s} IS DISTINCT FROM 'done'", "{id} IS DISTINCT FROM 1",
+    "{f} = 'NaN'", "{s} <> 'done'", "{s} LIKE 'do%'", "{s} > 'e'", "{s}::text IS NOT NULL", "{s} IS DISTINCT FROM 'done'", "{id} IS DISTINCT FROM 1",
     "{id} IS NOT DISTINCT FROM NULL::int", "{s}::varchar(2) = 'do'", "{ts} < 'infinity'", "{d} > '2030-01-01 BC'", "{at} > timestamp '2025-01-11'",
     r"{b} = '\x00000002'", "{wait} = interval '48 hours'", "{id} = 1 OR {s} LIKE 'i%'", "({s}, {d}) > ('done', '2025-01-01')",
 ]  # fmt: skip
@@ -49,6 +49,12 @@ AS_JSONB = [
     "SELECT DISTINCT ON (1) r['y'], count(*) OVER (PARTITION BY r['y']) FROM $r GROUP BY 1 ORDER BY 1 DESC LIMIT 2",
     "SELECT r['y'] FROM $r UNION SELECT r['id'] FROM $r INTERSECT SELECT r['n'] FROM $r ORDER BY 1 LIMIT 3",
     "SELECT r['id'], l.* FROM $r, LATERAL (SELECT r['s'] AS s OFFSET 0) AS l",
+    "SELECT r['v'] IS JSON ARRAY, r['s'] IS NULL, r['doc']::json, r['s']::json, pg_typeof(r), pg_typeof(r['s']), ARRAY[r['id']] = '{1}'::jsonb[] FROM $r",
+    """SELECT JSON_OBJECT('a': r['s']) @> '{"a": "done"}', JSON_ARRAY(JSON_OBJECT('r': r)), JSON_ARRAY(r RETURNING json) FROM $r""",
+    "SELECT JSON_ARRAYAGG(r ORDER BY r) FROM $r", "SELECT v IS JSON ARRAY FROM (SELECT r['v'] AS v FROM $r) AS s",
+    "SELECT r['id'], r['id']::int FROM $r GROUP BY 1 HAVING r['id'] > '2'", "SELECT r || r['id'], r['id'] || r FROM $r",
+    "WITH RECURSIVE w (v) AS (SELECT r['v'] FROM $r UNION SELECT v -> 0 FROM w) TABLE w",
+    "WITH RECURSIVE w (v) AS (SELECT r FROM $r UNION SELECT v -> 'id' FROM w) SELECT v, v::int FROM w WHERE jsonb_typeof(v) = 'number'",
     *(f"SELECT r['id'] FROM $r WHERE {condition}" for condition in (
         """r['s'] = '"done"'""", """r['s'] <> '"done"'""", """r['s'] IN ('"done"', 'null')""", "r['id'] < '3'", "r['id'] = to_jsonb(2)",
         """r['s']::text = '"done"'""", "r ->> 'id' = '2'", "(r ->> 'ts')::date > '2025-01-21'", "r['v'] = '[1, 0.5]'", "r['none'] IS NULL",
@@ -108,6 +114,27 @@ def test_statements_for_jsonb_keep_their_results(db, statement):
     assert result(db, statement.replace("$r", QUERY)) == result(db, statement.replace("$r", QUERY.replace("duckdb", "coldfront")))
 
 
+@pytest.mark.parametrize(("condition", "value", "declared"), [
+    ("r['s'] = $1", '"done"', "jsonb"), ("r['id'] = ANY ($1)", "{1}", "jsonb[]"), ("r || $1 = r", '{"id": 1}', "jsonb"),
+])  # fmt: skip
+def test_parameters_are_inferred_as_jsonb(db, condition, value, declared):
+    db.execute(f"PREPARE p AS SELECT r['id'] FROM {SCAN} WHERE {condition}")
+    assert db.execute("SELECT parameter_types::text[] FROM pg_prepared_statements").fetchall() == [([declared],)]
+    assert db.execute(f"EXECUTE p ('{value}')").fetchall() == [(1,)]
+
+
+def test_expressions_of_plpgsql_have_both_forms(db):
+    test = f"(SELECT r['v'] IS JSON ARRAY FROM {SCAN} WHERE r['s'] = 'done')"
+    db.execute(f"DO $$ DECLARE v boolean; BEGIN v := {test}; ASSERT v AND {test}; END $$")
+
+
+def test_a_cast_of_the_user_applies(db):
+    with db.transaction(force_rollback=True):
+        db.execute("CREATE FUNCTION late(jsonb) RETURNS date LANGUAGE plpgsql AS 'BEGIN RETURN ($1 ->> 0)::date + 5; END'")
+        db.execute("CREATE CAST (jsonb AS date) WITH FUNCTION late")
+        assert db.execute(f"SELECT r['id'] FROM {SCAN} WHERE r['d']::date = '2025-01-16'").fetchall() == [(1,)]
+
+
 def test_a_view_of_casts_is_like_the_table(db):
     db.execute(f"CREATE OR REPLACE VIEW flat AS SELECT {', '.join(f'{SUBSCRIPTS[name]}::{kind} AS {name}' for name, kind in TYPES.items())} FROM {QUERY}")
     db.execute("CREATE ROLE reader; GRANT SELECT ON flat, heap TO reader; SET ROLE reader")
@@ -126,7 +153,7 @@ def test_other_files_and_columns_are_not_read(bare, db):
     db.execute("SET plan_cache_mode = force_generic_plan")
     for source in SCAN, QUERY:
         select = f"SELECT r['s']::text FROM {source.replace('events', 'damaged')}"
-        for condition, value in {"r['id'] = %s": 1, "r['s'] = %s": "done", "r ->> 's' = %s": "done", "r['d'] < %s": date(2025, 1, 12)}.items():
+        for condition, value in {"r['id'] = %s": 1, "r['s'] = %s::text": "done", "r ->> 's' = %s": "done", "r['d'] < %s": date(2025, 1, 12)}.items():
             assert db.execute(f"{select} WHERE {condition}", [value], prepare=True).fetchall() == [("done",)]
         assert file.name in str(fails(db, select, "58P01", "58030"))
     assert db.execute("SELECT r['a'] FROM duckdb.query($$SELECT range AS a, ('x' || range)::int AS b FROM range(1)$$) r").fetchall() == [(0,)]
@@ -137,7 +164,7 @@ def test_stored_results_are_jsonb(db):
         db.execute(f"CREATE {kind} stored{number} AS SELECT r['s'] AS s, r FROM {SCAN} WHERE r['id'] = 1 ORDER BY 1")
         assert db.execute(f"SELECT s, pg_typeof(s)::text, pg_typeof(r)::text FROM stored{number}").fetchall() == [("done", "jsonb", "jsonb")]
     db.execute(f"REFRESH MATERIALIZED VIEW stored2; INSERT INTO stored0 SELECT r['s'], r FROM {SCAN}")
-    db.execute(f"CREATE FUNCTION unset() RETURNS SETOF jsonb BEGIN ATOMIC SELECT r['id'] FROM {SCAN} WHERE r['s'] IS NULL; END")
+    db.execute(f"CREATE FUNCTION unset() RETURNS SETOF jsonb BEGIN ATOMIC SELECT r['id'] FROM {SCAN} WHERE r['s']::text IS NULL; END")
     assert db.execute("SELECT unset()::text").fetchall() == [("null",)]
     assert db.execute("SELECT duckdb.query('SELECT 1 AS a')", binary=True).fetchall() == [({"a": 1},)]
 
@@ -153,12 +180,12 @@ def test_views_and_functions_survive_an_update_and_a_dump(bare, db):
         db.execute(f"CREATE DATABASE {name}")
     with bare.connect(dbname="old") as old:
         old.execute(f"""CREATE EXTENSION coldfront VERSION '0.3.0'; CREATE ROLE analyst; GRANT EXECUTE ON FUNCTION iceberg_scan(text) TO analyst;
+            GRANT EXECUTE ON FUNCTION coldfront.query TO analyst; GRANT EXECUTE ON FUNCTION duckdb.query TO PUBLIC; GRANT USAGE ON SCHEMA duckdb TO PUBLIC;
             CREATE VIEW before AS SELECT r, r['s']::text AS s FROM {source}; CREATE VIEW scanned AS SELECT * FROM iceberg_scan('ice.a.b');
             CREATE FUNCTION f() RETURNS SETOF jsonb LANGUAGE plpgsql AS $f$ BEGIN RETURN QUERY SELECT r['s'] FROM {source}; END $f$""")
         old.execute("ALTER EXTENSION coldfront UPDATE")
-        assert old.execute("SELECT has_function_privilege('analyst', 'iceberg_scan(text)', 'EXECUTE')").fetchone() == (True,)
         old.execute(f"""CREATE VIEW after AS SELECT r['s']::text AS s, r['id'] FROM {source}
-                WHERE r['s'] IN ('done', '1') AND r['id'] = 1 AND r['s'] IS NOT NULL;
+                WHERE r['s'] IN ('done', '1') AND r['id'] = 1 AND r['id'] IS DISTINCT FROM 2 AND r['s'] IS JSON;
             CREATE VIEW sorted AS SELECT DISTINCT r['id'] FROM {source} GROUP BY 1 ORDER BY 1;
             CREATE VIEW united AS SELECT r['id'] FROM {source} UNION SELECT r['id'] FROM {source} ORDER BY 1""")
     where, dump = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user], str(bare.pg.data / "dump")
@@ -168,3 +195,7 @@ def test_views_and_functions_survive_an_update_and_a_dump(bare, db):
         with bare.connect(dbname=name) as session:
             rows = session.execute("SELECT * FROM before, f(), after, sorted, united").fetchall()
             assert rows == [({"id": 1, "s": "done"}, '"done"', "done", "done", 1, 1, 1)]
+            session.execute("SET ROLE analyst")
+            granted = ["iceberg_scan", "duckdb.jsonb_scan", "duckdb.query", "duckdb.jsonb_query", "coldfront.query"]
+            allowed = "SELECT array_agg(f) FROM unnest(%s::text[]) AS f WHERE has_function_privilege(f || '(text)', 'EXECUTE')"
+            assert session.execute(allowed, [[*granted, "duckdb.raw_query"]]).fetchone() == (granted,)

@@ -50,11 +50,23 @@ DO $$
 DECLARE
     v_returned_jsonb boolean := EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('duckdb.query(text)')
                                            AND prorettype = 'jsonb'::regtype);
-    v_statement      text;
+    v_grants         text;
 BEGIN
     IF NOT coldfront._owns_schema('duckdb') THEN
         RETURN;
     END IF;
+
+    -- Whoever can call these functions now can also call them after an update, even if it replaces them.
+    SELECT string_agg(format('GRANT EXECUTE ON FUNCTION %s(text) TO %s %s', n.name,
+                             coalesce(nullif(g.grantee, 0)::regrole::text, 'PUBLIC'),
+                             CASE WHEN g.is_grantable THEN 'WITH GRANT OPTION' END), '; ')
+      INTO v_grants
+      FROM (VALUES ('duckdb.query', 'duckdb.jsonb_query'), ('iceberg_scan', 'duckdb.jsonb_scan'),
+                   ('duckdb.raw_query', NULL)) AS f (name, for_jsonb),
+           unnest(ARRAY[f.name, f.for_jsonb]) AS n (name), pg_proc AS p, aclexplode(p.proacl) AS g
+     WHERE p.oid = coalesce(to_regprocedure(n.name || '(text)'), to_regprocedure(f.name || '(text)'))
+       -- A function that stays loses only the privilege of PUBLIC.
+       AND n.name IS NOT NULL AND (g.grantee = 0 OR v_returned_jsonb AND n.name = f.name AND f.for_jsonb IS NOT NULL);
 
     -- Before release 0.4.0, two functions returned jsonb. Views keep calling them under new names, also in dumps.
     IF v_returned_jsonb THEN
@@ -72,10 +84,10 @@ BEGIN
     CREATE OR REPLACE FUNCTION duckdb.raw_query(query text) RETURNS void
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'raw_query_wrapper';
     COMMENT ON FUNCTION duckdb.raw_query IS 'coldfront.raw_query()';
-    CREATE OR REPLACE FUNCTION duckdb.query(query text) RETURNS SETOF duckdb.value
+    CREATE OR REPLACE FUNCTION duckdb.query(query text) RETURNS SETOF duckdb.row
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
     COMMENT ON FUNCTION duckdb.query IS 'Returns the rows of an engine query; use r[''col''] to access a column';
-    CREATE OR REPLACE FUNCTION iceberg_scan(table_name text) RETURNS SETOF duckdb.value
+    CREATE OR REPLACE FUNCTION iceberg_scan(table_name text) RETURNS SETOF duckdb.row
         LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
     COMMENT ON FUNCTION iceberg_scan IS 'Returns the rows of an Iceberg table; use r[''col''] to access a column';
 
@@ -84,15 +96,6 @@ BEGIN
         duckdb.jsonb_scan FROM PUBLIC;
     GRANT EXECUTE ON FUNCTION duckdb.raw_query(text), duckdb.query(text), iceberg_scan(text), duckdb.jsonb_query,
         duckdb.jsonb_scan TO coldfront_admin;
-    -- Whoever could call the old functions can call the new ones.
-    FOR v_statement IN
-        SELECT format('GRANT EXECUTE ON FUNCTION %s(text) TO %s %s', f.new, g.grantee::regrole,
-                      CASE WHEN g.is_grantable THEN 'WITH GRANT OPTION' END)
-          FROM (VALUES ('duckdb.jsonb_query', 'duckdb.query'), ('duckdb.jsonb_scan', 'iceberg_scan')) AS f (old, new)
-          JOIN pg_proc AS p ON p.oid = f.old::regproc, aclexplode(p.proacl) AS g
-         WHERE v_returned_jsonb AND g.grantee <> 0
-    LOOP
-        EXECUTE v_statement;
-    END LOOP;
+    EXECUTE coalesce(v_grants, '');
 END
 $$;

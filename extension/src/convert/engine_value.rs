@@ -1,4 +1,4 @@
-//! The type `duckdb.value`, which the rows of `iceberg_scan()` and `duckdb.query()` and their columns have.
+//! The types `duckdb.row` and `duckdb.value`, for the rows of `iceberg_scan()` and `duckdb.query()` and their columns.
 //!
 //! A datum is a `jsonb` value, followed by a note on its origin, the note's kind and the note's length. PostgreSQL's
 //! `jsonb` functions ignore those bytes. JSON alone could not tell a timestamp from a text, or a column from a literal.
@@ -21,7 +21,7 @@ const COLUMN: u8 = b'c';
 const JSON_LITERAL: u8 = b'j';
 const OTHER_LITERAL: u8 = b'l';
 
-/// Whether a type is `duckdb.value`.
+/// Whether a type is one of the two, which have the same representation.
 pub fn is_type(type_oid: Oid) -> bool {
     // SAFETY: the lookups accept any OID, and a type's subscript handler exists.
     unsafe {

@@ -22,7 +22,7 @@ unsafe extern "C-unwind" fn analyzed(
         if let Some(previous) = PREVIOUS {
             previous(pstate, query, jumble);
         }
-        values::after_analysis(query);
+        values::after_analysis(pstate, query);
         if config::has_dump_settings() {
             dump::observe_query(pstate);
         }

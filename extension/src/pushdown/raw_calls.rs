@@ -4,7 +4,9 @@
 //! `iceberg_scan()` and `duckdb.query()` declare no columns, so they get a [`request`] instead.
 
 mod operands;
+mod parameters;
 pub mod request;
+mod syntax;
 mod uses;
 pub mod values;
 

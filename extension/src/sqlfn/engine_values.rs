@@ -1,4 +1,4 @@
-//! The functions of the type `duckdb.value`, which `sql/schema/engine_value.sql` declares. All of them are strict.
+//! The functions of `duckdb.row` and `duckdb.value`, which `sql/schema/engine_value.sql` declares. All of them are strict.
 
 use std::cmp::Ordering;
 
@@ -41,6 +41,7 @@ export! {
     };
     "recv" => |info| Some(Value::of_jsonb(pg_sys::jsonb_recv(info)).datum);
     "subscripts" => |_| Some(Datum::from(&raw const SUBSCRIPTS));
+    "of_jsonb" => |info| Some(Value::of_jsonb(argument(info, 0)).datum);
     "to_jsonb" => |info| Some(value(info, 0).to_jsonb());
     // Functions such as to_json() call the cast with one argument, and must get what they would for jsonb.
     "to_json" => |info| match (*info).nargs == 3 && argument(info, 2).value() != 0 {
@@ -77,7 +78,7 @@ unsafe fn compare(info: FunctionCallInfo) -> Option<Ordering> {
     unsafe { value(info, 0).compare(value(info, 1)) }
 }
 
-/// Subscripts are those of `jsonb`, except that the result keeps the type of its column.
+/// Subscripts are those of `jsonb`, except that the result can keep the type of its column.
 static SUBSCRIPTS: pg_sys::SubscriptRoutines = pg_sys::SubscriptRoutines {
     transform: Some(transform),
     exec_setup: Some(set_up),
@@ -103,12 +104,11 @@ unsafe extern "C-unwind" fn transform(
     if is_assignment {
         Error::refused("0A000", "coldfront: cannot assign to a part of a duckdb.value", "Use the type jsonb.").raise();
     }
-    values::note_use();
     let inner = jsonb_subscripts().transform.expect("jsonb has subscripts");
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
         pg_guard_ffi_boundary(|| inner(subscript, indexes, parser, is_slice, false));
-        (*subscript).refrestype = (*subscript).refcontainertype;
+        values::choose_type(&mut *subscript, indexes, parser);
     }
 }
 

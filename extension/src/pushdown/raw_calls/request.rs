@@ -113,6 +113,8 @@ impl Comparison {
         let (name, ty) = match (quote::ident(&column.name), &*column.ty) {
             // Writers disagree about the order of the bounds of a uuid column, so they must not prune files.
             (name, "UUID") => (format!("CAST({name} AS VARCHAR)"), "VARCHAR"),
+            // The query may have given the column a collation, which its type does not show.
+            (name, "VARCHAR") if self.operator != "=" => (format!("({name} COLLATE \"C\")"), "VARCHAR"),
             other => other,
         };
         let cast = |text: &str| format!("TRY_CAST({} AS {ty})", quote::literal(text));

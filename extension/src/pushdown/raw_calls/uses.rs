@@ -119,7 +119,14 @@ impl Scan {
                         let (name, _, earlier) = self.column(number)?;
                         return earlier.is_none().then_some((name, ty, Some(scale)));
                     }
-                    [argument] if is_cast => inner = argument,
+                    // A cast that the user has defined can compute anything.
+                    [argument]
+                        if is_cast
+                            && ((*call).funcid.to_u32() < pg_sys::FirstNormalObjectId
+                                || engine_value::is_type(pg_sys::exprType(argument))) =>
+                    {
+                        inner = argument
+                    }
                     _ => return None,
                 }
             } else if let Some(cast) = node::cast::<pg_sys::CoerceViaIO, _>(found, Tag::T_CoerceViaIO) {
@@ -157,9 +164,8 @@ impl Scan {
                 }
                 Tag::T_NullTest => {
                     let test = &*clause.cast::<pg_sys::NullTest>();
-                    let tested = values::argument_of(test.arg.cast(), "_or_null").unwrap_or(test.arg.cast());
                     let is_plain = test.nulltesttype == pg_sys::NullTestType::IS_NULL && !test.argisrow;
-                    return self.column(tested).filter(|_| is_plain).map(|(name, ..)| Condition::IsNull(name));
+                    return self.column(test.arg.cast()).filter(|_| is_plain).map(|(name, ..)| Condition::IsNull(name));
                 }
                 Tag::T_OpExpr => {
                     let clause = &*clause.cast::<pg_sys::OpExpr>();

@@ -1,4 +1,4 @@
-//! The parts of the behavior of `duckdb.value` that its casts and operators cannot provide.
+//! The parts of the behavior of `duckdb.row` and `duckdb.value` that their casts and operators cannot provide.
 
 use std::{cell::Cell, ptr::null_mut};
 
@@ -7,7 +7,11 @@ use pgrx::{
     pg_sys::{self, Node, NodeTag as Tag, Oid},
 };
 
-use super::operands::{constant_text, depends_on_plan};
+use super::{
+    operands::{cast, constant_text, depends_on_plan, jsonb_type},
+    parameters,
+    syntax::Syntax,
+};
 use crate::{
     convert::engine_value::{Value, is_type},
     pg::{
@@ -21,42 +25,95 @@ thread_local! {
     static IS_USED: Cell<bool> = const { Cell::new(false) };
 }
 
-pub fn note_use() {
+/// Gives a subscript, which has been analyzed as one of `jsonb`, the type that its place in the statement needs.
+///
+/// # Safety
+/// The arguments are those of a subscript handler's transform function.
+pub unsafe fn choose_type(
+    subscript: &mut pg_sys::SubscriptingRef,
+    indexes: *mut pg_sys::List,
+    parser: *mut pg_sys::ParseState,
+) {
     IS_USED.set(true);
+    // SAFETY: the container is a valid expression, and the keys have the types of the cache's index.
+    unsafe {
+        if Syntax::of(parser).is_jsonb(indexes) {
+            subscript.refexpr = cast(subscript.refexpr.cast(), pg_sys::JSONBOID).cast();
+            subscript.refcontainertype = pg_sys::JSONBOID;
+        } else {
+            subscript.refrestype = pg_sys::GetSysCacheOid(
+                pg_sys::SysCacheIdentifier::TYPENAMENSP as i32,
+                pg_sys::Anum_pg_type_oid as i16,
+                c"value".as_ptr().into(),
+                schema(subscript.refcontainertype).into(),
+                pg_sys::Datum::null(),
+                pg_sys::Datum::null(),
+            );
+        }
+    }
+}
+
+fn schema(ty: Oid) -> Oid {
+    // SAFETY: the lookups accept any OID.
+    unsafe { pg_sys::get_func_namespace(pg_sys::get_typsubscript(ty, null_mut())) }
 }
 
 /// Completes the analysis of a statement. Its result columns become `jsonb`, so that no client, table or view gets the type.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn after_analysis(statement: *mut pg_sys::Query) {
+pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, statement: *mut pg_sys::Query) {
     // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
     unsafe {
+        parameters::declare_as_jsonb(parser, statement);
         let utility = (*statement).utilityStmt;
         if utility.is_null() {
             if IS_USED.get() {
                 adapt(statement);
             }
-            return convert_results(statement);
+            return convert_results(parser, statement);
         }
         let view = node::cast::<pg_sys::CreateTableAsStmt, _>(utility, Tag::T_CreateTableAsStmt)
             .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
         for query in [pg_sys::UtilityContainsQuery(utility), view].into_iter().filter(|query| !query.is_null()) {
-            after_analysis(query);
+            after_analysis(parser, query);
         }
     }
 }
 
-unsafe fn convert_results(query: *mut pg_sys::Query) {
+/// Whether an expression is an SQL/JSON constructor that would return `jsonb` if the rows in it had that type.
+unsafe fn constructs_jsonb(parser: *mut pg_sys::ParseState, found: *mut Node) -> bool {
+    // SAFETY: the cast follows a check of the tag, and only expressions are asked for their types.
+    unsafe {
+        let Some(it) = node::cast::<pg_sys::JsonConstructorExpr, _>(found, Tag::T_JsonConstructorExpr) else {
+            return false;
+        };
+        let arguments: Vec<*mut Node> = match node::cast::<pg_sys::Aggref, _>((*it).func, Tag::T_Aggref) {
+            Some(aggregate) => {
+                let entries = node::members::<pg_sys::TargetEntry>((*aggregate).args).into_iter();
+                entries.filter(|entry| !(**entry).resjunk).map(|entry| (*entry).expr.cast()).collect()
+            }
+            None => {
+                let window = node::cast::<pg_sys::WindowFunc, _>((*it).func, Tag::T_WindowFunc);
+                node::members(window.map_or((*it).args, |window| (*window).args))
+            }
+        };
+        pg_sys::check_stack_depth();
+        arguments.into_iter().any(|part| is_type(pg_sys::exprType(part)) || constructs_jsonb(parser, part))
+            && Syntax::of(parser).open_constructors.contains(&(*it).location)
+    }
+}
+
+unsafe fn convert_results(parser: *mut pg_sys::ParseState, query: *mut pg_sys::Query) {
     // SAFETY: the lists hold target entries, and those of a set operation are Vars in the order of its columns.
     unsafe {
         let is_select = (*query).commandType == pg_sys::CmdType::CMD_SELECT;
         for entry in
             node::members::<pg_sys::TargetEntry>(if is_select { (*query).targetList } else { (*query).returningList })
         {
-            let target = match pg_sys::exprType((*entry).expr.cast()) {
-                ty if (*entry).resjunk || ty.to_u32() < pg_sys::FirstNormalObjectId => continue,
-                ty if is_type(ty) => pg_sys::JSONBOID,
-                ty if is_type(pg_sys::get_element_type(ty)) => pg_sys::JSONBARRAYOID,
-                _ => continue,
+            let target = match jsonb_type(pg_sys::exprType((*entry).expr.cast())) {
+                _ if (*entry).resjunk => continue,
+                Some(target) => target,
+                None if constructs_jsonb(parser, (*entry).expr.cast()) => pg_sys::JSONBOID,
+                None => continue,
             };
             let reference = (*entry).ressortgroupref;
             let clauses = |list| node::members::<pg_sys::SortGroupClause>(list).into_iter();
@@ -105,12 +162,6 @@ fn jsonb_operator(name: &str) -> Oid {
     }
 }
 
-unsafe fn cast(value: *mut Node, target: Oid) -> *mut Node {
-    let (context, form) = (pg_sys::CoercionContext::COERCION_EXPLICIT, pg_sys::CoercionForm::COERCE_EXPLICIT_CAST);
-    // SAFETY: `value` is a valid expression, and the callers ask only for casts that exist.
-    unsafe { pg_sys::coerce_to_target_type(null_mut(), value, pg_sys::exprType(value), target, -1, context, form, -1) }
-}
-
 /// Returns the argument if the node is a call of the type's function `name`.
 ///
 /// # Safety
@@ -134,26 +185,44 @@ fn function(name: &str, ty: Oid) -> Oid {
             pg_sys::Anum_pg_proc_oid as i16,
             node::c_string(name).into(),
             pg_sys::buildoidvector(&raw const ty, 1).into(),
-            pg_sys::get_func_namespace(pg_sys::get_typsubscript(ty, null_mut())).into(),
+            schema(ty).into(),
             pg_sys::Datum::null(),
         )
     }
 }
 
-/// Makes tests for NULL see a NULL column, which is a JSON null, and checks literals. A second call changes nothing.
+/// Keeps the results of forms that `jsonb` accepts too, and checks literals. A second call changes nothing.
 /// The planner calls this too, because the parser has no hook for rules and for BEGIN ATOMIC.
 ///
 /// # Safety
 /// The caller owns the tree.
 pub unsafe fn adapt(statement: *mut pg_sys::Query) {
     let mut compared = std::collections::HashSet::new();
+    let (mut json_casts, mut needs_types) = (Vec::new(), false);
     // SAFETY: each cast follows a check of the tag, and a DistinctExpr is an OpExpr.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             match (*found).type_ {
-                Tag::T_NullTest => {
-                    let test = found.cast::<pg_sys::NullTest>();
-                    (*test).arg = or_null((*test).arg.cast()).cast();
+                Tag::T_FuncExpr => {
+                    let call = found.cast::<pg_sys::FuncExpr>();
+                    if let [argument, ..] = node::members::<Node>((*call).args)[..]
+                        && let Some(jsonb) = jsonb_type(pg_sys::exprType(argument))
+                    {
+                        let is_cast = (*call).funcformat == pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
+                        if (*call).funcid.to_u32() == pg_sys::F_PG_TYPEOF {
+                            (*call).args = node::list([cast(argument, jsonb)]);
+                        } else if is_cast && (*call).funcresulttype == pg_sys::JSONOID {
+                            json_casts.push((call, argument));
+                        } else if is_cast {
+                            let context = pg_sys::CoercionContext::COERCION_EXPLICIT;
+                            needs_types |= !pg_sys::can_coerce_type(
+                                1,
+                                &raw const jsonb,
+                                &raw const (*call).funcresulttype,
+                                context,
+                            );
+                        }
+                    }
                 }
                 Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
                     let operator = found.cast::<pg_sys::OpExpr>();
@@ -194,9 +263,15 @@ pub unsafe fn adapt(statement: *mut pg_sys::Query) {
             }
             Step::Into
         });
+        // Views for pg_duckdb cast a text to json to get the document in it, whereas jsonb gives a JSON string. Only a
+        // cast that jsonb lacks proves that the statement was not written for jsonb.
+        for (call, argument) in json_casts.into_iter().filter(|_| !needs_types) {
+            *call = *node::call(pg_sys::F_TO_JSON, pg_sys::JSONOID, &[cast(argument, pg_sys::JSONBOID)]).cast();
+        }
     }
 }
 
+/// Makes IS DISTINCT FROM see a NULL column, which is a JSON null.
 unsafe fn or_null(operand: *mut Node) -> *mut Node {
     // SAFETY: the operand is a valid expression, and the function takes and returns a value.
     unsafe {

@@ -1,0 +1,68 @@
+//! Declares a parameter as `jsonb` if the analyzer has inferred `duckdb.row` or `duckdb.value`, which no driver can bind.
+
+use std::{ffi::c_void, ptr::null_mut};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Node, NodeTag as Tag, Oid},
+};
+
+use super::operands::{cast, jsonb_type};
+use crate::pg::node;
+
+/// The struct that PostgreSQL's `parse_param.c` defines.
+#[repr(C)]
+struct VarParamState {
+    types: *mut *mut Oid,
+    count: *mut i32,
+}
+
+/// # Safety
+/// `parser` has just analyzed `statement`.
+pub unsafe fn declare_as_jsonb(parser: *mut pg_sys::ParseState, statement: *mut pg_sys::Query) {
+    // SAFETY: the state is read only if the hook is the one that PostgreSQL installs together with it.
+    unsafe {
+        let Some(hook) = (*parser).p_coerce_param_hook else { return };
+        let mut model = pg_sys::ParseState::default();
+        pg_sys::ffi::pg_guard_ffi_boundary(|| setup_parse_variable_parameters(&raw mut model, null_mut(), null_mut()));
+        if !model.p_coerce_param_hook.is_some_and(|own| std::ptr::fn_addr_eq(own, hook)) {
+            return;
+        }
+        let (state, mut is_changed) = (&*(*parser).p_ref_hook_state.cast::<VarParamState>(), false);
+        for declared in (0..*state.count as usize).map(|at| (*state.types).add(at)) {
+            if let Some(jsonb) = jsonb_type(*declared) {
+                (*declared, is_changed) = (jsonb, true);
+            }
+        }
+        if is_changed {
+            let utility = (*statement).utilityStmt;
+            convert(
+                if utility.is_null() { statement } else { pg_sys::UtilityContainsQuery(utility) }.cast(),
+                null_mut(),
+            );
+        }
+    }
+}
+
+unsafe extern "C-unwind" {
+    fn setup_parse_variable_parameters(parser: *mut pg_sys::ParseState, types: *mut *mut Oid, count: *mut i32);
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn convert(found: *mut Node, context: *mut c_void) -> *mut Node {
+    // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
+    unsafe {
+        if let Some(query) = node::cast(found, Tag::T_Query) {
+            pg_sys::query_tree_mutator_impl(query, Some(convert), context, pg_sys::QTW_DONT_COPY_QUERY as i32).cast()
+        } else if let Some(inferred) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param)
+            && (*inferred).paramkind == pg_sys::ParamKind::PARAM_EXTERN
+            && let Some(jsonb) = jsonb_type((*inferred).paramtype)
+        {
+            let declared = node::copy(inferred);
+            (*declared).paramtype = jsonb;
+            cast(declared.cast(), (*inferred).paramtype)
+        } else {
+            pg_sys::expression_tree_mutator_impl(found, Some(convert), context)
+        }
+    }
+}
