@@ -235,6 +235,12 @@ def test_buckets_of_a_uuid(db, made):
         assert db.execute(f"SELECT count(*), max(id) FROM {name} WHERE u = %s OR id = -1", [key]).fetchone() == (1, n)
     plan = db.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) SELECT id FROM {name} WHERE u = '{keys[0]}'").fetchone()[0][0]["Plan"]
     assert plan["Engine Files"] <= 2 < plan["Engine Files Pruned"]
+    for source in (
+        "iceberg_scan('{}') r WHERE r['u'] = '{}'",
+        "duckdb.query($$FROM {} WHERE u = '{}'$$)",
+        "coldfront.typed_scan('{}') AS r(u uuid) WHERE u = '{}'",
+    ):
+        assert [db.execute("SELECT 1 FROM " + source.format(f"ice.elsewhere.{name}", key)).rowcount for key in keys[:3]] == [1, 1, 1], source
 
 
 @pytest.mark.parametrize("path", ["wal", "lake"])

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::CATALOG_ALIAS;
+use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::{lake_names, quote, sqlstate};
 use coldfront_lake::history::{self, History};
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{PartitionField, PrimitiveType, TableMetadata, Transform, Type};
 
 use super::private_catalog::PrivateCatalog;
 use super::{RawSql, absorb};
@@ -67,7 +68,8 @@ impl RawTransaction<'_> {
                     self.lake.staging.mention_table(&table, &metadata);
                     let restored = with_history(&instance.objects, &metadata, sql, request)?;
                     fetch_manifests(&instance.objects, restored.as_ref().unwrap_or(&metadata), sql, request)?;
-                    overrides.extend(restored.map(|metadata| (table, Some(metadata))));
+                    let marked = with_marked_buckets(restored.as_ref().unwrap_or(&metadata), sql);
+                    overrides.extend(marked.or(restored).map(|metadata| (table, Some(metadata))));
                 }
                 Err(failure) if failure.sqlstate == sqlstate::UNDEFINED_TABLE => overrides.push((table, None)),
                 // DuckDB may understand metadata that the engine cannot parse, so it asks the catalog itself.
@@ -215,6 +217,30 @@ fn with_history(
         history.entries.retain(|entry| needs_all || named.contains(&entry.id));
         Ok(Some(Arc::new(history.restore(metadata)?)))
     })
+}
+
+/// Names all buckets of `uuid` columns as the option `uuid_buckets` does, so that the gateway keeps DuckDB from pruning
+/// them wrongly. DuckDB could not change the table then, so this is only for statements that read.
+fn with_marked_buckets(metadata: &TableMetadata, sql: &str) -> Option<Arc<TableMetadata>> {
+    let is_uuid_bucket = |field: &&PartitionField| {
+        let source = metadata.current_schema().field_by_id(field.source_id);
+        matches!(field.transform, Transform::Bucket(_))
+            && source.is_some_and(|column| *column.field_type == Type::Primitive(PrimitiveType::Uuid))
+    };
+    let buckets: Vec<_> =
+        metadata.partition_specs_iter().flat_map(|spec| spec.fields()).filter(is_uuid_bucket).collect();
+    if buckets.is_empty() || lake_names::has_keyword(sql, &["insert", "update", "delete", "merge", "truncate", "alter"])
+    {
+        return None;
+    }
+    let mut json = serde_json::to_value(metadata).ok()?;
+    let specs = json["partition-specs"].as_array_mut()?.iter_mut();
+    for field in specs.filter_map(|spec| spec["fields"].as_array_mut()).flatten() {
+        if let Some(bucket) = buckets.iter().find(|bucket| field["field-id"] == bucket.field_id) {
+            field["name"] = format!("{}_{ICEBERG_BUCKET}", bucket.name).into();
+        }
+    }
+    serde_json::from_value(json).ok().map(Arc::new)
 }
 
 fn numbers(sql: &str) -> impl Iterator<Item = i64> {

@@ -43,7 +43,7 @@ pub fn shown(metadata: &Object) -> Option<Vec<Value>> {
 }
 
 /// DuckDB looks for a `uuid` in another bucket than Iceberg puts it into, so it must not prune by such a field either.
-/// It then cannot delete rows, so this applies only to the fields of the option `uuid_buckets`, which their names mark.
+/// It then cannot delete rows, so this applies only to fields that are named like those of the option `uuid_buckets`.
 fn hide_uuid_buckets(metadata: &Object, specs: &mut [Value]) -> Option<()> {
     let fields = specs.iter_mut().filter_map(|spec| spec.get_mut("fields")?.as_array_mut()).flatten();
     for field in fields.filter(|field| field["name"].as_str().is_some_and(|name| name.contains(ICEBERG_BUCKET))) {
