@@ -152,8 +152,9 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = p.oid"
         " JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid"
         " WHERE e.extname = 'coldfront' AND has_function_privilege('p_nobody', p.oid, 'EXECUTE')"
-        # The casts, operators and handlers of duckdb.value only compute.
-        " AND NOT (p.pronamespace = 'duckdb'::regnamespace AND p.proargtypes::oid[] && '{duckdb.value,cstring,internal}'::regtype[]::oid[]) ORDER BY 1"
+        # The casts, operators and handlers of duckdb.row and duckdb.value only compute.
+        " AND NOT (p.pronamespace = 'duckdb'::regnamespace AND p.proargtypes::oid[] || p.prorettype"
+        " && '{duckdb.row,duckdb.value,internal}'::regtype[]::oid[]) ORDER BY 1"
     ).fetchall()
     as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
     watermarks = [
