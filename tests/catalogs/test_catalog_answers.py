@@ -21,6 +21,7 @@ from conftest import SCRATCH
 from probe import Running, create, describe, fails, within
 from pyiceberg.table import Table
 from pyiceberg.table.update import UpgradeFormatVersionUpdate
+from pyiceberg.transforms import IdentityTransform
 from stack import Stack, wait_until
 from warehouse import sql_catalog
 
@@ -101,6 +102,76 @@ def test_nor_does_it_depend_on_its_new_columns(t: Case) -> None:
     t.proxy.rules.body_max_bytes = 8000
     t.both(loop(33, "EXECUTE format('ALTER TABLE {0} ADD c%s int; INSERT INTO {0} (id, c%1$s) VALUES (%1$s, 7)', i)"))
     assert not t.warnings
+    t.assert_like_twin()
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "ALTER TABLE {0} RENAME v TO w; ALTER TABLE {0} RENAME w TO v; EXECUTE format('ALTER TABLE {0} ADD c%s int', i)",
+        "ALTER TABLE {0} ADD c int; INSERT INTO {0} VALUES (i, 0, 7); ALTER TABLE {0} DROP c",
+        "ALTER TABLE {0} DROP v; ALTER TABLE {0} ADD v int; INSERT INTO {0} VALUES (i, 7); ALTER TABLE {0} ALTER v TYPE bigint",
+    ],
+    ids=["renamed", "dropped", "replaced"],
+)
+def test_nor_on_definitions_that_it_replaces(t: Case, statements: str) -> None:
+    t.proxy.rules.body_max_bytes = 3500
+    t.both(loop(9, statements))
+    assert not t.warnings
+    t.both("ALTER TABLE {0} ADD c int")
+    t.assert_like_twin()
+
+
+def test_a_condensed_commit_keeps_the_layouts_of_its_files(t: Case) -> None:
+    t.proxy.reject(lambda request: request.body.count(b"set-default-spec") > 1, 413)
+    with t.db.transaction():
+        t.both("ALTER TABLE {0} ADD c int")
+        for column in "v", "c", "v":
+            t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = '{column}', sort_by = '{column}')")
+            t.both("INSERT INTO {0} VALUES (1, 2, 3)")
+    assert not t.warnings and [field.name for field in t.table().spec().fields] == ["v"]
+    assert t.table().scan("c = 3 and v = 2").to_arrow().num_rows == 3
+    t.assert_like_twin()
+
+
+@pytest.mark.parametrize("cause", ["staged", "appended", "too large"])
+def test_a_republished_rollback_moves_no_rows(t: Case, cause: str) -> None:
+    drain = f"SELECT coldfront.drain('{t.name}')"
+    t.both("INSERT INTO {0} SELECT generate_series(1, 20), 0; DELETE FROM {0} WHERE id = 4")
+    snapshot = t.table().current_snapshot().snapshot_id
+    t.db.execute(f"DELETE FROM {t.name} WHERE id < 10")
+    t.db.execute("SELECT coldfront.set_write_path('public', %s, 'wal')", [t.name])
+    t.proxy.answer(publication_of(t.name), ANSWERS["maintenance"])
+    with t.db.transaction():
+        t.db.execute(f"SELECT coldfront.rollback_table('{t.name}', {snapshot})")
+        t.both("INSERT INTO {0} VALUES (77, 0)")
+        t.db.execute(drain)
+    t.both("UPDATE {0} SET v = 99 WHERE id IN (2, 12); DELETE FROM {0} WHERE id IN (3, 13)")
+    if cause == "staged":
+        commit_to_branch(t.table(), None)
+    elif cause == "appended":
+        t.table().append(pa.Table.from_pylist([{"id": 88, "v": 0}], t.table().schema().as_arrow()))
+        t.db.execute(f"INSERT INTO twin.{t.name} VALUES (88, 0)")
+    t.proxy.reset()
+    t.proxy.reject(lambda request: request.body.count(b'"add-snapshot"') > 1, 413)
+    t.db.execute("SELECT coldfront.set_write_path('public', %s, 'lake')", [t.name])
+    t.assert_like_twin()
+
+
+def test_take_over_after_another_program_took_the_ids_of_a_layout(t: Case) -> None:
+    t.proxy.answer(publication_of(t.name), ANSWERS["maintenance"])
+    with t.db.transaction():
+        t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = 'id', sort_by = 'id')")
+        t.both("INSERT INTO {0} VALUES (1, 500), (2, 501), (2, 502); DELETE FROM {0} WHERE v = 502")
+    t.table().update_spec().add_identity("v").commit()
+    t.table().update_sort_order().desc("v", IdentityTransform()).commit()
+    t.proxy.reset()
+    t.db.execute("SELECT coldfront.take_over('public', %s, 'database')", [t.name])
+    table = t.table()
+    assert t.db.execute(f"SELECT id FROM {t.name} WHERE v = 500").fetchall() == [(1,)]
+    assert [task.file.sort_order_id for task in table.scan("v = 500").plan_files()] == [None]
+    assert [(field.source_id, field.field_id) for field in table.spec().fields] == [(1, 1001)]
+    assert [field.source_id for field in table.sort_order().fields] == [1]
     t.assert_like_twin()
 
 

@@ -182,6 +182,15 @@ def test_a_rollback_revives_rows_and_files(t):
     t.expect("1a 2a 3b 9f")
 
 
+def test_a_rollback_keeps_the_deletes_of_the_other_program(t):
+    t.create("1a 2a 3a", "4b 5b")
+    before = t.load().current_snapshot().snapshot_id
+    t.db.execute("DELETE FROM t WHERE id = 2")
+    with t.committing(f"SELECT coldfront.rollback_table('t', {before}, p_copy_files => false)") as table:
+        delete_equal(table, pa.table({"id": pa.array([1, 4], pa.int32())}), {"id": 1})
+    t.expect("2a 3a 5b")
+
+
 def test_a_compaction_does_not_revive_deleted_rows(t, own_stack, tmp_path):
     t.create("1a 2a 3a", "4b 5b")
     t.db.execute("DELETE FROM t WHERE id = 1")
@@ -223,8 +232,15 @@ def test_format_version_3(t):
     # DuckDB writes this transaction. PyIceberg cannot write the format, so it commits the same manifests again.
     with t.committing("INSERT INTO t VALUES (6, 'n')") as table:
         parent, first = table.current_snapshot(), table.metadata.next_row_id
-        changes = {"snapshot_id": 1, "parent_snapshot_id": parent.snapshot_id, "sequence_number": parent.sequence_number + 1,
-                   "timestamp_ms": time.time_ns() // 10**6, "first_row_id": first, "added_rows": 100, "summary": Summary(Operation.APPEND)}
+        changes = {
+            "snapshot_id": 1,
+            "parent_snapshot_id": parent.snapshot_id,
+            "sequence_number": parent.sequence_number + 1,
+            "timestamp_ms": time.time_ns() // 10**6,
+            "first_row_id": first,
+            "added_rows": 100,
+            "summary": Summary(Operation.APPEND),
+        }
         main = SetSnapshotRefUpdate(ref_name="main", type="branch", snapshot_id=1)
         t.catalog.commit_table(table, (), (AddSnapshotUpdate(snapshot=parent.model_copy(update=changes)), main))
     t.expect("2x 3a 4a 6n 9f")

@@ -42,6 +42,15 @@ pub fn present_type(metadata: &TableMetadata, spec: &PartitionSpec) -> Option<St
     spec.partition_type(&*schema_of(metadata, spec, None)?).ok()
 }
 
+/// Returns the table's spec that partitions rows as `wanted` does. Their IDs differ if two writers have each added one.
+pub fn equivalent_spec<'a>(metadata: &'a TableMetadata, wanted: &PartitionSpec) -> Option<&'a PartitionSpec> {
+    let terms = |spec: &PartitionSpec| -> Vec<_> {
+        spec.fields().iter().map(|field| (field.source_id, field.transform)).collect()
+    };
+    let specs = metadata.partition_spec_by_id(wanted.spec_id()).into_iter().chain(metadata.partition_specs_iter());
+    specs.map(Arc::as_ref).find(|spec| terms(spec) == terms(wanted))
+}
+
 fn latest(metadata: &TableMetadata, id: i32) -> Option<&NestedFieldRef> {
     let with = metadata.schemas_iter().filter_map(|schema| Some((schema.schema_id(), schema.field_by_id(id)?)));
     with.max_by_key(|(schema, _)| *schema).map(|(_, field)| field)

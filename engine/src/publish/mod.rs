@@ -1,6 +1,7 @@
 //! The engine's part of the commit protocol for REST catalogs. The decisions are in [`coldfront_core::commit::rules`].
 
 pub mod change;
+mod definition;
 mod progress;
 mod publisher;
 mod rebuild;

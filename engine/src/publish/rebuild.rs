@@ -15,15 +15,13 @@ use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::read::Reader;
 use iceberg::TableUpdate;
-use iceberg::spec::{MAIN_BRANCH, NestedFieldRef, Schema, TableMetadata};
+use iceberg::spec::{MAIN_BRANCH, TableMetadata};
 
 use super::change::{self, TableChange};
+use super::definition;
 use crate::error::failure;
 use crate::instance::Instance;
 use crate::request::IsCanceled;
-
-/// The ID by which an update refers to the schema that was added last.
-const LAST_ADDED: i32 = -1;
 
 /// Returns a change with the same effect that is based on `head`. Its `files` are those that a rebase has written.
 pub fn rebuild(
@@ -34,13 +32,9 @@ pub fn rebuild(
     step: Step,
     is_canceled: IsCanceled<'_>,
 ) -> Result<TableChange, Failure> {
-    let requirements = TableChange { updates: definition_updates(change), ..change.clone() }.requirements();
-    if let Err(cause) = requirements.iter().try_for_each(|required| required.check(Some(head))) {
+    if let Some(cause) = definition::conflict(change, head) {
         let message = format!("another program changed the definition of {table} at the same time");
-        return Err(Failure {
-            detail: Some(cause.message().into()),
-            ..failure(sqlstate::NOT_IN_PREREQUISITE_STATE, message)
-        });
+        return Err(Failure { detail: Some(cause), ..failure(sqlstate::NOT_IN_PREREQUISITE_STATE, message) });
     }
     // Release 0.3.0 recorded commits whose sequence number was already taken.
     if step == Step::Send && !writable::is_sequence_taken(head, &change.updates) {
@@ -64,7 +58,7 @@ pub fn condense(
     change: &TableChange,
     is_canceled: IsCanceled<'_>,
 ) -> Result<TableChange, Failure> {
-    // A rebase may move restored rows, to whose positions undrained changes can refer.
+    // Undoing a rollback needs the snapshot before it, which has the rows that it drained.
     let must_stay = |update: &TableUpdate| match update {
         TableUpdate::AddSnapshot { snapshot } => {
             snapshot.summary().additional_properties.contains_key(RESTORED_SNAPSHOT)
@@ -96,7 +90,7 @@ fn in_one_snapshot(
     change: &TableChange,
     is_canceled: IsCanceled<'_>,
 ) -> Result<TableChange, Failure> {
-    let (current, updates) = change::apply(table, head, definition_updates(change))?;
+    let (current, updates) = change::apply(table, head, definition::net_updates(change, head))?;
     let mut next = TableChange { current, updates, ..TableChange::new(head.clone()) };
     if !change.changes_rows() {
         return Ok(next);
@@ -114,36 +108,4 @@ fn in_one_snapshot(
         next.updates.extend(updates);
     }
     Ok(TableChange { files: rebased.written, ..next })
-}
-
-/// Returns the updates that do not concern rows, without the schemas that the next one makes unnecessary.
-fn definition_updates(change: &TableChange) -> Vec<TableUpdate> {
-    use TableUpdate::*;
-    // Omitting a schema changes the IDs of the later ones.
-    let names_schema =
-        |update: &TableUpdate| matches!(update, SetCurrentSchema { schema_id } if *schema_id != LAST_ADDED);
-    let may_omit = !change.updates.iter().any(names_schema);
-    let (mut kept, mut properties) = (Vec::new(), Vec::new());
-    for update in &change.updates {
-        match (update, &kept[..]) {
-            (AddSnapshot { .. } | SetSnapshotRef { .. }, _) => {}
-            (SetProperties { .. } | RemoveProperties { .. }, _) => properties.push(update.clone()),
-            (AddSchema { schema: next }, [.., AddSchema { schema }, SetCurrentSchema { .. }])
-                if may_omit && is_covered(schema, [change.base.current_schema(), next]) =>
-            {
-                kept.truncate(kept.len() - 2);
-                kept.push(update.clone());
-            }
-            _ => kept.push(update.clone()),
-        }
-    }
-    [kept, properties].concat()
-}
-
-/// Whether each column occurs in another schema with the same ID and type, so that no file needs this one.
-fn is_covered(schema: &Schema, others: [&Schema; 2]) -> bool {
-    let has = |other: &Schema, field: &NestedFieldRef| {
-        other.field_by_id(field.id).is_some_and(|found| found.field_type == field.field_type)
-    };
-    schema.as_struct().fields().iter().all(|field| others.iter().any(|other| has(other, field)))
 }

@@ -17,7 +17,7 @@ use crate::publish::change::TableChange;
 use crate::publish::{self, Publication};
 use crate::request::IsCanceled;
 
-/// A change with more snapshots and schemas than this is condensed, because catalogs limit the size of a request.
+/// A change with more steps than this is condensed, because catalogs limit the size of a request.
 const STEPS_MAX: usize = 64;
 
 /// A commit that PostgreSQL has yet to record. If it never reports the outcome, the files that it may need are kept.

@@ -1,6 +1,5 @@
 //! Builds the updates that change a table's columns. No file is rewritten, because files identify columns by their IDs.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
@@ -12,7 +11,7 @@ use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableM
 use serde_json::{Value, json};
 
 use crate::error::failure;
-use crate::publish::change::{invalid, parse};
+use crate::publish::change::{invalid, is_same_schema, parse};
 
 pub fn alter_schema(
     table: &TableRef,
@@ -71,18 +70,12 @@ pub fn alter_schema(
     let schema = all.build().or_else(|_| Schema::builder().with_fields(fields).build());
     let schema = schema.map_err(|error| invalid(table, error.message()))?;
     // Catalogs disagree about the ID of a schema that is added for the second time.
-    let is_same = |earlier: &&Arc<Schema>| {
-        earlier.as_struct() == schema.as_struct() && identifiers(earlier) == identifiers(&schema)
-    };
+    let is_same = |earlier: &&Arc<Schema>| is_same_schema(earlier, &schema);
     let make_current = |schema_id| TableUpdate::SetCurrentSchema { schema_id };
     Ok(match metadata.schemas_iter().find(is_same) {
         Some(earlier) => vec![make_current(earlier.schema_id())],
         None => vec![TableUpdate::AddSchema { schema }, make_current(TableMetadataBuilder::LAST_ADDED)],
     })
-}
-
-fn identifiers(schema: &Schema) -> HashSet<i32> {
-    schema.identifier_field_ids().collect()
 }
 
 /// See "Schema Evolution" in the table specification.

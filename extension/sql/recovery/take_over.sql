@@ -29,24 +29,67 @@ CREATE OR REPLACE FUNCTION coldfront._column_actions(p_database jsonb, p_lake js
      WHERE fields <> theirs -> 'fields' AND ours IS NOT NULL;
 $$;
 
+-- Returns the fields of a partition spec or a sort order without the names and IDs that their writer chose.
+CREATE OR REPLACE FUNCTION coldfront._anonymous_fields(p_layout jsonb) RETURNS jsonb[]
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT jsonb_array_elements(p_layout -> 'fields') - 'name' - 'field-id');
+$$;
+
+-- Returns the fields of a partition spec with names and IDs that fit the other specs of p_lake.
+CREATE OR REPLACE FUNCTION coldfront._fit_partition_fields(p_spec jsonb, p_lake jsonb) RETURNS jsonb
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    WITH known (field) AS (SELECT jsonb_path_query(p_lake, '$."partition-specs"[*].fields[*]')),
+         wanted AS (
+             SELECT f.value, f.ordinality, k.field AS existing,
+                    f.value -> 'name' IN (SELECT field -> 'name' FROM known) AS is_name_taken,
+                    greatest(999, (p_lake ->> 'last-partition-id')::integer,
+                             (SELECT max((field ->> 'field-id')::integer) FROM known))
+                    + count(*) FILTER (WHERE k.field IS NULL) OVER (ORDER BY f.ordinality) AS id
+               FROM jsonb_array_elements(p_spec -> 'fields') WITH ORDINALITY AS f
+               LEFT JOIN LATERAL (SELECT field FROM known WHERE field @> (f.value - 'name' - 'field-id') LIMIT 1) AS k
+                 ON true)
+    SELECT to_jsonb(ARRAY(
+        SELECT coalesce(existing, value || jsonb_build_object(
+                   'field-id', id, 'name', concat(value ->> 'name', CASE WHEN is_name_taken THEN '_' || id END)))
+          FROM wanted ORDER BY ordinality));
+$$;
+
 -- Returns the actions that give a table the partitioning and the sort order of p_database, if its columns change or
--- the catalog lacks them.
+-- the catalog lacks them. Another writer may have used their IDs for something else.
 CREATE OR REPLACE FUNCTION coldfront._layout_actions(p_database jsonb, p_lake jsonb, p_changes_columns boolean)
     RETURNS jsonb
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    WITH part (name, list, id) AS (VALUES ('spec', 'partition-specs', 'spec-id'),
-                                          ('sort-order', 'sort-orders', 'order-id')),
-         missing (id, action) AS (
-             SELECT item -> id, jsonb_build_object('action', 'add-' || name, name, item)
-               FROM part, jsonb_array_elements(p_database -> list) AS item
-              WHERE NOT p_lake -> list @> jsonb_build_array(jsonb_build_object(id, item -> id)))
-    SELECT jsonb_agg(jsonb_build_object('metadata', action) ORDER BY id NULLS LAST)
-      FROM (TABLE missing
-            UNION ALL
-            SELECT NULL, jsonb_build_object('action', 'set-default-' || name,
-                                            name || '-id', p_database -> ('default-' || name || '-id'))
-              FROM part
-             WHERE p_changes_columns OR EXISTS (TABLE missing)) AS actions;
+    LANGUAGE plpgsql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v          record;
+    v_id       integer;
+    v_new      jsonb;
+    v_added    jsonb[];
+    v_defaults jsonb[];
+BEGIN
+    FOR v IN SELECT * FROM (VALUES ('spec', 'partition-specs', 'spec-id'),
+                                   ('sort-order', 'sort-orders', 'order-id')) AS part (name, list, id),
+                           jsonb_array_elements(p_database -> list) AS items (item)
+              ORDER BY item -> id LOOP
+        SELECT other ->> v.id INTO v_id FROM jsonb_array_elements(p_lake -> v.list) AS other
+         WHERE coldfront._anonymous_fields(other) = coldfront._anonymous_fields(v.item)
+         ORDER BY other -> v.id <> v.item -> v.id;
+        IF NOT FOUND THEN
+            -- The ID 0 is reserved for the empty order.
+            SELECT CASE WHEN v.item -> 'order-id' = '0' THEN 0 ELSE max((other ->> v.id)::integer) + 1 END INTO v_id
+              FROM jsonb_array_elements(p_lake -> v.list) AS other;
+            v_new := jsonb_build_object(
+                v.id, v_id, 'fields', CASE v.name WHEN 'spec' THEN coldfront._fit_partition_fields(v.item, p_lake)
+                                                  ELSE v.item -> 'fields' END);
+            p_lake := jsonb_insert(p_lake, ARRAY[v.list, '0'], v_new);
+            v_added := v_added || jsonb_build_object('action', 'add-' || v.name, v.name, v_new);
+        END IF;
+        IF v.item -> v.id = p_database -> ('default-' || v.name || '-id') THEN
+            v_defaults := v_defaults || jsonb_build_object('action', 'set-default-' || v.name, v.name || '-id', v_id);
+        END IF;
+    END LOOP;
+    RETURN (SELECT jsonb_agg(jsonb_build_object('metadata', action)) FROM unnest(v_added || v_defaults) AS action
+             WHERE p_changes_columns OR v_added IS NOT NULL);
+END
 $$;
 
 -- Moves the undrained rows with numbers below p_below to an ordinary table for review. The original has drained them
@@ -155,7 +198,7 @@ BEGIN
     IF coalesce(v_found ->> 'standing', 'current') = 'current' THEN
         RETURN;
     ELSIF v_found ->> 'standing' = 'pending' AND p_keep IS NULL THEN
-        -- The catalog did not show the table a moment ago.
+        -- Another transaction has committed in the meantime.
         RAISE EXCEPTION 'coldfront: the last commit to % is not published yet', v_name
             USING ERRCODE = '40001', HINT = 'Retry the transaction.';
     END IF;
@@ -209,6 +252,7 @@ BEGIN
     IF coldfront._kind(v_entry) = 'read_only' THEN
         -- Another program writes this table, so its token is left unchanged.
         PERFORM coldfront._unbind(v_ref);
+        PERFORM coldfront._publish_pending(v_ref) WHERE p_keep IS NULL;
         PERFORM coldfront._accept_catalog(v_ref);
         UPDATE coldfront.tiered_views SET table_uuid = coldfront._lake_uuid(v_ref) WHERE iceberg_table = v_ref;
         PERFORM coldfront._take_files(v_ref);

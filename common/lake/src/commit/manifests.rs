@@ -1,13 +1,16 @@
 //! Distributes the entries of a new snapshot over manifests. Spec, "Manifests": a manifest has one partition spec, and
 //! holds either data files or delete files.
 
-use iceberg::spec::{DataContentType, ManifestContentType, ManifestEntry, ManifestFile, ManifestStatus, TableMetadata};
+use iceberg::spec::{
+    DataContentType, ManifestContentType, ManifestEntry, ManifestFile, ManifestStatus, NestedField, StructType,
+    TableMetadata,
+};
 
 use crate::error::{LakeError, Result};
 use crate::manifest::{Layout, ManifestContent};
 use crate::metadata::NewFile;
 use crate::order::OrderKey;
-use crate::partition_schema::schema_of;
+use crate::partition_schema::{equivalent_spec, schema_of};
 
 const TARGET_SIZE_PROPERTY: &str = "commit.manifest.target-size-bytes";
 const DEFAULT_TARGET_BYTES: u64 = 8 * 1024 * 1024;
@@ -50,7 +53,7 @@ impl<'a> NewManifests<'a> {
             (self.snapshot_id, file.manifest_length.unsigned_abs() / entries.len().max(1) as u64);
         // Bounds are decoded by the manifest's schema, so that must be the current one, except for the partition types.
         let schema = schema_of(self.metadata, &spec, Some(&schema)).unwrap_or(schema);
-        let group = self.group(Layout { content: file.content, schema, spec, partition_type });
+        let group = self.group(Layout { content: file.content, schema, spec, partition_type, has_sort_orders: true });
         for mut entry in entries.into_iter().filter(ManifestEntry::is_alive) {
             (entry.status, entry.snapshot_id) = match is_removed(&entry) {
                 true => (ManifestStatus::Deleted, Some(snapshot_id)),
@@ -84,11 +87,24 @@ impl<'a> NewManifests<'a> {
     }
 
     /// Adds the files of an earlier manifest. They keep their data sequence numbers, so the same deletes apply.
-    pub fn restore(&mut self, kind: ManifestContentType, content: ManifestContent) {
+    pub fn restore(&mut self, kind: ManifestContentType, content: ManifestContent) -> Result<()> {
         let ManifestContent { schema, spec, partition_type, entries, .. } = content;
+        // If the files were never published, another writer may have taken the IDs of their spec and sort order.
+        let spec = equivalent_spec(self.metadata, &spec).cloned().ok_or_else(|| {
+            LakeError::Refused(format!(
+                "cannot restore files of partition spec {}, which the table lacks",
+                spec.spec_id()
+            ))
+        })?;
+        let fields = spec.fields().iter().zip(partition_type.fields()).map(|(field, written)| {
+            NestedField::optional(field.field_id, &field.name, (*written.field_type).clone()).into()
+        });
+        let partition_type = StructType::new(fields.collect());
+        let has_sort_orders =
+            entries.iter().all(|entry| entry.snapshot_id.is_some_and(|id| self.metadata.snapshot_by_id(id).is_some()));
         let schema = schema_of(self.metadata, &spec, Some(&schema)).unwrap_or(schema);
         let snapshot_id = Some(self.snapshot_id);
-        let group = self.group(Layout { content: kind, schema, spec, partition_type });
+        let group = self.group(Layout { content: kind, schema, spec, partition_type, has_sort_orders });
         group.bytes += ENTRY_BYTES * entries.len() as u64;
         group.entries.extend(entries.into_iter().map(|entry| ManifestEntry {
             status: ManifestStatus::Added,
@@ -97,6 +113,7 @@ impl<'a> NewManifests<'a> {
             file_sequence_number: None,
             data_file: entry.data_file,
         }));
+        Ok(())
     }
 
     fn layout(&self, new: &NewFile) -> Option<Layout> {
@@ -106,14 +123,20 @@ impl<'a> NewManifests<'a> {
             DataContentType::Data => ManifestContentType::Data,
             _ => ManifestContentType::Deletes,
         };
-        Some(Layout { content, partition_type: spec.partition_type(&schema).ok()?, schema, spec })
+        Some(Layout {
+            content,
+            partition_type: spec.partition_type(&schema).ok()?,
+            schema,
+            spec,
+            has_sort_orders: true,
+        })
     }
 
     fn group(&mut self, layout: Layout) -> &mut Group {
         // One spec has several partition types if a source column was promoted.
         let existing = self.groups.iter().position(|Group { layout: other, .. }| {
-            (other.content, other.spec.spec_id(), &other.partition_type)
-                == (layout.content, layout.spec.spec_id(), &layout.partition_type)
+            (other.content, other.spec.spec_id(), &other.partition_type, other.has_sort_orders)
+                == (layout.content, layout.spec.spec_id(), &layout.partition_type, layout.has_sort_orders)
         });
         let index = existing.unwrap_or_else(|| {
             self.groups.push(Group { layout, entries: Vec::new(), bytes: 0 });

@@ -77,7 +77,7 @@ pub(super) async fn build_unchecked(
         // Files that the catalog has never had can have higher numbers, and later deletes must apply to them.
         sequence = content.entries.iter().filter_map(|entry| entry.sequence_number).fold(sequence, i64::max);
         content.entries.iter().for_each(|entry| added.count(&entry.data_file));
-        draft.new.restore(kind, content);
+        draft.new.restore(kind, content)?;
     }
     let deletes_rows = change.truncate || !change.removed.is_empty() || added.delete_files > 0;
     let operation = change.operation.unwrap_or(match (deletes_rows, added.data_files) {

@@ -70,12 +70,19 @@ impl<'a> State<'a> {
 
     /// Returns the positions of the live rows of a data file. There are none if the snapshot lacks the file.
     pub async fn live(&mut self, path: &str) -> Result<RoaringTreemap> {
+        self.live_without(path, &BTreeSet::new()).await
+    }
+
+    /// Like [`Self::live`], as if the snapshot lacked these delete files.
+    pub async fn live_without(&mut self, path: &str, ignored: &BTreeSet<String>) -> Result<RoaringTreemap> {
         let Some(file) = self.files.get(path) else { return Ok(RoaringTreemap::new()) };
-        let (applied, mut live) = (self.deletes.applied_to(file), all_positions(file));
+        let (mut applied, mut live) = (self.deletes.applied_to(file), all_positions(file));
+        applied.positions.retain(|delete| !ignored.contains(&delete.path));
+        applied.equality.retain(|delete| !ignored.contains(&delete.path));
         for delete in &applied.positions {
             live -= positions::read_parquet(self.reader, &delete.path).await?.remove(path).unwrap_or_default();
         }
-        if let Some(vector) = self.vectors.get(path) {
+        if let Some(vector) = self.vectors.get(path).filter(|vector| !ignored.contains(vector.file_path())) {
             live -= positions::read(self.reader, vector).await?.remove(path).unwrap_or_default();
         }
         if !applied.equality.is_empty() {

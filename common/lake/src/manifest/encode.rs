@@ -21,6 +21,8 @@ pub struct Layout {
     pub schema: SchemaRef,
     pub spec: PartitionSpec,
     pub partition_type: StructType,
+    /// Whether the sort order IDs of the files are known to be the table's. Otherwise they are omitted.
+    pub has_sort_orders: bool,
 }
 
 /// Encodes a manifest that `snapshot` adds, and returns it with its entry for the manifest list.
@@ -92,7 +94,7 @@ fn manifest(layout: &Layout, entries: &[ManifestEntry], is_v3: bool) -> Option<V
             put_optional(out, number.map(Token::Long));
         }
         let file = &entry.data_file;
-        put_file(out, file, &layout.partition_type)?;
+        put_file(out, file, layout)?;
         if is_v3 {
             // An added file inherits new row IDs from the manifest list.
             let first_row_id = file.first_row_id().filter(|_| entry.status != ManifestStatus::Added);
@@ -104,12 +106,12 @@ fn manifest(layout: &Layout, entries: &[ManifestEntry], is_v3: bool) -> Option<V
     })
 }
 
-fn put_file(out: &mut Vec<u8>, file: &DataFile, partition_type: &StructType) -> Option<()> {
+fn put_file(out: &mut Vec<u8>, file: &DataFile, layout: &Layout) -> Option<()> {
     put_long(out, file.content_type() as i64);
     put_bytes(out, file.file_path().as_bytes());
     put_bytes(out, file.file_format().to_string().to_ascii_uppercase().as_bytes());
     let mut values = file.partition().iter();
-    for field in partition_type.fields() {
+    for field in layout.partition_type.fields() {
         let value = values.next()?;
         put_long(out, value.is_some().into());
         if let Some(value) = value {
@@ -127,7 +129,7 @@ fn put_file(out: &mut Vec<u8>, file: &DataFile, partition_type: &StructType) -> 
     put_optional(out, file.key_metadata().map(Token::Bytes));
     put_list(out, file.split_offsets(), |out, offset| put_long(out, *offset));
     put_list(out, file.equality_ids().as_deref(), |out, id| put_long(out, (*id).into()));
-    put_optional(out, file.sort_order_id().map(|id| Token::Long(id.into())));
+    put_optional(out, file.sort_order_id().filter(|_| layout.has_sort_orders).map(|id| Token::Long(id.into())));
     put_optional(out, file.referenced_data_file().as_ref().map(|path| Token::Bytes(path.as_bytes())));
     Some(())
 }

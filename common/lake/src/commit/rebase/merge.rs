@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use iceberg::spec::FormatVersion;
+use iceberg::spec::{FormatVersion, Operation};
 use roaring::RoaringTreemap;
 
 use super::{Sides, conflict, matching};
@@ -27,8 +27,12 @@ pub struct Merge<'a> {
     deleted: Positions,
     /// The rows that we deleted, and that the head no longer has at their positions in the base.
     displaced: Vec<Rows>,
-    /// The rows that we added, but whose file cannot be added. A rollback, for example, revives rows of a live file.
+    /// The rows that we added, but whose file cannot be added.
     copied: Vec<Rows>,
+    /// The deleted rows of the head that a rollback brings back. Undrained changes may refer to their positions.
+    revived: Positions,
+    /// The delete files of the head that may apply to those rows.
+    undone: BTreeSet<String>,
     /// The live rows of the files that we add.
     added: Vec<Rows>,
 }
@@ -46,6 +50,8 @@ impl<'a> Merge<'a> {
             deleted: Positions::new(),
             displaced: Vec::new(),
             copied: Vec::new(),
+            revived: Positions::new(),
+            undone: BTreeSet::new(),
             added: Vec::new(),
         };
         let mut added: HashMap<_, _> = added.into_iter().map(|new| (new.file.file_path().to_owned(), new)).collect();
@@ -54,6 +60,10 @@ impl<'a> Merge<'a> {
         for (path, file) in files {
             if ours.delete_files(&path) != merge.base.delete_files(&path) {
                 merge.plan_file(file, ours.live(&path).await?, added.remove(&path)).await?;
+            }
+            if merge.revived.contains_key(&path) {
+                let [theirs, ours] = [&merge.head, &ours].map(|state| state.delete_files(&path).unwrap_or_default());
+                merge.undone.extend(&theirs - &ours);
             }
         }
         Ok(merge)
@@ -72,7 +82,10 @@ impl<'a> Merge<'a> {
         let (base, head) = (self.base.live(&path).await?, self.head.live(&path).await?);
         let rows = |positions: RoaringTreemap| (!positions.is_empty()).then(|| Rows { file: file.clone(), positions });
         let deleted = &base - &ours;
-        self.copied.extend(rows(ours - base - &head));
+        match rows(ours - base - &head) {
+            Some(new) if self.head.files.contains_key(&path) => _ = self.revived.insert(path.clone(), new.positions),
+            new => self.copied.extend(new),
+        }
         self.displaced.extend(rows(&deleted - &head));
         self.deleted.insert(path, deleted & head);
         Ok(())
@@ -133,8 +146,22 @@ impl<'a> Merge<'a> {
     /// Removes the files that keep no row, and plans a delete file for each of the others.
     async fn plan_deletes(&mut self) -> Result<()> {
         self.deleted.retain(|_, positions| !positions.is_empty());
+        if !self.undone.is_empty() {
+            self.change.operation = Some(Operation::Overwrite);
+            self.change.removed.extend(self.undone.iter().cloned());
+            // The other rows that these files delete must stay deleted.
+            for path in self.head.files.keys() {
+                if self.head.delete_files(path).is_some_and(|files| !files.is_disjoint(&self.undone)) {
+                    self.deleted.entry(path.clone()).or_default();
+                }
+            }
+        }
         for (path, mut positions) in std::mem::take(&mut self.deleted) {
-            let remaining = self.head.live(&path).await? - &positions;
+            let remaining =
+                (self.head.live(&path).await? - &positions) | self.revived.remove(&path).unwrap_or_default();
+            if !self.undone.is_empty() {
+                positions = self.head.live_without(&path, &self.undone).await? - &remaining;
+            }
             if remaining.is_empty() {
                 self.change.removed.insert(path);
                 continue;

@@ -8,7 +8,7 @@ pub mod conflict;
 mod matching;
 mod merge;
 
-use iceberg::spec::{DataContentType, Operation, PartitionSpecRef, Snapshot, TableMetadata};
+use iceberg::spec::{DataContentType, Operation, PartitionSpec, Snapshot, TableMetadata};
 
 use self::merge::Merge;
 use super::difference::{Difference, additions, difference};
@@ -18,6 +18,7 @@ use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 use crate::io;
 use crate::metadata::{Loaded, NewFile};
+use crate::partition_schema::equivalent_spec;
 use crate::read::Reader;
 
 /// Summary fields with this prefix describe the transaction, and are copied to the new snapshot.
@@ -115,14 +116,9 @@ impl Sides<'_> {
             && self.snapshot.parent_snapshot_id() == self.base.map(Snapshot::snapshot_id)
     }
 
-    /// Returns the head's ID for one of our partition specs. The IDs differ if both sides have added a spec.
+    /// Returns the head's ID for one of our partition specs.
     fn spec_in_head(self, id: i32) -> Option<i32> {
-        let terms = |spec: &PartitionSpecRef| -> Vec<_> {
-            spec.fields().iter().map(|field| (field.source_id, field.transform)).collect()
-        };
-        let wanted = terms(self.ours.partition_spec_by_id(id)?);
-        let mut specs = self.head.partition_spec_by_id(id).into_iter().chain(self.head.partition_specs_iter());
-        specs.find(|spec| terms(spec) == wanted).map(|spec| spec.spec_id())
+        equivalent_spec(self.head, self.ours.partition_spec_by_id(id)?).map(PartitionSpec::spec_id)
     }
 }
 
