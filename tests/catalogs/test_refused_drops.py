@@ -11,7 +11,8 @@ import psycopg
 import pytest
 import recovery
 from catalog_proxy import CatalogProxy, commit_to, publication_of
-from catalog_rules import error
+from catalog_rules import ANSWERS, error
+from cloud import Response
 from conftest import SCRATCH
 from probe import Running, fails
 from stack import Stack, wait_until
@@ -50,6 +51,19 @@ class Case:
 
     def exists(self) -> bool:
         return lake.catalog(self.stack.environment()).table_exists(f"public.{self.name}")
+
+    def fail_load(self, number: int, answer: Response) -> None:
+        """Fails one of the next requests for the table's metadata."""
+        loads = itertools.count(1)
+        self.proxy.interfere = lambda request, moment: (
+            answer if (moment, request.method) == ("before", "GET") and request.path.endswith(f"/{self.name}") and next(loads) == number else None
+        )
+
+    def postpone_drain(self) -> None:
+        """Leaves a pending commit, which the worker does not retry for a minute."""
+        self.proxy.answer(publication_of(self.name), ANSWERS["maintenance"])
+        self.run(DRAIN)
+        self.proxy.reset()
 
     def refuse_deletion(self, status: int) -> None:
         self.proxy.answer(lambda request: request.method == "DELETE", error(status, "TestFault", "refused by the test"))
@@ -95,10 +109,59 @@ def test_a_hidden_table_keeps_its_unpublished_commit(t: Case) -> None:
     t.run(DRAIN)
     assert t.warnings
     t.rules.hidden.add(t.name)
+    t.run("UPDATE coldfront.lake_state SET committed_at = now() - interval '8 days' WHERE iceberg_table = coldfront._table_ref('public', '{0}')")
     t.run(DROP, "SELECT coldfront._recover_commit(coldfront._table_ref('public', '{0}'), true)", WORKER)
     t.proxy.reset()
     t.run(UNDROP)
     assert t.ids() == [1, 2]
+
+
+@pytest.mark.parametrize("number, answer", [(1, "no table"), (2, "no table"), (3, "maintenance"), (4, "maintenance"), (5, "maintenance")])
+def test_one_failed_request_of_a_drop_loses_no_rows(t: Case, number: int, answer: str) -> None:
+    if answer == "no table":
+        t.postpone_drain()
+    t.fail_load(number, ANSWERS[answer])
+    try:
+        t.run(DROP)
+    except psycopg.OperationalError:
+        t.proxy.reset()
+        t.run(DROP)
+    t.proxy.reset()
+    t.run(WORKER, UNDROP)
+    assert t.ids() == [1, 2]
+
+
+def test_a_hidden_table_is_not_reported_as_drained_or_created_again(t: Case) -> None:
+    t.postpone_drain()
+    t.rules.hidden.add(t.name)
+    t.fails(DRAIN, "42P01")
+    t.run(DROP, WORKER)
+    assert "hides" in t.fails("CREATE TABLE {0} (id int) USING iceberg", "42P07")
+    t.rules.reset()
+    t.run(UNDROP)
+    assert t.ids() == [1, 2]
+
+
+def test_a_table_that_was_released_while_hidden_can_be_adopted(t: Case) -> None:
+    t.run(DRAIN)
+    t.rules.hidden.add(t.name)
+    t.run("SELECT coldfront.release_iceberg_table('public', '{0}')")
+    t.rules.reset()
+    t.run(ADOPT, "INSERT INTO {0} VALUES (3)")
+    assert t.ids() == [1, 2, 3]
+
+
+def test_a_refused_purge_keeps_the_rows_after_an_earlier_outage(t: Case) -> None:
+    t.postpone_drain()
+    t.refuse_deletion(403)
+    t.run("INSERT INTO {0} VALUES (3)", PURGE, WORKER, UNDROP)
+    assert t.ids() == [1, 2, 3]
+
+
+def test_a_refused_purge_reports_discarded_changes(t: Case) -> None:
+    t.refuse_deletion(403)
+    t.run("""INSERT INTO coldfront_delta."public.{0}" (filename, file_row_number) VALUES ('rewritten.parquet', 0)""", PURGE)
+    assert "cannot be restored" in t.warnings[-1] and "discarded" in t.warnings[-1]
 
 
 def test_a_table_that_is_gone_can_be_dropped_and_is_forgotten(case: Case) -> None:

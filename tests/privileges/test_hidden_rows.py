@@ -158,6 +158,18 @@ def test_column_privileges(bare, db, form):
         db.execute("RESET ROLE; SELECT coldfront.drop_iceberg_table(current_schema, 't', true)")
 
 
+def test_default_privileges_suffice_for_security_invoker(db):
+    create(db, schema_of(db), "t", COLUMNS)
+    db.execute(f"ALTER VIEW t SET (security_invoker); SET ROLE clerk; INSERT INTO t {ROWS}; RESET ROLE")
+    assert count_as(db, "clerk") == count_as(db, "clerk", "DELETE FROM t") == 40
+    db.execute("SELECT coldfront.release_iceberg_table(current_schema, 't')")
+    db.execute("SELECT coldfront.adopt_iceberg_table(current_schema, 't'); ALTER VIEW t SET (security_invoker)")
+    assert count_as(db, "clerk") == 40
+    db.execute("REVOKE ALL ON t FROM clerk")
+    assert exposed(db, "clerk") == set()
+    db.execute("SELECT coldfront.release_iceberg_table(current_schema, 't')")
+
+
 @pytest.mark.parametrize("revoke", ["t, t_new", "ALL TABLES IN SCHEMA {}"])
 def test_a_revoke_reaches_the_parts(bare, db, revoke):
     define(db, "partitions")

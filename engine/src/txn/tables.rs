@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 
+use coldfront_core::commit::Stamp;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_core::write::Definition;
 use iceberg::TableUpdate;
 use iceberg::spec::{Schema, TableMetadata, TableProperties};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{Change, LakeTransaction, id, layout, schema};
 use crate::catalog::change::{CatalogChange, Effect, View};
@@ -37,11 +38,18 @@ impl LakeTransaction {
                 found => found.map(|_| true)?,
             },
         };
+        let duplicate = || failure(sqlstate::DUPLICATE_TABLE, format!("Iceberg table {table} already exists"));
         if exists {
-            return Err(failure(sqlstate::DUPLICATE_TABLE, format!("Iceberg table {table} already exists")));
+            return Err(duplicate());
         }
         let staged = client::stage_table(self.instance.require_catalog()?, &id(table), &request(table, definition)?);
         let staged = staged.map_err(|cause| error::from_creation(&cause, &self.instance.lake))?;
+        // Some catalogs respond with the existing table, even one that they did not show a moment ago.
+        let is_stamped =
+            |properties: &Map<String, Value>| properties.keys().any(|key| key.starts_with(Stamp::KEY_PREFIX));
+        if staged["snapshots"][0].is_object() || staged["properties"].as_object().is_some_and(is_stamped) {
+            return Err(duplicate());
+        }
         self.note_staged_table(table, &staged);
         let staged = parse(table, staged)?;
         let updates = creating_updates(&staged, definition);

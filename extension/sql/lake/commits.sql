@@ -23,7 +23,7 @@ CREATE OR REPLACE FUNCTION coldfront._commit_identity() RETURNS text
       FROM coldfront._current_identity() AS i;
 $$;
 
--- Publishes a table's last commit if the catalog lacks it, or raises an error.
+-- Publishes a table's last commit if the catalog lacks it, or raises an error: 42P01 if the table is not shown.
 CREATE OR REPLACE FUNCTION coldfront._publish_pending(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_publish_pending_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._recover_commit(p_ref text, p_removes_tag boolean) RETURNS boolean

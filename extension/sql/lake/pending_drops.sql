@@ -73,8 +73,8 @@ CREATE OR REPLACE FUNCTION coldfront._prepare_drops() RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._start_recovery_windows() WHERE NOT current_setting('transaction_read_only')::boolean;
     SELECT coldfront._drop_catalog_rows() WHERE coldfront._lake_is_embedded();
-    SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d)))
-      FROM coldfront.pending_drop AS d
+    SELECT jsonb_agg(jsonb_build_array(d.iceberg_table, coldfront._drop_request(d), k.obstacle))
+      FROM coldfront.pending_drop AS d LEFT JOIN coldfront.kept_table AS k USING (table_uuid)
      WHERE d.dropped_in = pg_current_xact_id();
 $$;
 
@@ -105,6 +105,8 @@ BEGIN
                 THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
     outcome := coalesce(v_response ->> 'outcome', CASE v_response WHEN 'false' THEN 'incomplete' ELSE 'done' END);
     reason := v_response ->> 'reason';
+EXCEPTION WHEN undefined_table THEN
+    outcome := 'not shown';
 END
 $$;
 

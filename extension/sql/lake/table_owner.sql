@@ -160,7 +160,10 @@ BEGIN
     ELSIF NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);
     END IF;
-    DELETE FROM coldfront.lake_token WHERE iceberg_table = p_ref;
+    -- A table that a REST catalog hides still has its token, which a later adoption must recognize.
+    DELETE FROM coldfront.lake_token
+     WHERE iceberg_table = p_ref AND (v_other OR v_token IS NOT NULL OR tokens = '{}' OR coldfront._lake_is_embedded()
+                                      OR NOT coldfront._is_this_database(noted_by));
 END
 $$;
 

@@ -216,6 +216,8 @@ BEGIN
     END IF;
     v_uuid := coalesce(v_uuid, p.table_uuid);
     PERFORM coldfront._lock_relation(v_view), coldfront._lock_relation(v_cold);
+    -- A pending commit knows its table only by name, and taking the lock skips it if the table is hidden just then.
+    PERFORM coldfront._publish_pending(p.iceberg_table) WHERE v_is_shown;
     PERFORM coldfront._refuse_protected(p.iceberg_table, p.schema_name, p.table_name) WHERE v_is_shown;
     IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') AND v_obstacle IS NULL
             AND (coldfront._write_path(p.foreign_table) = 'wal' OR EXISTS (SELECT FROM coldfront._sequences_of(v_view))
@@ -244,7 +246,8 @@ BEGIN
 END
 $$;
 
--- A table can be dropped even if it cannot be drained. This then returns why it cannot be restored.
+-- A table can be purged even if it cannot be drained now, and dropped if it never can. This then returns why it cannot
+-- be restored.
 CREATE OR REPLACE FUNCTION coldfront._drain_before_drop(p coldfront.tiered_views, p_is_shown boolean, p_purges boolean)
     RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -254,9 +257,11 @@ BEGIN
     IF NOT p_is_shown THEN
         RAISE EXCEPTION 'the catalog does not show the table' USING ERRCODE = '42P01';
     ELSIF p_purges THEN
-        -- A drain that fails only at COMMIT would prevent the purge.
+        -- A drain that fails only at COMMIT would prevent the purge. Nothing short of that shows whether the store
+        -- accepts files again, whereas the purge needs a working catalog anyway.
         v_obstacle := coldfront._drain_trouble(coldfront._delta(p.foreign_table));
-        IF v_obstacle IS NOT NULL THEN
+        IF v_obstacle !~ 'Iceberg (catalog|table)|not confirmed|another writer|canceling statement'
+           OR (v_obstacle IS NOT NULL AND coldfront._recovery_window() = '0') THEN
             RAISE EXCEPTION '%', v_obstacle;
         END IF;
         PERFORM coldfront._require_published(p.iceberg_table);
@@ -275,6 +280,11 @@ EXCEPTION WHEN OTHERS THEN
                    'coldfront.recovery_window is 0.';
     ELSIF SQLSTATE = '55P03' OR SQLSTATE LIKE '40%' THEN
         RAISE;
+    -- Outages, a lack of resources and refused credentials pass. A lost file has the same SQLSTATE as an outage.
+    ELSIF SQLSTATE ~ '^(08|28|42501|53|55006|57|58)' AND SQLERRM !~ 'file .* does not exist' THEN
+        RAISE EXCEPTION 'coldfront: cannot drop % because its changes could not be drained: %',
+            coldfront._view_of(p), SQLERRM USING ERRCODE = SQLSTATE,
+            HINT = 'Try again, or discard the table with coldfront.drop_iceberg_table(…, true).';
     END IF;
     RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', coldfront._view_of(p)
         USING DETAIL = v_obstacle;

@@ -202,6 +202,7 @@ BEGIN
     ELSE
         PERFORM coldfront._create_view(v_foreign, '{}'), coldfront._make_read_only(v_foreign, '_refuse_write()');
     END IF;
+    PERFORM coldfront._share_default_privileges(v_foreign);
 END
 $$;
 COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS
@@ -211,6 +212,7 @@ CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_tabl
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
+    v_token coldfront.lake_token;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     v_entry := coldfront._registered(p_schema, p_table);
@@ -228,7 +230,10 @@ BEGIN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
     PERFORM coldfront._disown(v_entry.iceberg_table);
+    SELECT * INTO v_token FROM coldfront.lake_token WHERE iceberg_table = v_entry.iceberg_table;
     PERFORM coldfront._dismantle_table(v_entry, false), coldfront._drop_delta(v_entry.foreign_table, false);
+    -- A token that _disown has kept was deleted with the registry entry.
+    INSERT INTO coldfront.lake_token SELECT (v_token).* WHERE v_token.tokens IS NOT NULL ON CONFLICT DO NOTHING;
 END
 $$;
 COMMENT ON FUNCTION coldfront.release_iceberg_table IS

@@ -65,6 +65,7 @@ BEGIN
     PERFORM coldfront._free_lake_name(v_ref);
     PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
     PERFORM coldfront._drop_abandoned_table(v_ref);
+    DELETE FROM coldfront.lake_token WHERE iceberg_table = v_ref;
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._create_lake_table(v_ref, v_storage);
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)

@@ -227,6 +227,7 @@ BEGIN
                 v_storage.foreign_name, p_write_path, coldfront._column_list(p_columns, v_storage.checks),
                 jsonb_build_object('defaults', jsonb_object_agg(c ->> 'name', c ->> 'default')))
        FROM jsonb_array_elements(p_columns) AS c;
+    PERFORM coldfront._share_default_privileges(v_storage.foreign_name);
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS

@@ -51,6 +51,19 @@ BEGIN
 END
 $$;
 
+-- Gives the base table and the foreign table of a new view the default privileges that the view has received, because
+-- security_invoker needs them there too. The view shows all their rows and columns, and a REVOKE on it reaches them.
+CREATE OR REPLACE FUNCTION coldfront._share_default_privileges(p_foreign_table name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._unguarded(format('GRANT %s ON %s TO %s', p.privilege, part, coldfront._grantee(p.grantee)))
+       FROM coldfront.tiered_views AS v, coldfront._privileges_of(coldfront._view_of(v)) AS p,
+            unnest(ARRAY[coldfront._base_table(p_foreign_table), coldfront._foreign_table(p_foreign_table)]) AS part
+      WHERE v.foreign_table = p_foreign_table AND p.privilege IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
+        AND part IS NOT NULL;
+END
+$$;
+
 -- Enables row security on a new relation if the table has it. Without policies, only the owner then sees its rows.
 CREATE OR REPLACE FUNCTION coldfront._copy_row_security(p_table regclass, p_new regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -124,7 +124,8 @@ fn explain_existing(error: Error, table: &TableRef) -> Error {
     Error::refused(
         sqlstate::DUPLICATE_TABLE,
         format!("coldfront: the lake already has a table {table}"),
-        "Another database or an earlier installation created it. Choose a different name or schema, \
+        "Another database or an earlier installation created it, or it was dropped here and the catalog hides it \
+         from this server (see coldfront.dropped_tables). Choose a different name or schema, \
          or drop the table in the catalog if its rows are no longer needed.",
     )
 }

@@ -71,6 +71,10 @@ fn _drop_abandoned_table(table_ref: &str) {
     if !embedded::is_used() {
         lake::require_configured().or_raise();
         txn::lock_table(&table);
+        // A table whose first commit is pending looks abandoned.
+        if !publication::publish_if_shown(&table).or_raise() {
+            return;
+        }
         session::ensure_connected().or_raise();
         publication::call::<()>(&Protocol::DropAbandoned { table, server: server_identity::server() }).or_raise();
     }

@@ -83,7 +83,12 @@ fn plan(tables: &[TableRef], is_joint: bool) -> Result<Plan> {
     };
     // Raw SQL can write on a standby, where nothing can be recorded.
     for table in tables.iter().filter(|_| !xact::is_on_standby()) {
-        publication::publish_pending(table)?;
+        // A new table may replace one that is gone. The engine refuses any other commit of raw SQL after a pending one.
+        if lake_state::writer(table).is_none() || session::with(|s| s.txn.has_created(table)) {
+            publication::publish_if_shown(table)?;
+        } else {
+            publication::publish_pending(table)?;
+        }
         let pointer = match (lake_state::newest(table)?.map(|row| row.state.pointer), lake_state::writer(table)) {
             (Some(pointer), Some(writer)) if pointer.is_unregistered => Pointer::new(writer),
             (Some(pointer), _) => pointer,

@@ -16,11 +16,21 @@ use crate::{
     pg::{catalog, privilege, xact},
 };
 
+/// An element of the result of `_prepare_drops()`.
+#[derive(serde::Deserialize)]
+struct Queued {
+    table: String,
+    request: Upkeep,
+    /// Why the table cannot be restored. The function of release 0.3.0 omits this.
+    #[serde(default)]
+    obstacle: Option<String>,
+}
+
 thread_local! {
     /// Whether the transaction has queued a drop. A rollback to a savepoint may have undone it since.
     static QUEUED: Cell<bool> = const { Cell::new(false) };
-    /// The requests that are sent if the transaction commits, each with the name of its table.
-    static REQUESTS: RefCell<Vec<(String, Upkeep)>> = const { RefCell::new(Vec::new()) };
+    /// The requests that are sent if the transaction commits.
+    static REQUESTS: RefCell<Vec<Queued>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Records that the transaction drops a table. Returns false if the lake does not have the table.
@@ -73,12 +83,19 @@ pub fn finish(committed: bool) {
     if !QUEUED.replace(false) {
         return;
     }
-    for (table, request) in REQUESTS.take().into_iter().filter(|_| committed) {
+    for Queued { table, request, obstacle } in REQUESTS.take().into_iter().filter(|_| committed) {
         let sent = session::try_with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Hold));
         if let Some(Ok(response)) = &sent
             && let Some(reason) = decode::<serde_json::Value>(response).unwrap_or_default()["reason"].as_str()
         {
-            pgrx::warning!("coldfront: {table} was not purged, and is kept for coldfront.undrop_table(): {reason}");
+            match obstacle {
+                None => pgrx::warning!(
+                    "coldfront: {table} was not purged, and is kept for coldfront.undrop_table(): {reason}"
+                ),
+                Some(obstacle) => {
+                    pgrx::warning!("coldfront: {table} was not purged, but cannot be restored: {reason}. {obstacle}")
+                }
+            }
         } else if let Some(Err(error)) = sent {
             pgrx::warning!("coldfront: the dropped table {table} will be removed from the lake later: {error}");
             // The wait cannot be cancelled, so an outage is waited for only once.

@@ -15,7 +15,8 @@ use crate::{
 /// Takes the table's write lock for this transaction. Call this before reading or writing the table. If a statement
 /// takes the lock as it starts, the `ExecutorStart` hook refreshes its snapshot.
 pub fn lock_table(table: &TableRef) {
-    lock(table, publication::publish_pending);
+    // A table that is gone must be locked to be dropped.
+    lock(table, |table| publication::publish_if_shown(table).map(drop));
 }
 
 /// Like [`lock_table`], for the one operation that can discard a commit which the catalog refuses.

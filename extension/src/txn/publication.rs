@@ -8,6 +8,7 @@ use coldfront_core::{
     ident::TableRef,
     sqlstate,
 };
+use pgrx::Spi;
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -32,12 +33,23 @@ pub fn call<T: DeserializeOwned>(request: &Protocol) -> Result<T> {
 
 /// Publishes a table's last commit if the catalog lacks it. A table therefore has at most one pending commit.
 pub fn publish_pending(table: &TableRef) -> Result<()> {
+    match publish_if_shown(table)? {
+        true => Ok(()),
+        false => Err(unpublished(table, sqlstate::UNDEFINED_TABLE, "the catalog does not show the table".into())),
+    }
+}
+
+/// Like [`publish_pending`], but returns false if the commit stays pending because the table is hidden or gone. The
+/// catalog may show it again at any moment, so the caller must then neither rename it nor rely on its state there.
+pub fn publish_if_shown(table: &TableRef) -> Result<bool> {
     if embedded::is_used() || xact::is_on_standby() {
-        return Ok(());
+        return Ok(true);
     }
     match lake_state::newest(table)? {
-        Some(row) if row.state.pointer.pending.is_some() => publish(table, row.state, false).map(drop),
-        _ => Ok(()),
+        Some(row) if row.state.pointer.pending.is_some() => {
+            Ok(!matches!(publish(table, row.state, false)?, Recovered::NotShown))
+        }
+        _ => Ok(true),
     }
 }
 
@@ -121,7 +133,8 @@ pub fn recover(table: &TableRef, removes_tag: bool) -> Result<bool> {
     };
     match outcome {
         Recovered::Pending => return Ok(false),
-        Recovered::NotShown if was_pending && xact::now() - row.committed_at < NOT_SHOWN_MAX_US => {}
+        Recovered::NotShown
+            if was_pending && (xact::now() - row.committed_at < NOT_SHOWN_MAX_US || is_kept(table)?) => {}
         _ if is_unregistered => lake_state::write(table, None)?,
         Recovered::Published(rebased) if was_pending => {
             row.state.pointer.pending = None;
@@ -133,6 +146,13 @@ pub fn recover(table: &TableRef, removes_tag: bool) -> Result<bool> {
         Recovered::Published(_) | Recovered::Diverged | Recovered::NotShown => {}
     }
     Ok(true)
+}
+
+/// Whether `undrop_table()` may still need the table.
+fn is_kept(table: &TableRef) -> Result<bool> {
+    let query = "SELECT EXISTS (SELECT FROM coldfront.kept_table WHERE iceberg_table OPERATOR(pg_catalog.=) $1)";
+    let found = Spi::connect(|client| client.select(query, None, &[table.to_string().into()])?.first().get_one());
+    Ok(found.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))? == Some(true))
 }
 
 /// Compares a table in a REST catalog with the database. Returns `None` if there is nothing to compare.
