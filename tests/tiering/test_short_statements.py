@@ -67,7 +67,8 @@ LONG_PAGES = [
     "SELECT id FROM orders WHERE id % 499 = (random() * 0)::int ORDER BY ts DESC LIMIT 18 FOR UPDATE",
     "SELECT count(DISTINCT id), count(*) FROM (SELECT id FROM orders WHERE id % 499 = (random() * 0)::int ORDER BY customer LIMIT 30 FOR UPDATE) AS page",
     "SELECT note FROM orders ORDER BY note LIMIT 20 FOR UPDATE",
-    "SELECT c.id, o.id FROM customers AS c LEFT JOIN LATERAL (SELECT id FROM orders WHERE customer = c.id AND id < 9005 ORDER BY ts DESC LIMIT 2) AS o ON true ORDER BY 1, 2",
+    "SELECT c.id, o.id FROM customers AS c"
+    " LEFT JOIN LATERAL (SELECT id FROM orders WHERE customer = c.id AND id < 9005 ORDER BY ts DESC LIMIT 2) AS o ON true ORDER BY 1, 2",
 ]
 BATCHES = [
     "DELETE FROM orders WHERE id IN (SELECT id FROM orders WHERE ts < '2021-01-01' ORDER BY id LIMIT 200) RETURNING id",
@@ -169,7 +170,9 @@ def test_nobody_queues_behind_background_work(shop, form):
         waiting.works()
 
 
-@pytest.mark.parametrize("change", ["UPDATE orders SET note = 'x' WHERE id = 50000", f"INSERT INTO orders VALUES (50000, {NEW}) ON CONFLICT (id) DO UPDATE SET note = 'x'"])
+@pytest.mark.parametrize(
+    "change", ["UPDATE orders SET note = 'x' WHERE id = 50000", f"INSERT INTO orders VALUES (50000, {NEW}) ON CONFLICT (id) DO UPDATE SET note = 'x'"]
+)
 def test_a_writer_follows_a_hot_row_into_the_lake(shop, own, change):
     with shop.session("own_by_rows", "none") as mover, shop.session("own_by_rows") as db, shop.connect() as watcher:
         db.execute(f"DELETE FROM orders WHERE id = 50000; INSERT INTO orders VALUES (50000, {OLD})")
