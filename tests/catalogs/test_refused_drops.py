@@ -226,7 +226,23 @@ def test_a_table_is_not_adopted_again_in_another_case(t: Case) -> None:
     t.fails(ADOPT.format(t.name.upper()), "42710")
 
 
-def test_a_drop_waits_for_a_drain_but_not_for_a_reader(t: Case) -> None:
+def tier_by_partitions(case: Case) -> None:
+    case.run("""
+        CREATE TABLE {0} (id int, ts date NOT NULL) PARTITION BY RANGE (ts);
+        CREATE TABLE {0}_old PARTITION OF {0} FOR VALUES FROM ('2020-01-01') TO ('2020-02-01');
+        CREATE TABLE {0}_new PARTITION OF {0} FOR VALUES FROM (date_trunc('month', now())) TO (date_trunc('month', now()) + '1 month');
+        INSERT INTO {0} VALUES (1, '2020-01-01'), (2, '2020-01-02'), (3, now())""")
+    table = f"--table=public.{case.name}"
+    recovery.run_program(case.stack.pg, "archiver", "register", table, "--period=monthly", "--hot-period=1 month", "--premake=0")
+    recovery.run_program(case.stack.pg, "archiver", "run", table)
+
+
+@pytest.mark.parametrize("is_tiered", [False, True])
+def test_a_drop_waits_for_a_drain_but_not_for_a_reader(request: pytest.FixtureRequest, is_tiered: bool) -> None:
+    t = request.getfixturevalue("case" if is_tiered else "t")
+    if is_tiered:
+        tier_by_partitions(t)
+        t.run("SELECT coldfront.set_write_path('public', '{0}', 'wal')", "DELETE FROM {0} WHERE id = 1")
     with t.stack.connect() as other:
         with other.transaction():
             other.execute(f"TABLE {t.name}")
@@ -239,19 +255,12 @@ def test_a_drop_waits_for_a_drain_but_not_for_a_reader(t: Case) -> None:
         wait_until("a long wait", lambda: t.run("SELECT FROM pg_locks WHERE locktype = 'relation' AND waitstart < now() - interval '200 ms'").rowcount)
         trap.release()
         drop.works()
-    assert not t.exists()
+    assert t.ids() == [3] if is_tiered else not t.exists()
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
 def test_a_cold_tier_keeps_its_rows_for_adoption(case: Case, is_hidden: bool) -> None:
-    case.run("""
-        CREATE TABLE {0} (id int, ts date NOT NULL) PARTITION BY RANGE (ts);
-        CREATE TABLE {0}_old PARTITION OF {0} FOR VALUES FROM ('2020-01-01') TO ('2020-02-01');
-        CREATE TABLE {0}_new PARTITION OF {0} FOR VALUES FROM (date_trunc('month', now())) TO (date_trunc('month', now()) + '1 month');
-        INSERT INTO {0} VALUES (1, '2020-01-01'), (2, '2020-01-02'), (3, now())""")
-    table = f"--table=public.{case.name}"
-    recovery.run_program(case.stack.pg, "archiver", "register", table, "--period=monthly", "--hot-period=1 month", "--premake=0")
-    recovery.run_program(case.stack.pg, "archiver", "run", table)
+    tier_by_partitions(case)
     if is_hidden:
         case.rules.hidden.add(case.name)
     else:

@@ -187,6 +187,8 @@ BEGIN
         PERFORM set_config('lock_timeout', '100ms', true);
     END IF;
     PERFORM coldfront._convert_if_view(p_entry);
+    PERFORM coldfront._lock_to_drop(coldfront._view_of(p_entry), real_table, foreign_table)
+       FROM coldfront._table(p_entry) WHERE v_lock_timeout = '0';
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
