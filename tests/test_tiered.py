@@ -901,9 +901,9 @@ def test_aggregates_and_limits_do_not_pull_cold_rows(db, events):
         assert len(rows) == 1 and float(rows[0].split("rows=")[1].split()[0].rstrip(")")) <= 20, shown
         assert "LIMIT" in shown or "count(*)" in shown, shown
     beyond = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 60", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-    assert re.search(r"Foreign Scan.*rows=60", beyond), beyond
+    assert re.search(r"Iceberg Table.*rows=20", beyond) and "LIMIT" in beyond, beyond
     latest = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 3", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-    assert re.search("Foreign Scan.*never executed", latest), latest
+    assert re.search("Iceberg Table.*never executed", latest), latest
 
 
 # --- what is computed, or decided, once
