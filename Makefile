@@ -2,7 +2,7 @@
 # PROFILE=release builds and installs optimised programs.
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
-.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
+.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-outage torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files remote compact archive turns vectors keys,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday application,$(WHAT)),$(WHAT).py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
@@ -66,6 +66,8 @@ torture-subscription: install ## replicate pgbench to Iceberg tables while the s
 	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
 torture-tiering: install ## tier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
 	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
+torture-outage: install ## run pgbench on hot rows while the lake is down and transactions are idle; SECONDS= RATE=
+	@.local/venv/bin/python tests/torture/outage/torture_outage.py --seconds $(or $(SECONDS),600) $(if $(RATE),--rate $(RATE))
 pairs: install ## compare pairs of concurrent statements on cold tables and heap tables; PART=changes|joins EVERY=
 	@.local/venv/bin/python tests/lib/row_pairs.py $(if $(PART),--part $(PART)) $(if $(EVERY),--every $(EVERY))
 histories: install ## check tokens and staleness on three servers and a standby while processes are killed; SECONDS= SEED=
