@@ -145,7 +145,7 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
             UNCONNECTED.set(UNCONNECTED.get() + u64::from(has_parent));
         }
         let mut merge = Merge::default();
-        merge.sort = plan.sorts_heap_part.then(|| HeapSort::new(node.cast(), &plan, &cold.conditions));
+        merge.sort = plan.sorts_heap_part.then(|| HeapSort::new(node.cast(), &plan));
         let state = State { plan, heap, cold, merge, marker: None };
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
     }

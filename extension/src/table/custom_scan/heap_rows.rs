@@ -10,7 +10,7 @@ use pgrx::{
 use super::plan::Plan;
 use crate::{
     delta::{bulk::View, heap_part},
-    pg::{compat, expressions, xact},
+    pg::{compat, expressions, node, xact},
     table::{hot_paths, old_rows, serializable},
 };
 
@@ -35,6 +35,8 @@ struct Lookup {
 pub struct HeapRows {
     pub child: Option<*mut pg_sys::PlanState>,
     lookup: Option<Lookup>,
+    /// The conditions that may be evaluated early, compiled at their first use.
+    filter: Option<*mut pg_sys::ExprState>,
     phase: Phase,
     /// No cold row can have the key, because the heap part has it.
     pub has_found_key: bool,
@@ -103,7 +105,7 @@ impl HeapRows {
                 scan: null_mut(),
             }
         });
-        Self { child, lookup, phase: Phase::Start, has_found_key: false, has_null_key: false }
+        Self { child, lookup, filter: None, phase: Phase::Start, has_found_key: false, has_null_key: false }
     }
 
     fn switch_to(&mut self, phase: Phase) {
@@ -161,6 +163,25 @@ impl HeapRows {
             self.switch_to(Phase::Done);
         }
         found
+    }
+
+    /// Whether a row satisfies the conditions that may be evaluated before the node's own test.
+    ///
+    /// # Safety
+    /// The node is running and has this plan, and the row is a result of [`Self::next`].
+    pub unsafe fn may_match(&mut self, (scan, plan): (&ScanState, &Plan), row: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: the conditions have no subplans, and their state lives as long as the executor.
+        unsafe {
+            let filter = *self.filter.get_or_insert_with(|| {
+                PgMemoryContexts::For((*scan.ps.state).es_query_cxt).switch_to(|_| {
+                    pg_sys::ExecInitQual(node::list(plan.expressions(scan).1), (&raw const scan.ps).cast_mut())
+                })
+            });
+            let context = scan.ps.ps_ExprContext;
+            pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
+            (*context).ecxt_scantuple = row;
+            pg_sys::ExecQual(filter, context)
+        }
     }
 
     /// Identifies the current lookup.

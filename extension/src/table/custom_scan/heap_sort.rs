@@ -11,12 +11,10 @@ use pgrx::{
 use super::{heap_rows::HeapRows, plan::Plan};
 use crate::{
     delta::bulk::View,
-    pg::{internals, interrupts, node},
+    pg::{internals, interrupts},
 };
 
 pub struct HeapSort {
-    /// The conditions that may be evaluated early.
-    filter: *mut pg_sys::ExprState,
     input: *mut TupleTableSlot,
     output: *mut TupleTableSlot,
     row: *mut TupleTableSlot,
@@ -26,8 +24,8 @@ pub struct HeapSort {
 
 impl HeapSort {
     /// # Safety
-    /// The node is being initialized, and has this plan and these conditions.
-    pub unsafe fn new(scan: *mut ScanState, plan: &Plan, conditions: &[*mut pg_sys::Node]) -> Self {
+    /// The node is being initialized, and has this plan.
+    pub unsafe fn new(scan: *mut ScanState, plan: &Plan) -> Self {
         // SAFETY: the descriptor has room for the keys and the TID, and the executor owns the slots.
         unsafe {
             let (table, estate) = ((*scan).ss_currentRelation, (*scan).ps.state);
@@ -37,7 +35,6 @@ impl HeapSort {
             }
             pg_sys::TupleDescInitEntry(columns, (*columns).natts as i16, std::ptr::null(), pg_sys::TIDOID, -1, 0);
             Self {
-                filter: pg_sys::ExecInitQual(node::list(conditions.iter().copied()), scan.cast()),
                 input: pg_sys::ExecInitExtraTupleSlot(estate, columns, &pg_sys::TTSOpsVirtual),
                 output: pg_sys::ExecInitExtraTupleSlot(estate, columns, &pg_sys::TTSOpsMinimalTuple),
                 row: pg_sys::table_slot_create(table, &raw mut (*estate).es_tupleTable),
@@ -94,15 +91,13 @@ impl HeapSort {
     ) -> *mut pg_sys::Tuplesortstate {
         // SAFETY: the input slot has a column for each key and for the TID, and the sort copies it.
         unsafe {
-            let (sort, context) = (self.begin(plan), scan.ps.ps_ExprContext);
+            let sort = self.begin(plan);
             if self.returned == 0 {
                 pg_sys::tuplesort_set_bound(sort, plan.first_batch);
             }
             while let Some(row) = heap.next(scan, view) {
                 interrupts::serve();
-                pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
-                (*context).ecxt_scantuple = row;
-                if pg_sys::ExecQual(self.filter, context) {
+                if heap.may_match((scan, plan), row) {
                     let TupleTableSlot { tts_values: values, tts_isnull: nulls, .. } =
                         *pg_sys::ExecClearTuple(self.input);
                     for (at, key) in plan.order.iter().enumerate() {

@@ -84,30 +84,35 @@ impl Merge {
     ) -> Result<Next> {
         // SAFETY: each side has a slot of its own, in which a row stays until the next one is fetched.
         unsafe {
-            if self.hot.is_none() && !self.has_no_more_hot_rows {
+            let is_new = self.hot.is_none() && !self.has_no_more_hot_rows;
+            if is_new {
                 self.hot = match &mut self.sort {
                     Some(sort) => sort.next((node, plan), heap, &cold.nested.view),
                     None => heap.next(node, &cold.nested.view),
                 };
                 self.has_no_more_hot_rows = self.hot.is_none();
             }
+            let (key, mut bound) = (&plan.order[0], None);
             if !cold.has_started() {
                 if self.cutoff.is_none() {
                     self.cutoff = Lake::of(node.ss_currentRelation)?.map(|lake| ColdBounds::of_cutoff(&lake));
                 }
-                let key = &plan.order[0];
                 let bounds = self.cutoff.as_ref().filter(|cutoff| key.before_cold_rows(cutoff).is_some());
                 let bounds = bounds.unwrap_or_else(|| &cold.gate(node).bounds);
                 if let Some(row) = self.hot.take_if(|row| key.precedes_cold_rows(*row, bounds)) {
                     return Ok(Next::Hot(row));
                 }
-                if let Some((output, bound)) = self.marker_output.zip(key.before_cold_rows(bounds))
-                    && !std::mem::replace(&mut self.has_marked, true)
-                {
-                    return Ok(Next::Marker(
-                        *self.marker.get_or_insert_with(|| marker(node, output, bound.above.datum())),
-                    ));
-                }
+                bound = key.before_cold_rows(bounds);
+            }
+            // With `a = b`, an index on one column is sorted by the other only among the rows that match. Any other row must not
+            // let cold rows pass, so it goes to the node, which discards it.
+            if let Some(row) = self.hot.take_if(|row| is_new && !heap.may_match((node, plan), *row)) {
+                return Ok(Next::Hot(row));
+            }
+            if let Some((output, bound)) = self.marker_output.zip(bound)
+                && !std::mem::replace(&mut self.has_marked, true)
+            {
+                return Ok(Next::Marker(*self.marker.get_or_insert_with(|| marker(node, output, bound.above.datum()))));
             }
             let (slot, comparator) = self.opened.get_or_insert_with(|| {
                 let slot = new_slot(node, (*node.ss_currentRelation).rd_att, &pg_sys::TTSOpsHeapTuple);
