@@ -175,12 +175,13 @@ pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut
             }
             Some(_) => {}
         }
-        let Some(cold) = of_node(plan).filter(|_| !join.is_null()).map(|state| &mut state.cold) else {
+        let Some(State { cold, plan: planned, .. }) = of_node(plan).filter(|_| !join.is_null()) else {
             return pg_sys::planstate_tree_walker_impl(plan, Some(connect), join);
         };
         // The innermost loop comes last, and changes its keys most often.
         let relid = (*(*plan).plan.cast::<pg_sys::Scan>()).scanrelid;
-        cold.batches = KeyBatches::new(join.cast(), relid, &cold.conditions).or(cold.batches.take());
+        let is_safe = |_: &KeyBatches| !planned.may_stop_early || outer_rows::has_no_side_effects(join.cast());
+        cold.batches = KeyBatches::new(join.cast(), relid, &cold.conditions).filter(is_safe).or(cold.batches.take());
         false
     }
 }

@@ -250,6 +250,8 @@ unsafe extern "C-unwind" fn plan(
             sorts_heap_part: private.get(1) == Some(&1),
             is_joined: !(*path).path.param_info.is_null(),
             is_only_a_page: is_page && (*root).query_level == 1 && (*(*root).glob).subplans.is_null(),
+            may_stop_early: std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref())
+                .any(|level| level.tuple_fraction > 0.0),
             order,
             index: lookup.as_ref().map(|lookup| lookup.index.to_u32()),
             operators: lookup.iter().flat_map(|lookup| &lookup.keys).map(|(operator, _)| operator.to_u32()).collect(),

@@ -1,7 +1,7 @@
 //! Reads the outer side of a nested loop ahead, so that an inner scan can look up many keys with one query.
 //!
-//! This begins only once an inner scan has needed the lake. A hash join could have read the same rows just as early, so no
-//! statement can depend on the difference.
+//! This begins only once an inner scan has needed the lake. A statement that stops early would never have read some of those
+//! rows, so it is read ahead only if that [has no side effects](has_no_side_effects).
 
 use std::{cell::RefCell, ptr::null_mut};
 
@@ -46,6 +46,35 @@ impl Drop for OuterRows {
 fn find(outer: *mut PlanState) -> Option<*mut OuterRows> {
     // SAFETY: a reader removes its entry when it is dropped.
     READERS.with_borrow(|all| all.iter().copied().find(|reader| unsafe { (**reader).outer } == outer))
+}
+
+/// Whether the outer side of a join neither locks rows nor calls a volatile function.
+///
+/// # Safety
+/// The join is initialized.
+pub unsafe fn has_no_side_effects(join: *mut NestLoopState) -> bool {
+    #[pg_guard]
+    unsafe extern "C-unwind" fn has_any(state: *mut PlanState, context: *mut std::ffi::c_void) -> bool {
+        use pg_sys::NodeTag::{T_CteScan, T_HashJoin, T_LockRows, T_MergeJoin, T_NestLoop, T_ValuesScan};
+        // SAFETY: the node is null or initialized, and each cast follows a check of the tag.
+        unsafe {
+            let Some(plan) = state.as_ref().map(|state| state.plan) else { return false };
+            let is_volatile = |list: *mut pg_sys::List| pg_sys::contain_volatile_functions(list.cast());
+            let has_own = match (*plan).type_ {
+                T_LockRows => true,
+                T_NestLoop | T_HashJoin | T_MergeJoin => is_volatile((*plan.cast::<pg_sys::Join>()).joinqual),
+                T_ValuesScan => is_volatile((*plan.cast::<pg_sys::ValuesScan>()).values_lists),
+                T_CteScan => has_any((*state.cast::<pg_sys::CteScanState>()).cteplanstate, context),
+                _ => false,
+            };
+            has_own
+                || is_volatile((*plan).targetlist)
+                || is_volatile((*plan).qual)
+                || pg_sys::planstate_tree_walker_impl(state, Some(has_any), context)
+        }
+    }
+    // SAFETY: the join has an outer side.
+    unsafe { !has_any((*join).js.ps.lefttree, null_mut()) }
 }
 
 impl OuterRows {

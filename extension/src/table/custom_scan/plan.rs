@@ -22,6 +22,8 @@ pub struct Plan {
     pub is_joined: bool,
     /// The statement returns a page of this table that begins with hot rows, and reads nothing else.
     pub is_only_a_page: bool,
+    /// A LIMIT, a cursor or EXISTS may stop this query or one that contains it.
+    pub may_stop_early: bool,
     pub order: Vec<SortKey>,
     /// No child has that order.
     pub sorts_heap_part: bool,
