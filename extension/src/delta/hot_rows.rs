@@ -1,5 +1,5 @@
 //! The heap part of a table that is tiered by rows. It is the hot tier, so a drain takes only the rows that it is given, and
-//! only if they are below the cutoff. A row that the lake cannot store stays hot.
+//! only if they are below the cutoff. A row that is locked, or that the lake cannot store, stays hot.
 
 use std::{
     ptr::null_mut,
@@ -70,6 +70,32 @@ unsafe fn is_due(table: Relation, cutoff: &Cutoff, row: *mut TupleTableSlot) -> 
     unsafe { cutoff.is_above(row) && storable::check(table, row).is_ok() }
 }
 
+/// Returns false if another transaction has locked a row. It may have done so while the row was above the cutoff, without
+/// excluding drains, and waiting for it here would deadlock as soon as it needs a cold row.
+unsafe fn try_lock(table: Relation, row: *mut TupleTableSlot) -> bool {
+    // SAFETY: the slot has a stored row of the open table, and pins its buffer.
+    unsafe {
+        let mut tuple = *pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut());
+        if u32::from((*tuple.t_data).t_infomask) & pg_sys::HEAP_XMAX_INVALID != 0 {
+            return true;
+        }
+        let (mode, wait) = (pg_sys::LockTupleMode::LockTupleExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
+        let (command, mut buffer, mut failure) = (pg_sys::GetCurrentCommandId(true), 0, Default::default());
+        let result = pg_sys::heap_lock_tuple(
+            table,
+            &raw mut tuple,
+            command,
+            mode,
+            wait,
+            false,
+            &raw mut buffer,
+            &raw mut failure,
+        );
+        pg_sys::ReleaseBuffer(buffer);
+        result != pg_sys::TM_Result::TM_WouldBlock
+    }
+}
+
 /// Finds about `limit` due rows in the blocks from `first` on, without blocking writers. Also returns the block with which to
 /// continue, unless the table has ended.
 pub fn find_due(
@@ -131,6 +157,9 @@ pub(super) unsafe fn drain(
             block_of(at) < size && internals::fetch_stored(table, &raw mut at, snapshot, row)
         };
         let mut take = |at| {
+            if !try_lock(table, row) {
+                return Ok(());
+            }
             moved.push(at);
             versions.add_stored(row);
             sender.add(row).and_then(|()| heap_drain::remove(table, at))
