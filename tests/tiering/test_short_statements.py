@@ -113,6 +113,20 @@ def test_a_sorted_scan_continues(shop, form, statement):
 
 
 @pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("condition", ["invoice = id", "id = invoice"])
+def test_a_column_that_equals_the_sort_key_does_not_change_the_order(shop, form, condition):
+    shop.compare(form, f"SELECT id FROM orders WHERE {condition} ORDER BY id DESC LIMIT 5 FOR UPDATE", f"UPDATE orders SET invoice = 1 WHERE id = {ROWS}")
+    shop.compare(form, f"SELECT max(id) FROM orders WHERE {condition}", f"UPDATE orders SET invoice = 1 WHERE id = {ROWS}")
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_loop_has_no_side_effects_beyond_its_limit(shop, form):
+    jobs = "SELECT id FROM picks WHERE n > 0 AND pg_try_advisory_xact_lock(7, n::int) OFFSET 0"
+    take = f"SELECT FROM ({jobs}) AS p, LATERAL (SELECT FROM orders WHERE id = p.id LIMIT 1 FOR SHARE) AS o LIMIT 2"
+    shop.compare(form, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND classid = 7", take)
+
+
+@pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("join", JOINS)
 @pytest.mark.parametrize("statement", BATCHES)
 def test_keys_reach_the_scan_in_batches(shop, form, join, statement):
@@ -182,6 +196,39 @@ def test_a_writer_follows_a_hot_row_into_the_lake(shop, own, change):
             waits_for(watcher, writer.pid, "Lock")
         assert writer.works().rowcount == 1
         assert db.execute("SELECT note FROM orders WHERE id >= 50000 AND id < 50001").fetchall() == [("x",)]
+
+
+def test_a_locked_row_stays_hot(shop, own):
+    move = "SELECT coldfront._drain_rows('orders'::regclass, rows) FROM coldfront._due_rows('orders'::regclass, 0, 10)"
+    is_cold = 'SELECT FROM coldfront_cold."own_by_rows.orders" WHERE id = 50001'
+    with shop.session("own_by_rows", "none") as db, shop.session("own_by_rows") as child:
+        db.execute(f"SET lock_timeout = '10s'; INSERT INTO orders VALUES (50001, {NEW})")
+        with child.transaction(force_rollback=True):
+            child.execute("INSERT INTO items VALUES (50001)")
+            db.execute(f"UPDATE orders SET ts = {OLD} WHERE id = 50001")
+            db.execute(move)
+            assert db.execute(is_cold).rowcount == 0
+        db.execute(move)
+        assert db.execute(is_cold).rowcount == 1
+        assert db.execute("DELETE FROM orders WHERE id = 50001").rowcount == 1
+
+
+@pytest.mark.parametrize("key", ["ALTER TABLE t ADD FOREIGN KEY (id, ts) REFERENCES other", "ALTER TABLE other ADD FOREIGN KEY (id, ts) REFERENCES t"])
+def test_a_cutover_holds_no_lock_while_it_waits_for_a_related_table(shop, key):
+    with shop.session("public", "none") as db, shop.session("public", "none") as idle:
+        db.execute(f"""CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts); CREATE TABLE other (LIKE t INCLUDING ALL);
+                       CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
+                       CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO ('2100-01-01');
+                       INSERT INTO t VALUES (1, {OLD}); INSERT INTO other TABLE t; {key}""")
+        db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '90 days', method => 'partitions')")
+        with idle.transaction():
+            idle.execute("TABLE other")
+            archiver = Running(db, "", lambda *_: run_program(shop.pg, "archiver", "run", "--table", "public.t"))
+            waiting = "SELECT wait_event FROM pg_stat_activity WHERE query LIKE 'SELECT coldfront._attempt%' AND wait_event_type = 'Lock'"
+            assert wait_until("the cutover to wait", lambda: db.execute(waiting).fetchone()) == ("virtualxid",)
+        archiver.works()
+        assert db.execute("SELECT tableoid::regclass::text FROM t").fetchall() == [("_t_cold",)]
+        db.execute("DROP TABLE t, other")
 
 
 @pytest.fixture(scope="module")

@@ -31,6 +31,16 @@ CREATE OR REPLACE FUNCTION coldfront._request_locks(p_relations oid[], p_mode te
                                                     p_is_upgrade boolean DEFAULT false) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_locks_wrapper';
 
+-- Returns the other tables that foreign keys connect with a part of a partitioned table. Adding or removing a partition
+-- locks them too.
+CREATE OR REPLACE FUNCTION coldfront._key_partners(p_relation oid) RETURNS oid[]
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT DISTINCT partner FROM pg_constraint, unnest(ARRAY[conrelid, confrelid]) AS partner
+                  WHERE contype = 'f' AND p_relation IN (conrelid, confrelid)
+                    AND pg_partition_root(partner) IS DISTINCT FROM pg_partition_root(p_relation)
+                  ORDER BY 1);
+$$;
+
 -- Reports whether other transactions that have read a relation might still write to it. Returns 'waiting' if one is
 -- blocked by this session, 'open' if one is in a multi-statement transaction, and NULL otherwise. The function is
 -- SECURITY DEFINER so that it can see other sessions.

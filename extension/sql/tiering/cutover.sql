@@ -1,10 +1,10 @@
 -- The cutover, which atomically moves a range from the hot tier to the cold tier, and the cleanup after it.
 
--- Locks the table and its hot tier exclusively, and returns the number of captured changes that remain to be applied.
--- The caller sets a short lock_timeout. The cold partition is not locked yet, so another session can still apply the
--- last changes. The write lock is not taken: only that session writes to Iceberg now, and a writer may hold the
--- relation while it waits for the write lock. A statement that names the hot table locks that first, so under
--- contention the caller alternates between the two orders.
+-- Locks the table, its hot tier and the partners of its foreign keys exclusively, and returns the number of captured
+-- changes that remain to be applied. The caller sets a short lock_timeout. The cold partition is not locked yet, so
+-- another session can still apply the last changes. The write lock is not taken: only that session writes to Iceberg
+-- now, and a writer may hold the relation while it waits for the write lock. A statement that names the hot table locks
+-- that first, so under contention the caller alternates between the two orders.
 CREATE OR REPLACE FUNCTION coldfront._attempt_lock(p_attempt bigint, p_hot_first boolean DEFAULT false) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -14,7 +14,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(v_table);
     PERFORM coldfront._request_locks(CASE WHEN p_hot_first THEN coldfront._relation_tree(v.root) || v_table::oid
-                                          ELSE v_table::oid || coldfront._relation_tree(v.root) END);
+                                          ELSE v_table::oid || coldfront._relation_tree(v.root) END
+                                     || coldfront._key_partners((v.a).leaves[1]));
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;
 END

@@ -76,6 +76,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new regclass, p_from text, p_to text)
     RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._request_locks(p_new::oid || coldfront._key_partners(p_parent), 'SHARE ROW EXCLUSIVE');
     SELECT coldfront._alter_as_owner(p_parent,
                                      format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)',
                                             p_parent, p_new, p_from, p_to));
@@ -155,6 +156,8 @@ BEGIN
             v_name := left(regexp_replace(p_config.table_name::text, '[^\x20-\x7e]', '_', 'g'), 40) || '_'
                       || left(md5(v_value), 12);
         END IF;
+        PERFORM coldfront._request_locks(ARRAY[p_root::oid]),
+                coldfront._request_locks(p_root::oid || coldfront._key_partners(p_root), 'SHARE ROW EXCLUSIVE');
         EXECUTE format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
                        v_schema, v_name, p_root, v_value, p_key);
         EXECUTE format('ALTER TABLE %I.%I OWNER TO %I',

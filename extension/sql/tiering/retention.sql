@@ -120,7 +120,8 @@ BEGIN
             p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid]) FROM pg_inherits WHERE inhrelid = p_leaf;
+    PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
+       FROM pg_inherits WHERE inhrelid = p_leaf;
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
                    (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
     IF (SELECT expiration FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table)
