@@ -1,4 +1,4 @@
-//! Enforces retention. Cold rows are deleted, and partitions of tables without a cold tier are dropped or detached.
+//! Enforces retention. Rows are deleted, and partitions of tables without a cold tier are dropped or detached.
 
 use std::time::Instant;
 
@@ -21,6 +21,22 @@ pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
         .during(what)?;
     if rows > 0 {
         tracing::info!(table = %work.table, rows, "deleted cold rows past retention");
+    }
+    work.count(metrics::EXPIRED_ROWS_TOTAL, rows);
+    work.record_phase("expire", began);
+    Ok(())
+}
+
+/// Deletes from both tiers of a table that is tiered by rows.
+pub async fn all_rows(work: &mut Work<'_>) -> Result<()> {
+    let (began, table) = (Instant::now(), &work.table);
+    let (what, query) = ("deleting rows past retention", "SELECT coldfront._expire_rows($1, $2)");
+    let rows: i64 = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
+        sqlx::query_scalar(query).bind(&table.schema).bind(&table.name).fetch_one(&mut **t).await
+    })
+    .await?;
+    if rows > 0 {
+        tracing::info!(table = %work.table, rows, "deleted rows past retention");
     }
     work.count(metrics::EXPIRED_ROWS_TOTAL, rows);
     work.record_phase("expire", began);

@@ -41,6 +41,10 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
         output::line(format_args!("{}: would archive up to {shown}", work.table));
         after = Some(upper);
     }
+    show_expiry(&mut work, lifecycle, "cold rows").await
+}
+
+async fn show_expiry(work: &mut Work<'_>, lifecycle: &Lifecycle, rows: &str) -> Result<()> {
     if lifecycle.retention_period.is_some() {
         let expiry: Option<String> = sqlx::query_scalar("SELECT coldfront._expiry($1, $2)")
             .bind(&lifecycle.schema)
@@ -48,8 +52,8 @@ pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
             .fetch_one(&mut work.connection)
             .await
             .during("planning the pass")?;
-        let shown = with_timestamp(&mut work, lifecycle, &expiry.unwrap_or_default()).await?;
-        output::line(format_args!("{}: would delete cold rows before {shown}", work.table));
+        let shown = with_timestamp(work, lifecycle, &expiry.unwrap_or_default()).await?;
+        output::line(format_args!("{}: would delete {rows} before {shown}", work.table));
     }
     Ok(())
 }
@@ -65,7 +69,7 @@ async fn show_rows(work: &mut Work<'_>, lifecycle: &Lifecycle, column: &str) -> 
     .during("planning the pass")?;
     let shown = with_timestamp(work, lifecycle, &cutoff).await?;
     output::line(format_args!("{}: would archive the rows whose {column} is before {shown}", work.table));
-    Ok(())
+    show_expiry(work, lifecycle, &format!("the rows whose {column} is")).await
 }
 
 /// A partition key for display. An id is followed by the timestamp that it encodes.
@@ -113,11 +117,13 @@ async fn show_expired(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> 
 pub fn as_sql(lifecycle: &Lifecycle) -> String {
     let table = format!("{}, {}", literal(&lifecycle.schema), literal(&lifecycle.table));
     if lifecycle.time_column.is_some() {
+        let expire = format!("\n-- Finally:\nSELECT coldfront._expire_rows({table});");
         return format!(
             "-- {}\nSET lock_timeout = '100ms';\nSELECT * FROM coldfront._row_tiers({table});\n-- For each relation:\n\
              SELECT coldfront._for_owner(:relation, '_advance_row_cutoff');\nSELECT coldfront._begin_row_pass(:relation);\n\
-             -- Until it is done:\nSELECT * FROM coldfront._move_rows(:relation, 20000);\nSELECT coldfront._next_row_phase(:relation);",
-            lifecycle.name()
+             -- Until it is done:\nSELECT * FROM coldfront._move_rows(:relation, 20000);\nSELECT coldfront._next_row_phase(:relation);{}",
+            lifecycle.name(),
+            if lifecycle.retention_period.is_some() { &expire } else { "" }
         );
     }
     let mut lines = vec![

@@ -1,5 +1,6 @@
-//! The pass over a table that is tiered by rows: advance the cutoff, move the rows below it in short batches and, if those were
-//! most of the table, give their space back. `extension/sql/tiering/row_passes.sql` records the progress, so a pass can stop at any point.
+//! The pass over a table that is tiered by rows: advance the cutoff, move the rows below it in short batches, give their space
+//! back if those were most of the table, and enforce retention. `extension/sql/tiering/row_passes.sql` records the progress, so
+//! a pass can stop at any point.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +8,9 @@ use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
 use sqlx::{AssertSqlSafe, Postgres};
 
+use super::expire;
 use crate::db::{During, LockRetries, with_lock_retries};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
 use crate::metrics;
@@ -32,6 +34,17 @@ struct Tier<'a, 'w> {
 }
 
 pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
+    let outcome = visit_tiers(work, lifecycle).await;
+    // A long transaction can delay the other steps in every pass, and must not keep rows past their retention.
+    if matches!(outcome, Ok(()) | Err(Error::Busy { .. }))
+        && lifecycle.reload(&mut work.connection).await?.is_some_and(|now| now.retention_period.is_some())
+    {
+        expire::all_rows(work).await?;
+    }
+    outcome
+}
+
+async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     let began = Instant::now();
     // Pages that VACUUM leaves in the kernel's cache would delay the syncs of a later batch, for which writers wait.
     sqlx::raw_sql("SET backend_flush_after = '1MB'")

@@ -179,6 +179,7 @@ BEGIN
     NEW.makes_partitions := NEW.makes_partitions OR (NEW.premake <> OLD.premake) IS TRUE;
     IF NEW.time_column IS NOT NULL THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
+        PERFORM coldfront._check_ids(NEW, false) WHERE NEW.retention_period IS NOT NULL;
         RETURN NEW;
     END IF;
     v_root := coldfront._hot_table(NEW.schema_name, NEW.table_name);

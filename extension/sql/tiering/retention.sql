@@ -1,4 +1,4 @@
--- Retention. Expired cold rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
+-- Retention. Expired rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
 
 -- Returns the smallest key to retain, or NULL if there is no retention period. It is rounded down, so that only whole
 -- periods expire.
@@ -6,11 +6,17 @@ CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURN
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 DECLARE
     v_config coldfront.partition_config;
+    v_type   text;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
+    IF v_config.time_column IS NULL THEN
+        v_type := (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type;
+    ELSE
+        v_type := coldfront._time_type(coldfront._configured_table(v_config), v_config.time_column);
+    END IF;
     RETURN coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
-        (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type, v_config);
+                             v_type, v_config);
 END
 $$;
 
@@ -30,26 +36,57 @@ BEGIN
 END
 $$;
 
--- Whether a foreign key refers to a table, so that its rows cannot be removed without PostgreSQL's checks and actions.
+-- Whether a foreign key refers to a table or to one of its partitions, so that its rows cannot be removed without
+-- PostgreSQL's checks and actions.
 CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid = format('%I.%I', p_schema, p_table)::regclass);
+    SELECT EXISTS (SELECT FROM pg_constraint
+                    WHERE contype = 'f' AND format('%I.%I', p_schema, p_table)::regclass
+                                            IN (SELECT confrelid UNION SELECT pg_partition_ancestors(confrelid)));
 $$;
 
--- Deletes the expired cold rows as a superuser, who can keep triggers from firing, as they do not when whole
--- files are removed.
+-- Deletes the expired rows as a superuser, who can keep triggers from firing, as they do not when whole files are
+-- removed. If the table is tiered by rows, its hot tier can have such rows too.
 CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE
-    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_key   record := coldfront._range_key(coldfront._hot_table(v_entry.schema_name, v_entry.table_name));
+    v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
+    v_key    record;
+    v_rows   text;
 BEGIN
-    PERFORM set_config('session_replication_role', 'origin', true)
-      WHERE coldfront._is_referenced(v_entry.schema_name, v_entry.table_name);
-    RETURN coldfront._as_owner(p_table,
-                               format('DELETE FROM %s WHERE %I < %L::%s',
-                                      coldfront._heap_part(v_entry.foreign_table), v_key.key_column,
-                                      coldfront._cold_expiry(v_entry.schema_name, v_entry.table_name), v_key.key_type));
+    IF v_config.time_column IS NULL THEN
+        v_key := coldfront._range_key(coldfront._hot_table(v_config.schema_name, v_config.table_name));
+        v_rows := format('%s WHERE %I < %L::%s', coldfront._heap_part((coldfront._entry_of(p_table)).foreign_table),
+                         v_key.key_column, coldfront._cold_expiry(v_config.schema_name, v_config.table_name),
+                         v_key.key_type);
+    ELSE
+        -- The children of a table that is not partitioned are not part of its lifecycle.
+        v_rows := format('%s %s WHERE %I < %L', (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'),
+                         p_table, v_config.time_column, coldfront._expiry(v_config.schema_name, v_config.table_name));
+        -- A DELETE without rows would still fire the statement's triggers, and wait for a drain.
+        IF coldfront._as_owner(p_table, format('SELECT FROM %s LIMIT 1', v_rows)) = 0 THEN
+            RETURN 0;
+        END IF;
+    END IF;
+    IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN
+        PERFORM set_config('session_replication_role', 'origin', true);
+        -- A security-restricted operation cannot defer a trigger.
+        SET CONSTRAINTS ALL IMMEDIATE;
+    END IF;
+    RETURN coldfront._as_owner(p_table, 'DELETE FROM ' || v_rows);
+END
+$$;
+
+-- Deletes the expired rows of a table that is tiered by rows, and returns their number. One statement covers all
+-- partitions, because their rows may refer to each other.
+CREATE OR REPLACE FUNCTION coldfront._expire_rows(p_schema text, p_table text) RETURNS bigint
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table regclass := format('%I.%I', p_schema, p_table);
+BEGIN
+    PERFORM coldfront._refuse_foreign((coldfront._entry_of(t)).iceberg_table)
+       FROM coldfront._row_tiered_parts(v_table) AS t;
+    RETURN coldfront._for_owner(v_table, '_delete_expired');
 END
 $$;
 

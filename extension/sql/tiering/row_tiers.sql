@@ -100,9 +100,9 @@ BEGIN
                                              p_config, v_root, p_config.time_column));
     RETURN QUERY SELECT * FROM coldfront._column_obstacles(v_root, v_root::text);
     RETURN QUERY
-        SELECT '0A000', format('%s is tiered by rows, which needs a hot period and has no retention period', v_root),
-               'Delete expired rows with DELETE, or drop their partitions.'
-         WHERE p_config.hot_period IS NULL OR p_config.retention_period IS NOT NULL;
+        SELECT '0A000', format('%s is tiered by rows, which needs a hot period', v_root),
+               'coldfront.untier_table() ends tiering.'
+         WHERE p_config.hot_period IS NULL;
     RETURN QUERY SELECT '0A000', format('%s is tiered by rows, so the archiver cannot create its partitions', v_root),
                         'Omit premake, and remove an existing lifecycle.' WHERE p_config.makes_partitions;
     RETURN QUERY

@@ -93,6 +93,12 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._describe_expiry(p coldfront.partition_config) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
+    SELECT to_char(date_trunc(coldfront._period_unit(p.period), now() - p.retention_period),
+                   '"; the next pass deletes the rows from before" YYYY-MM-DD HH24:MI "UTC"');
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._list_obstacles(p_obstacles coldfront._obstacle[]) RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT string_agg(concat_ws(' ', '*', rtrim(problem, '.') || '.', nullif(hint, '')), E'\n')
@@ -231,7 +237,7 @@ BEGIN
     END IF;
     v_obstacles := v_obstacles || ARRAY(
         SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o
-         WHERE v_former IS NULL AND v_has_times
+         WHERE (v_former IS NULL OR retention_period IS NOT NULL) AND v_has_times
            AND NOT EXISTS (SELECT FROM unnest(v_obstacles) WHERE state IN ('22023', '42809')));
     IF v_whole <> '{}' THEN
         RAISE NOTICE 'coldfront: the partitions of % cannot be archived whole, so each is tiered by rows', relation
@@ -247,6 +253,7 @@ BEGIN
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
         v_summary := ': ' || coldfront._estimate_savings(v_config, v_column);
     END IF;
+    v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
     IF dry_run IS NOT FALSE THEN
         RAISE NOTICE 'coldfront: % would be tiered by %', relation, concat(v_method, v_summary);
         RETURN;

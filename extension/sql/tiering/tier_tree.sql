@@ -9,6 +9,7 @@ CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RE
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';
 
 -- Runs a statement that evaluates the expressions of a table as its owner, and returns the number of changed rows.
+-- It sees all rows, even if the table forces row security on its owner.
 CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_wrapper';
 

@@ -54,9 +54,8 @@ fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
     Spi::connect_mut(|client| {
         // A query is analyzed first, because the owner may lack access to the schema.
         let prepared = client.prepare_mut(statement, &[])?;
-        privilege::as_restricted_owner(catalog::owner(table), || {
-            client.update(&prepared, None, &[]).map(|rows| rows.len() as i64)
-        })
+        let run = || client.update(&prepared, None, &[]).map(|rows| rows.len() as i64);
+        privilege::as_restricted_owner(catalog::owner(table), || privilege::without_forced_row_security(run))
     })
     .map_err(failed)
     .or_raise()
