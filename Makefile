@@ -64,7 +64,7 @@ torture-keys: install ## kill processes while 16 writers upsert the same keys of
 	@.local/venv/bin/python tests/torture/keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
 torture-subscription: install ## replicate pgbench to Iceberg tables while the subscriber is killed; SECONDS= KILLS= RATE= SEED=
 	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
-torture-tiering: install ## tier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
+torture-tiering: install ## tier and untier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
 	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
 torture-outage: install ## run pgbench on hot rows while the lake is down and transactions are idle; SECONDS= RATE=
 	@.local/venv/bin/python tests/torture/outage/torture_outage.py --seconds $(or $(SECONDS),600) $(if $(RATE),--rate $(RATE))

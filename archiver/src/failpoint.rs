@@ -25,6 +25,7 @@ pub const ADVANCING: &str = "advancing";
 pub const MOVING: &str = "moving";
 pub const PACKING: &str = "packing";
 pub const REINDEXING: &str = "reindexing";
+/// These belong to the command `restore`, and to a pass that brings rows back for a longer hot period.
 pub const RESTORING: &str = "restoring";
 pub const RESTORED: &str = "restored";
 

@@ -59,8 +59,9 @@ async fn show_expiry(work: &mut Work<'_>, lifecycle: &Lifecycle, rows: &str) -> 
 }
 
 async fn show_rows(work: &mut Work<'_>, lifecycle: &Lifecycle, column: &str) -> Result<()> {
-    let cutoff: String = sqlx::query_scalar(
-        "SELECT coldfront._row_cutoff(c) FROM coldfront.partition_config AS c WHERE schema_name = $1 AND table_name = $2",
+    let (cutoff, restores_rows): (String, bool) = sqlx::query_as(
+        "SELECT coldfront._row_cutoff(c), restores_rows FROM coldfront.partition_config AS c \
+         WHERE schema_name = $1 AND table_name = $2",
     )
     .bind(&lifecycle.schema)
     .bind(&lifecycle.table)
@@ -68,6 +69,9 @@ async fn show_rows(work: &mut Work<'_>, lifecycle: &Lifecycle, column: &str) -> 
     .await
     .during("planning the pass")?;
     let shown = with_timestamp(work, lifecycle, &cutoff).await?;
+    if restores_rows {
+        output::line(format_args!("{}: would restore the cold rows whose {column} is {shown} or later", work.table));
+    }
     output::line(format_args!("{}: would archive the rows whose {column} is before {shown}", work.table));
     show_expiry(work, lifecycle, &format!("the rows whose {column} is")).await
 }
@@ -120,7 +124,11 @@ pub fn as_sql(lifecycle: &Lifecycle) -> String {
         let expire = format!("\n-- Finally:\nSELECT coldfront._expire_rows({table});");
         return format!(
             "-- {}\nSET lock_timeout = '100ms';\nSELECT * FROM coldfront._row_tiers({table});\n-- For each relation:\n\
-             SELECT coldfront._for_owner(:relation, '_advance_row_cutoff');\nSELECT coldfront._begin_row_pass(:relation);\n\
+             SELECT coldfront._for_owner(:relation, '_advance_row_cutoff');\n\
+             -- While coldfront._restore_bound(:relation) is not NULL:\n\
+             SELECT * FROM coldfront._restore_rows(:relation, coldfront._restore_bound(:relation));\n\
+             SELECT coldfront._for_owner(:relation, '_lower_row_cutoff');\n\
+             -- Then:\nSELECT coldfront._begin_row_pass(:relation);\n\
              -- Until it is done:\nSELECT * FROM coldfront._move_rows(:relation, 20000);\nSELECT coldfront._next_row_phase(:relation);{}",
             lifecycle.name(),
             if lifecycle.retention_period.is_some() { &expire } else { "" }

@@ -1,6 +1,6 @@
-//! The pass over a table that is tiered by rows: advance the cutoff, move the rows below it in short batches, give their space
-//! back if those were most of the table, and enforce retention. `extension/sql/tiering/row_passes.sql` records the progress, so
-//! a pass can stop at any point.
+//! The pass over a table that is tiered by rows: advance the cutoff, or restore rows and lower it, move the rows below it in short
+//! batches, give their space back if those were most of the table, and enforce retention.
+//! `extension/sql/tiering/row_passes.sql` records the progress, so a pass can stop at any point.
 
 use std::time::{Duration, Instant};
 
@@ -70,6 +70,9 @@ impl Tier<'_, '_> {
     async fn run(&mut self) -> Result<bool> {
         let advance = "SELECT coldfront._for_owner($1, '_advance_row_cutoff')";
         self.step::<(Option<String>,)>("advancing the cutoff", advance, 0, Some(failpoint::ADVANCING)).await?;
+        if !self.restore_rows().await? {
+            return Ok(false);
+        }
         let (mut phase,): (String,) =
             self.step("beginning the pass", "SELECT coldfront._begin_row_pass($1)", 0, None).await?;
         loop {
@@ -109,6 +112,26 @@ impl Tier<'_, '_> {
         }
         let has_time = !self.work.settings.is_automatic || self.began.elapsed() < AUTOMATIC_TIME;
         Ok(has_time && self.lifecycle.reload(&mut self.work.connection).await?.is_some())
+    }
+
+    /// Brings back the cold rows that a longer hot period covers, until the cutoff could be lowered.
+    async fn restore_rows(&mut self) -> Result<bool> {
+        let (what, is_due) = ("restoring rows", "SELECT coldfront._restore_bound($1) IS NOT NULL");
+        let batch = "SELECT settled_by, blocks_others FROM coldfront._restore_rows($1, coldfront._restore_bound($1))";
+        let lower = "SELECT coldfront._for_owner($1, '_lower_row_cutoff')";
+        while self.step::<(bool,)>(what, is_due, 0, None).await?.0 {
+            let began = Instant::now();
+            let (settled_by, blocks_others): (Option<i64>, Option<bool>) =
+                self.step(what, batch, 0, Some(failpoint::RESTORING)).await?;
+            if !self.rest(began, blocks_others == Some(true)).await? {
+                return Ok(false);
+            }
+            if let Some(settled_by) = settled_by {
+                self.wait_for_snapshots(what, settled_by + 1).await?;
+                self.step::<(Option<String>,)>("lowering the cutoff", lower, 0, Some(failpoint::RESTORED)).await?;
+            }
+        }
+        Ok(true)
     }
 
     async fn move_rows(&mut self) -> Result<bool> {
@@ -165,13 +188,18 @@ impl Tier<'_, '_> {
     async fn vacuum_after_snapshots(&mut self) -> Result<()> {
         let (what, now) = ("shrinking the heap", "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint");
         let (horizon,): (i64,) = self.step(what, now, 0, None).await?;
+        self.wait_for_snapshots(what, horizon).await?;
+        self.maintain(format!("VACUUM {}", self.name)).await
+    }
+
+    async fn wait_for_snapshots(&mut self, what: &str, horizon: i64) -> Result<()> {
         let mut tries = LockRetries::new(self.work.settings.lock_wait);
         while let (Some::<i32>(pid),) =
             self.step(what, "SELECT coldfront._holder_of_old_rows($2)", horizon, None).await?
         {
             tries.skip(what, format!("the transaction of process {pid} still needs the rows that were moved")).await?;
         }
-        self.maintain(format!("VACUUM {}", self.name)).await
+        Ok(())
     }
 
     async fn reindex(&mut self) -> Result<()> {

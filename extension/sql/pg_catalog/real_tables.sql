@@ -34,6 +34,15 @@ BEGIN
 END
 $$;
 
+-- Reverses _switch_access_method. The caller has locked the table, whose own storage has all its rows.
+CREATE OR REPLACE FUNCTION coldfront._switch_to_heap(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE pg_class AS c SET relam = m.oid, reloptions = nullif(array_remove(reloptions, 'has_cold_rows=true'), '{}')
+      FROM pg_am AS m
+     WHERE c.oid = p_table AND m.amname = 'heap';
+    DELETE FROM pg_depend WHERE (classid, objid, refclassid) = ('pg_class'::regclass, p_table, 'pg_am'::regclass);
+$$;
+
 -- Gives the parts the row security of their table, unless they have policies of their own. That closes them to direct
 -- access, and does not affect access through the table. On a foreign table, which ALTER TABLE would reject, it only
 -- hides the statistics. A delta has no values, and extension/src/hooks/permissions.rs guards it.

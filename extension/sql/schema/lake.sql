@@ -27,7 +27,7 @@ CREATE INDEX IF NOT EXISTS joint_commit_iceberg_table ON coldfront.joint_commit 
 GRANT SELECT ON coldfront.joint_commit TO coldfront_admin;
 COMMENT ON TABLE coldfront.joint_commit IS 'Recent commits that moved the cutoff of a table';
 COMMENT ON COLUMN coldfront.joint_commit.ordinal IS
-    '0 marks the last drain of release 0.2.0, whose transaction is in settled_by';
+    '0 marks the last drain of release 0.2.0, whose transaction is in settled_by, and -1 a lowered cutoff';
 COMMENT ON COLUMN coldfront.joint_commit.before IS 'Unused';
 COMMENT ON COLUMN coldfront.joint_commit.settled_by IS
     'The transaction that an older snapshot must see to read the table';

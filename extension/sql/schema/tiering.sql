@@ -34,6 +34,8 @@ ALTER TABLE coldfront.partition_config
     ADD COLUMN IF NOT EXISTS makes_partitions boolean NOT NULL DEFAULT true,
     -- Whether the background worker runs the archiver for the table.
     ADD COLUMN IF NOT EXISTS is_automatic boolean NOT NULL DEFAULT false,
+    -- Set when a change of the lifecycle calls for a lower cutoff. Neither an upgrade nor the clock brings rows back.
+    ADD COLUMN IF NOT EXISTS restores_rows boolean NOT NULL DEFAULT false,
     DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
     ADD CONSTRAINT partition_config_id_scheme_check
         CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
@@ -89,8 +91,7 @@ CREATE TABLE IF NOT EXISTS coldfront.row_pass (
     iceberg_table text PRIMARY KEY
         REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
     -- A pass that has moved most rows goes on to return their space to the file system.
-    phase         text NOT NULL DEFAULT 'moving rows'
-        CHECK (phase IN ('moving rows', 'shrinking the heap', 'rebuilding indexes', 'done')),
+    phase         text NOT NULL DEFAULT 'moving rows',
     next_block    bigint NOT NULL DEFAULT 0,
     blocks        bigint NOT NULL,
     rows_moved    bigint NOT NULL DEFAULT 0,
@@ -98,6 +99,12 @@ CREATE TABLE IF NOT EXISTS coldfront.row_pass (
     started_at    timestamptz NOT NULL DEFAULT pg_catalog.now(),
     finished_at   timestamptz
 );
+ALTER TABLE coldfront.row_pass
+    -- Set when no more rows are left to restore. A snapshot that sees this transaction finds all of them in the heap.
+    ADD COLUMN IF NOT EXISTS settled_by bigint,
+    DROP CONSTRAINT IF EXISTS row_pass_phase_check,
+    ADD CONSTRAINT row_pass_phase_check
+        CHECK (phase IN ('restoring rows', 'moving rows', 'shrinking the heap', 'rebuilding indexes', 'done'));
 COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
 

@@ -180,6 +180,7 @@ BEGIN
     IF NEW.time_column IS NOT NULL THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
         PERFORM coldfront._check_ids(NEW, false) WHERE NEW.retention_period IS NOT NULL;
+        NEW.restores_rows := coldfront._has_rows_to_restore(NEW);
         RETURN NEW;
     END IF;
     v_root := coldfront._hot_table(NEW.schema_name, NEW.table_name);

@@ -24,7 +24,8 @@ BEGIN
     IF v_config.time_column IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot restore a range of %.% because it is tiered by rows',
             quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '0A000', HINT = 'coldfront.untier_table() brings all its rows back.';
+            USING ERRCODE = '0A000',
+                  HINT = 'A longer hot period brings rows back, and coldfront.untier_table() all of them.';
     ELSIF v_entry IS NULL AND v_config.table_name IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: %.% has no cold rows: it has not been archived yet',
             quote_ident(p_schema), quote_ident(p_table)

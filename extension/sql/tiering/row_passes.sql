@@ -46,7 +46,11 @@ BEGIN
     IF coldfront._published_cutoff(v_entry.iceberg_table) IS DISTINCT FROM v_cutoff THEN
         PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.cutoff', v_cutoff);
     END IF;
-    DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase = 'done';
+    DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase IN ('restoring rows', 'done');
+    UPDATE coldfront.partition_config AS c SET restores_rows = false
+      FROM coldfront._row_lifecycle(p_table) AS l
+     WHERE (c.schema_name, c.table_name) = (l.schema_name, l.table_name)
+       AND CASE WHEN l.restores_rows THEN NOT coldfront._has_rows_to_restore(c) END;
     -- Returning space may keep failing, and must not delay the rows that have become due since.
     UPDATE coldfront.row_pass
        SET phase = 'moving rows', next_block = 0,

@@ -32,6 +32,13 @@ CREATE OR REPLACE FUNCTION coldfront._leaf_tables(p_table regclass) RETURNS SETO
     SELECT oid::regclass FROM tree WHERE relkind <> 'p' ORDER BY oid;
 $$;
 
+-- Returns the table, or those of its partitions, that are tiered by rows.
+CREATE OR REPLACE FUNCTION coldfront._row_tiered_parts(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT t FROM coldfront._leaf_tables(p_table) AS t
+     WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table);
+$$;
+
 -- Returns the lifecycle that tiers a table by rows, which for a partition may be that of an ancestor.
 CREATE OR REPLACE FUNCTION coldfront._row_lifecycle(p_table regclass) RETURNS coldfront.partition_config
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -80,6 +87,20 @@ BEGIN
     EXECUTE format('SELECT $1::%1$s < $2::%1$s', p_type) INTO v_is_below USING p_key, p_other;
     RETURN v_is_below;
 END
+$$;
+
+-- Returns the cutoff that a lifecycle calls for, if the table or partition has a higher one.
+CREATE OR REPLACE FUNCTION coldfront._lower_cutoff(p_config coldfront.partition_config, p_table regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT wanted FROM coldfront._row_cutoff(p_config) AS wanted, coldfront._table(coldfront._entry_of(p_table)) AS t
+     WHERE t.time_column = p_config.time_column
+       AND coldfront._is_below(wanted, t.cutoff, coldfront._time_type(p_table, p_config.time_column));
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._has_rows_to_restore(p_config coldfront.partition_config) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront._row_tiered_parts(coldfront._configured_table(p_config)) AS t
+                    WHERE coldfront._lower_cutoff(p_config, t) IS NOT NULL);
 $$;
 
 -- Lists everything that keeps a table from being tiered by rows.
@@ -143,6 +164,15 @@ BEGIN
 END
 $$;
 
+-- The caller has locked the table exclusively.
+CREATE OR REPLACE FUNCTION coldfront._write_row_cutoff(p_table regclass, p_cutoff text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)', foreign_table, p_cutoff))
+      FROM coldfront._table(coldfront._entry_of(p_table));
+    SELECT coldfront._forget_plans(p_table);
+$$;
+
+-- Raises the cutoff. A lower value changes nothing.
 CREATE OR REPLACE FUNCTION coldfront._set_row_cutoff(p_table regclass, p_cutoff text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -150,9 +180,7 @@ DECLARE
 BEGIN
     IF coldfront._is_below(v.cutoff, p_cutoff, coldfront._time_type(p_table, v.time_column)) THEN
         PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)',
-                                            v.foreign_table, p_cutoff)),
-                coldfront._forget_plans(p_table);
+        PERFORM coldfront._write_row_cutoff(p_table, p_cutoff);
     END IF;
 END
 $$;

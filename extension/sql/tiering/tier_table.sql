@@ -1,11 +1,4 @@
--- The procedures that start and end tiering, and the view of its progress.
-
--- Returns the table, or those of its partitions, that are tiered by rows.
-CREATE OR REPLACE FUNCTION coldfront._row_tiered_parts(p_table regclass) RETURNS SETOF regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT t FROM coldfront._leaf_tables(p_table) AS t
-     WHERE coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table);
-$$;
+-- The procedure that starts tiering, and the view of its progress.
 
 -- Returns the unit of a time column if its type or its values leave no doubt.
 CREATE OR REPLACE FUNCTION coldfront._guess_time_unit(p_table regclass, p_column name) RETURNS text
@@ -123,9 +116,9 @@ BEGIN
     SELECT * INTO v_config FROM coldfront.partition_config
      WHERE (schema_name, table_name) = (v_class.nspname, v_class.relname);
     IF NOT FOUND THEN
-        SELECT v_class.nspname, v_class.relname, 0, '2023-01-01 00:00:00+00', 'drop', false
+        SELECT v_class.nspname, v_class.relname, 0, '2023-01-01 00:00:00+00', 'drop', false, false
           INTO v_config.schema_name, v_config.table_name, v_config.premake, v_config.id_epoch,
-               v_config.expiration, v_config.makes_partitions;
+               v_config.expiration, v_config.makes_partitions, v_config.restores_rows;
     END IF;
     RETURN v_config;
 END
@@ -253,6 +246,9 @@ BEGIN
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
         v_summary := ': ' || coldfront._estimate_savings(v_config, v_column);
     END IF;
+    IF v_former = 'rows' AND v_obstacles = '{}' AND coldfront._has_rows_to_restore(v_config) THEN
+        v_summary := ': the cold rows within the hot period come back to PostgreSQL';
+    END IF;
     v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
     IF dry_run IS NOT FALSE THEN
         RAISE NOTICE 'coldfront: % would be tiered by %', relation, concat(v_method, v_summary);
@@ -269,51 +265,6 @@ END
 $$;
 COMMENT ON PROCEDURE coldfront.tier_table IS
     'Keeps the recent rows of a table in PostgreSQL, and moves the others to Iceberg in the background';
-
-CREATE OR REPLACE PROCEDURE coldfront.untier_table(relation regclass)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_config coldfront.partition_config := coldfront._own_lifecycle(relation);
-    v_entry  coldfront.tiered_views;
-    v_tiers  regclass[];
-    v_table  regclass;
-BEGIN
-    PERFORM coldfront._reject_on_standby();
-    -- A pass ends when it finds its lifecycle disabled, but could not see that before this transaction commits.
-    IF NOT pg_try_advisory_xact_lock(hashtextextended('coldfront_archiver:' || relation::oid, 0)) THEN
-        RAISE NOTICE 'coldfront: waiting for the archiver to finish its pass over %', relation;
-        PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_archiver:' || relation::oid, 0));
-    END IF;
-    v_entry := coldfront._entry_of(relation);
-    v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(relation));
-    IF v_config.time_column IS NULL AND (coldfront._row_lifecycle(relation)).time_column IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %',
-            relation, coldfront._configured_table(coldfront._row_lifecycle(relation))
-            USING ERRCODE = '55000', HINT = 'Pass that table, or detach the partition first.';
-    ELSIF coldfront._kind(v_entry) = 'by_partitions' THEN
-        UPDATE coldfront.partition_config SET enabled = false
-         WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-        PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
-        PERFORM coldfront.drain(relation) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
-        PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
-        PERFORM coldfront._lock_briefly(relation::text, 'ACCESS EXCLUSIVE'), coldfront._untier(v_entry, false);
-    ELSIF v_tiers = '{}' AND v_config.hot_period IS NULL THEN
-        RAISE EXCEPTION 'coldfront: % is not tiered', relation
-            USING ERRCODE = '55000',
-                  HINT = 'ALTER TABLE … SET ACCESS METHOD heap converts a table whose rows are all in Iceberg.';
-    END IF;
-    FOREACH v_table IN ARRAY v_tiers LOOP
-        -- The rewrite would make the indexes of an interrupted pass valid.
-        EXECUTE format('LOCK TABLE ONLY %1$s; %2$s ALTER TABLE %1$s SET ACCESS METHOD heap', v_table,
-                       (SELECT string_agg(format('DROP INDEX %s;', i), ' ')
-                          FROM coldfront._abandoned_indexes(v_table) AS i));
-    END LOOP;
-    DELETE FROM coldfront.partition_config
-     WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-END
-$$;
-COMMENT ON PROCEDURE coldfront.untier_table IS
-    'Brings the cold rows of a tiered table back to PostgreSQL, and makes it an ordinary table';
 
 -- A monitoring role has no privileges on the tables.
 -- This function takes no arguments, changes nothing and runs no code that a user defined.

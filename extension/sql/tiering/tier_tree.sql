@@ -4,7 +4,7 @@
 --         _events_cold      a real table, up to the cutoff
 --         _events           the hot table, from the cutoff, with the partition key and the partitions that events had
 
--- Calls _split_tiers, _join_tiers, _release_references or _delete_expired as a superuser, if the user owns the table.
+-- Calls one of a few functions, such as _split_tiers or _delete_expired, as a superuser, if the user owns the table.
 CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';
 

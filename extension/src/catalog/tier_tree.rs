@@ -96,6 +96,12 @@ impl Cutoff {
         Some(Self { key, ty, value })
     }
 
+    /// Returns another bound for the same column.
+    pub fn at(&self, literal: &str) -> Self {
+        // SAFETY: the input function returns a value of the cutoff's type.
+        unsafe { Self::new(self.key, self.ty, io::input_stored([Some(literal)].into_iter(), self.ty)[0]) }
+    }
+
     pub fn ty(&self) -> pg_sys::Oid {
         self.ty
     }

@@ -11,17 +11,17 @@ use pgrx::{
     pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
 };
 
-use super::{heap_drain, heap_part, row_versions::Moved};
+use super::{heap_drain, heap_part, row_copies::Copies, row_versions::Moved};
 use crate::{
     catalog::tier_tree::Cutoff,
     convert::storable,
     error::Result,
-    pg::{catalog, internals, interrupts, predicate::Locks, privilege},
+    pg::{catalog, internals, interrupts, privilege},
     txn::row_sender::RowSender,
 };
 
 /// The statements that change rows below the cutoff wait while a batch is moved.
-const BATCH_TIME: Duration = Duration::from_millis(200);
+pub const BATCH_TIME: Duration = Duration::from_millis(200);
 /// All statements that change rows wait while the heap is packed.
 const PACK_TIME: Duration = Duration::from_millis(80);
 /// One search reads at most 1 GiB, because its snapshot holds back VACUUM.
@@ -189,42 +189,26 @@ pub(super) unsafe fn drain(
 /// writers and drains. Tombstones keep the former TIDs of their successors, as they do after VACUUM FULL.
 pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
-    super::shmem::note_packing();
     // The rows get new places.
     Moved::default().record(table);
-    // SAFETY: the table and its indexes are open, and the snapshot is registered. Each copy outlives its use in the slot.
+    // SAFETY: the table is open, and the snapshot is registered.
     let pack = |table: Relation| unsafe {
         // This snapshot does not see the copies.
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+        let copies = Copies::open(table);
         internals::forget_insert_targets(table);
-        Locks::of(table).widen();
-        let (estate, target) =
-            (pg_sys::CreateExecutorState(), pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast());
-        pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);
-        pg_sys::ExecOpenIndices(target, false);
-        let stored = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
         let (mut end, mut has_room) = (end.min(blocks(table)), true);
         while has_room && end > 0 && began.elapsed() < PACK_TIME {
             end -= 1;
             scan_blocks(table, end..end + 1, snapshot, |row| {
-                let copy = pg_sys::heap_copytuple(pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut()));
-                internals::insert_moved(table, copy);
+                let copy = copies.store(row);
                 heap_drain::remove(table, (*row).tts_tid)?;
-                pg_sys::ExecStoreHeapTuple(copy, stored, false);
-                (*stored).tts_tableOid = (*table).rd_id;
-                pg_sys::ExecInsertIndexTuples(target, stored, estate, false, false, null_mut(), null_mut(), false);
+                copies.index(copy);
                 has_room = block_of((*copy).t_self) + 1 < end;
-                pg_sys::ExecClearTuple(stored);
-                (*estate).es_per_tuple_exprcontext.as_mut().into_iter().for_each(|context| {
-                    pg_sys::MemoryContextReset(context.ecxt_per_tuple_memory);
-                });
                 Ok(has_room)
             })?;
         }
-        pg_sys::ExecDropSingleTupleTableSlot(stored);
-        pg_sys::ExecCloseIndices(target);
-        pg_sys::FreeExecutorState(estate);
+        copies.close();
         pg_sys::UnregisterSnapshot(snapshot);
         Ok((has_room && end > 0).then_some(end))
     };

@@ -42,6 +42,7 @@ mod overlay;
 pub mod read;
 mod read_check;
 mod report;
+pub mod row_copies;
 pub mod row_identity;
 pub mod row_versions;
 pub mod search;

@@ -24,6 +24,8 @@ static STATE: PgLwLock<SharedState> =
 struct SharedState {
     /// The greatest transaction ID that has called [`note_packing`].
     last_packer: i64,
+    /// The number of calls of [`count_restore`].
+    restores: u64,
     /// Sequence number of the latest drain request or commit.
     last: u64,
     /// Address of the drain launcher's latch in shared memory.
@@ -116,11 +118,18 @@ impl SharedState {
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
     pgrx::pg_shmem_init!(
-        STATE = SharedState { last_packer: 0, last: 0, launcher: 0, used: 0, deltas: [Delta::default(); DELTAS_MAX] }
+        STATE = SharedState {
+            last_packer: 0,
+            restores: 0,
+            last: 0,
+            launcher: 0,
+            used: 0,
+            deltas: [Delta::default(); DELTAS_MAX]
+        }
     );
 }
 
-/// Records that this transaction moves rows within a heap part, which changes nothing in the lake.
+/// Records that this transaction gives rows new places in a heap part.
 pub fn note_packing() {
     let (id, mut state) = (crate::pg::xact::current_id(), STATE.exclusive());
     state.last_packer = state.last_packer.max(id);
@@ -130,6 +139,15 @@ pub fn note_packing() {
 pub fn may_miss_packing(snapshot: &pg_sys::SnapshotData) -> bool {
     let last = STATE.share().last_packer;
     last != 0 && (last as u32).wrapping_sub(snapshot.xmin.into_inner()) as i32 >= 0
+}
+
+/// Records that a batch of cold rows has entered the indexes of a hot tier. Call this before the batch commits.
+pub fn count_restore() {
+    STATE.exclusive().restores += 1;
+}
+
+pub fn restores() -> u64 {
+    STATE.share().restores
 }
 
 fn database() -> u32 {

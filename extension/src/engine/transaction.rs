@@ -248,7 +248,7 @@ pub enum Write {
     Unseen,
     /// Rows that queries read.
     Rows,
-    /// Rows that come from the delta.
+    /// Rows that move between PostgreSQL and the lake.
     Drained,
 }
 

@@ -77,6 +77,11 @@ fn _note_cutover(table_ref: &str, settled_by: i64) {
 }
 
 #[pg_extern]
+fn _note_lower_cutoff(table_ref: &str, settled_by: i64) {
+    joint::note_lower_cutoff(&parse_table_ref(table_ref), settled_by).or_raise();
+}
+
+#[pg_extern]
 fn _changes_are_unseen(table_ref: &str) {
     let table = parse_table_ref(table_ref);
     session::with(|s| s.txn.mark_unseen(table));

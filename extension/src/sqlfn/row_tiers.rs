@@ -10,6 +10,7 @@ use crate::{
     error::{Error, OrRaise},
     gucs,
     pg::{catalog, lock_queue::Blocker, locks},
+    table::restore,
     txn,
 };
 
@@ -43,6 +44,22 @@ fn _drain_rows(
     let delta = delta::of(foreign_table).expect("a real table has a delta");
     let moved = drain::run_with_batch(foreign_table, delta, &mut batch).or_raise();
     TableIterator::once((moved as i64, batch.next().map(|at| itemptr::item_pointer_get_both(at).0.into())))
+}
+
+#[pg_extern]
+fn _restore_batch(table: pg_sys::Oid, from: &str) -> TableIterator<'static, (name!(moved, i64), name!(is_done, bool))> {
+    let (moved, is_done) = restore::batch(table, &lock(table).1.at(from)).or_raise();
+    TableIterator::once((moved as i64, is_done))
+}
+
+/// A block or a procedure that calls another expects it to be atomic. Each of them adds an error context.
+#[pg_extern]
+fn _may_commit() -> bool {
+    // SAFETY: both are process-local, and each context is valid while it is on the stack.
+    unsafe {
+        pg_sys::SPI_inside_nonatomic_context()
+            && pg_sys::error_context_stack.as_ref().is_some_and(|procedure| procedure.previous.is_null())
+    }
 }
 
 #[pg_extern]

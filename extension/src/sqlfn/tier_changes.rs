@@ -68,7 +68,12 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
     let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass)::pg_catalog.text");
     let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into()]));
     match function {
-        "_split_tiers" | "_join_tiers" | "_release_references" | "_advance_row_cutoff" => {
+        "_split_tiers"
+        | "_join_tiers"
+        | "_release_references"
+        | "_advance_row_cutoff"
+        | "_lower_row_cutoff"
+        | "_remove_cold_tier" => {
             refuse_stale_catalogs(table);
             guard::while_suspended(run)
         }

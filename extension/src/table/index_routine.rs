@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     catalog::real_tables,
+    delta::shmem,
     error::OrRaise,
     pg::{internals, locks, memory::in_temporary_context, node, predicate, xact},
     scan::verification,
@@ -41,6 +42,8 @@ struct Fetch {
     /// The scan [looks for a row](looks_for_row), and may wait for a lock. The B-tree's own check of a key must not.
     is_search: bool,
     has_left_index: bool,
+    /// The value of [`shmem::restores`] when the search began.
+    restores: u64,
     /// Null, or a value that the memory context of this state owns.
     search: *mut Option<RowSearch>,
 }
@@ -210,6 +213,7 @@ unsafe extern "C-unwind" fn rescan(
         if looks_for_row(scan) {
             let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
             ((*fetch).is_search, (*fetch).has_left_index) = (true, false);
+            (*fetch).restores = restores();
             end_search(fetch);
             lock_to_search((*scan).heapRelation);
         }
@@ -280,7 +284,30 @@ unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDir
         if !looks_for_row(scan) {
             return next_in_index();
         }
-        (!(*(*scan).xs_heapfetch.cast::<Fetch>()).has_left_index && next_in_index()) || next_cold(scan)
+        let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
+        while !((!(*fetch).has_left_index && next_in_index()) || next_cold(scan)) {
+            if !may_have_missed_restore(scan) {
+                return false;
+            }
+            // Without new keys, a scan keeps its own.
+            rescan(scan, std::ptr::null_mut(), (*scan).numberOfKeys, std::ptr::null_mut(), 0);
+        }
+        true
+    }
+}
+
+#[pg_guard]
+extern "C-unwind" fn restores() -> u64 {
+    shmem::restores()
+}
+
+/// Whether a row may have left the lake for the heap part while a search was between the two.
+#[pg_guard]
+unsafe extern "C-unwind" fn may_have_missed_restore(scan: IndexScanDesc) -> bool {
+    // SAFETY: the scan has the fetch state of a real table, which is open.
+    unsafe {
+        (*(*scan).xs_heapfetch.cast::<Fetch>()).restores != shmem::restores()
+            && Lake::of((*scan).heapRelation).or_raise().is_some_and(|lake| lake.keeps_hot_rows)
     }
 }
 

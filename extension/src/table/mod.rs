@@ -35,6 +35,7 @@ mod originals;
 pub mod paths;
 mod per_snapshot;
 pub mod reads;
+pub mod restore;
 mod row_locks;
 mod row_search;
 mod sequential;

@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{lake::Lake, lookups, tier_expansion};
+use super::{lake::Lake, lookups, restore, tier_expansion};
 use crate::{
     catalog::{real_tables, table_changes},
     deparse::{table_rows, whole_rows},
@@ -83,6 +83,7 @@ pub unsafe extern "C-unwind" fn expand(
                         && (query != statement || is_cursor || !is_lookup(query, index, table))
                 };
                 let rows = if real_tables::is_real(table) {
+                    restore::refuse_earlier_snapshot((*entry).relid).or_raise();
                     let has_children = (*entry).inh && (*(*table).rd_rel).relhassubclass;
                     let lake = (!has_children && is_wanted()).then(|| Lake::of(table).or_raise()).flatten();
                     match lake {

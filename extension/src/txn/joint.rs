@@ -20,20 +20,35 @@ const TABLE: usize = 0;
 const ORDINAL: usize = 1;
 const SETTLED_BY: usize = 3;
 const COLUMNS: usize = 4;
+/// The ordinals of the notes of [`note_cutover`] and [`note_lower_cutoff`].
+const CUTOVER: i64 = 1;
+const LOWER_CUTOFF: i64 = -1;
 
 /// A move of the cutoff.
 struct Note {
     /// An older snapshot can still read the table if it sees this transaction.
     settled_by: pg_sys::TransactionId,
+    /// The note concerns the snapshots that miss this transaction.
     xmin: pg_sys::TransactionId,
+    is_lower_cutoff: bool,
     /// The row's position, unless another transaction is deleting it.
     at: Option<pg_sys::ItemPointerData>,
 }
 
 /// Records that this transaction moves a table's cutoff, and removes the notes that every snapshot sees.
 pub fn note_cutover(table: &TableRef, settled_by: i64) -> Result<()> {
+    note(table, CUTOVER, settled_by)
+}
+
+/// Like [`note_cutover`], for a table that is tiered by rows. No row has moved since `settled_by`, so every snapshot that
+/// sees that transaction fits the new cutoff.
+pub fn note_lower_cutoff(table: &TableRef, settled_by: i64) -> Result<()> {
+    note(table, LOWER_CUTOFF, settled_by)
+}
+
+fn note(table: &TableRef, ordinal: i64, settled_by: i64) -> Result<()> {
     let name = table.to_string().into_datum().unwrap_or(pg_sys::Datum::null());
-    let mut values: [_; COLUMNS] = [name, 1_i64.into(), pg_sys::Datum::null(), settled_by.into()];
+    let mut values: [_; COLUMNS] = [name, ordinal.into(), pg_sys::Datum::null(), settled_by.into()];
     let mut nulls: [_; COLUMNS] = [false, false, true, false];
     // SAFETY: the relation stays open while it is used; the arrays have an entry for each of its columns.
     unsafe {
@@ -121,6 +136,15 @@ pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
     }
 }
 
+/// Like [`refuse_missed_restore`], for a table that is tiered by rows. Its other notes do not affect its hot rows.
+pub fn refuse_missed_lower_cutoff(table: &TableRef) -> Result<()> {
+    // SAFETY: the transaction snapshot is an MVCC snapshot that stays valid.
+    match unsafe { missed_by(table, pg_sys::GetTransactionSnapshot()) }?.iter().any(|note| note.is_lower_cutoff) {
+        true => Err(serialization_failure("Some of them were restored to the heap.")),
+        false => Ok(()),
+    }
+}
+
 /// Fails with 40001 if the cutoff has moved after the transaction snapshot was taken.
 pub fn refuse_missed_cutover(table: &TableRef) -> Result<()> {
     // SAFETY: the transaction snapshot is an MVCC snapshot that stays valid.
@@ -191,9 +215,13 @@ fn notes(table: &TableRef) -> Result<Vec<Note>> {
             let is_frozen = u32::from((*header).t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
             // The other rows are the drains of release 0.2.0.
             if values[ORDINAL].value() != 0 && values[SETTLED_BY].value() as i64 >= 0 {
+                let settled_by = pg_sys::TransactionId::from(values[SETTLED_BY].value() as u32);
+                let is_lower_cutoff = values[ORDINAL].value() as i64 == LOWER_CUTOFF;
+                let xmin = if is_lower_cutoff { settled_by } else { (*header).t_choice.t_heap.t_xmin };
                 found.push(Note {
-                    settled_by: pg_sys::TransactionId::from(values[SETTLED_BY].value() as u32),
-                    xmin: if is_frozen { pg_sys::FrozenTransactionId } else { (*header).t_choice.t_heap.t_xmin },
+                    settled_by,
+                    xmin: if is_frozen { pg_sys::FrozenTransactionId } else { xmin },
+                    is_lower_cutoff,
                     at: (dirty.xmax == pg_sys::InvalidTransactionId).then_some(tuple.t_self),
                 });
             }

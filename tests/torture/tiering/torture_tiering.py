@@ -1,4 +1,4 @@
-"""Tiers a large unpartitioned table under a write load, and then again while processes are killed.
+"""Tiers and untiers a large unpartitioned table under a write load, and then again while processes are killed.
 
     torture_tiering.py [--rows N] [--kills N] [--seed S]
 
@@ -25,6 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 
 from bare import Bare  # noqa: E402
 from leave import leave  # noqa: E402
+from probe import Running  # noqa: E402
 from stack import LOCAL, wait_until  # noqa: E402
 
 WRITERS = 4
@@ -88,6 +89,17 @@ class Load:
         for thread in self.threads:
             thread.join(120)
 
+    def violations(self, kills: int) -> list[str]:
+        found = [f"{error.sqlstate}: {error}" for error in self.errors if not kills or error.sqlstate not in EXPECTED]
+        lost = "SELECT count(*) FROM (SELECT unnest(%s::uuid[]) EXCEPT SELECT name FROM ledger) AS lost"
+        if query(self.bare, lost, self.acknowledged) != (0,) or query(self.bare, IS_RIGHT) != (True,):
+            found.append("rows were lost or duplicated")
+        return found
+
+    def report(self) -> str:
+        times = sorted(self.seconds)
+        return f"{len(times)} writes, p99 {times[len(times) * 99 // 100]:.3f} s, longest {times[-1]:.2f} s"
+
 
 def query(bare: Bare, sql: str, *parameters) -> tuple:
     with bare.connect() as db:
@@ -133,17 +145,34 @@ def run(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[str
             wait_until("the server", lambda: query(bare, "WITH f AS (DELETE FROM coldfront.archive_failure), p AS (DELETE FROM coldfront.last_pass) SELECT 1"))
     took = time.monotonic() - began
     load.stop()
-    violations += [f"{error.sqlstate}: {error}" for error in load.errors if not kills or error.sqlstate not in EXPECTED]
-    lost = "SELECT count(*) FROM (SELECT unnest(%s::uuid[]) EXCEPT SELECT name FROM ledger) AS lost"
-    if query(bare, lost, load.acknowledged) != (0,) or query(bare, IS_RIGHT) != (True,):
-        violations.append("rows were lost or duplicated")
+    violations += load.violations(kills)
     if query(bare, "SELECT count(*) FROM pg_index WHERE indrelid = 't'::regclass AND NOT indisvalid") != (0,):
         violations.append("an invalid index was left")
     heap, lake = query(bare, "SELECT pg_total_relation_size('t'), lake_bytes FROM coldfront.table_size('t')")
-    times = sorted(load.seconds)
     space = f"{before >> 20} MiB before, {heap >> 20} MiB in PostgreSQL and {lake >> 20} MiB in Iceberg after"
-    writes = f"{len(times)} writes, p99 {times[len(times) * 99 // 100]:.3f} s, longest {times[-1]:.2f} s"
-    return violations, f"{rows} rows in {took:.0f} s, " + (f"kills: {killed}" if kills else f"{writes}, {space}")
+    return violations, f"{rows} rows in {took:.0f} s, " + (f"kills: {killed}" if kills else f"{load.report()}, {space}")
+
+
+def untier(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[str], str]:
+    """Like run(), for the way back."""
+    load, began, violations, killed = Load(bare, rows, rng.randrange(1 << 30)), time.monotonic(), [], 0
+    while wait_until("the server", lambda: query(bare, "SELECT coldfront._is_real('t')"), 120, bare.pg.log)[0]:
+        with bare.connect() as db:
+            call = Running(db, "CALL coldfront.untier_table('t')")
+            if killed < kills:
+                time.sleep(rng.uniform(0, 2))
+                killed += kill(bare, rng.choice(["server", "engine"]))
+                with suppress(psycopg.Error):
+                    db.cancel()
+            call.join(3600)
+        if call.error and not (kills and call.error.sqlstate in {*EXPECTED, "57014"}):
+            violations.append(f"untier_table(): {call.error}")
+            break
+        if not wait_until("the server", lambda: query(bare, IS_RIGHT), 120, bare.pg.log)[0]:
+            violations.append("wrong sums after untier_table()")
+    took = time.monotonic() - began
+    load.stop()
+    return violations + load.violations(kills), f"back in {took:.0f} s, " + (f"{killed} kills" if kills else load.report())
 
 
 def main() -> int:
@@ -155,7 +184,8 @@ def main() -> int:
     rng = random.Random(chosen.seed)
     os.umask(0o022)
     with Bare(LOCAL / "tests" / f"torture-tiering-{os.getpid()}", **SETTINGS) as bare:
-        runs = [run(bare, chosen.rows, 0, rng), *([run(bare, chosen.rows // 5, chosen.kills, rng)] if chosen.kills else [])]
+        rounds = [(chosen.rows, 0), *([(chosen.rows // 5, chosen.kills)] if chosen.kills else [])]
+        runs = [step(bare, rows, kills, rng) for rows, kills in rounds for step in (run, untier)]
         violations = [violation for found, _ in runs for violation in found]
         bare.keep = bool(violations)
     print(*violations[:10], sep="\n")

@@ -1,0 +1,114 @@
+-- Brings the cold rows of a table that is tiered by rows back in batches, for a longer hot period or for
+-- untier_table(). The cutoff is lowered, or the cold tier removed, only once no snapshot needs the rows in the lake.
+
+CREATE OR REPLACE FUNCTION coldfront._restore_batch(p_table oid, p_from text, OUT moved bigint, OUT is_done boolean)
+    RETURNS SETOF record
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_restore_batch_wrapper';
+
+-- Records that this transaction lowers the cutoff. A snapshot that misses p_settled_by would not find all rows.
+CREATE OR REPLACE FUNCTION coldfront._note_lower_cutoff(p_ref text, p_settled_by bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_lower_cutoff_wrapper';
+
+-- Returns the cutoff to which a pass should lower that of a table or a partition, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._restore_bound(p_table regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN c.restores_rows THEN coldfront._lower_cutoff(c, p_table) END
+      FROM coldfront._row_lifecycle(p_table) AS c;
+$$;
+
+-- Moves the next batch of the cold rows at or above p_from. Once none is left, settled_by is the transaction that a
+-- snapshot must see to find all of them in the heap.
+CREATE OR REPLACE FUNCTION coldfront._restore_rows(p_table regclass, p_from text, OUT moved bigint,
+                                                   OUT settled_by bigint, OUT blocks_others boolean)
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry   coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_is_done boolean;
+BEGIN
+    -- A copy of the database would take the rows away from the original.
+    PERFORM coldfront._require_file_owner(v_entry.iceberg_table, NULL);
+    PERFORM coldfront._lock_for_batch(p_table);
+    DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'restoring rows';
+    INSERT INTO coldfront.row_pass (iceberg_table, phase, blocks, bytes_before)
+    VALUES (v_entry.iceberg_table, 'restoring rows', 0, pg_total_relation_size(p_table))
+        ON CONFLICT DO NOTHING;
+    PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name) WHERE FOUND;
+    SELECT * INTO moved, v_is_done FROM coldfront._restore_batch(p_table, p_from);
+    -- A repetition that finds nothing does not make the caller wait for newer snapshots.
+    UPDATE coldfront.row_pass AS p
+       SET rows_moved = rows_moved + moved,
+           settled_by = CASE WHEN v_is_done THEN coalesce(CASE WHEN moved = 0 THEN p.settled_by END,
+                                                          pg_current_xact_id()::text::bigint) END
+     WHERE iceberg_table = v_entry.iceberg_table
+    RETURNING p.settled_by INTO settled_by;
+    blocks_others := coldfront._blocks_others();
+END
+$$;
+
+-- Locks a table exclusively, and returns true, if all its rows at or above p_from are in the heap. The lake is read
+-- before anyone has to wait. A drain may have added the new version of an updated row since the last batch.
+CREATE OR REPLACE FUNCTION coldfront._lock_if_restored(p_table regclass, p_from text) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry   coldfront.tiered_views := coldfront._entry_of(p_table);
+    v         record := coldfront._table(v_entry);
+    v_version text;
+    v_is_left boolean;
+BEGIN
+    PERFORM coldfront._interrupt_autovacuum(p_table);
+    v_version := coldfront._table_version(v_entry.iceberg_table);
+    EXECUTE format('SELECT EXISTS (SELECT FROM %1$s WHERE %2$I >= %3$L AND %2$I < %4$L)',
+                   v.foreign_table, v.time_column, p_from, v.cutoff)
+       INTO v_is_left;
+    IF v_is_left THEN
+        RETURN false;
+    END IF;
+    PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
+    RETURN coldfront._table_version(v_entry.iceberg_table) IS NOT DISTINCT FROM v_version
+       AND EXISTS (SELECT FROM coldfront.row_pass
+                    WHERE iceberg_table = v_entry.iceberg_table AND phase = 'restoring rows'
+                      AND settled_by IS NOT NULL);
+END
+$$;
+
+-- Completes the restore for a longer hot period, unless more batches are needed. A superuser calls this for the owner.
+CREATE OR REPLACE FUNCTION coldfront._lower_row_cutoff(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cutoff text := coldfront._restore_bound(p_table);
+BEGIN
+    IF v_cutoff IS NOT NULL AND coldfront._lock_if_restored(p_table, v_cutoff) THEN
+        PERFORM coldfront._write_row_cutoff(p_table, v_cutoff);
+        -- The snapshots of a standby cannot be waited for.
+        PERFORM coldfront._note_lower_cutoff(iceberg_table, settled_by) FROM coldfront.row_pass
+          WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+    END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._least_time(p_table regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._key_min(coldfront._time_type(p_table, time_column))
+      FROM coldfront._table(coldfront._entry_of(p_table));
+$$;
+
+-- The caller has locked the table.
+CREATE OR REPLACE FUNCTION coldfront._drop_abandoned_indexes(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    EXECUTE coalesce((SELECT string_agg(format('DROP INDEX %s;', i), ' ')
+                        FROM coldfront._abandoned_indexes(p_table) AS i), '');
+END
+$$;
+
+-- Makes a table a heap table again, unless more batches are needed. A superuser calls this for the owner.
+CREATE OR REPLACE FUNCTION coldfront._remove_cold_tier(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._lock_if_restored(p_table, coldfront._least_time(p_table)) THEN
+        PERFORM coldfront._drop_abandoned_indexes(p_table);
+        PERFORM coldfront._switch_to_heap(p_table);
+        PERFORM coldfront._unbind_table(p_table);
+    END IF;
+END
+$$;

@@ -1,0 +1,177 @@
+-- The procedure that ends tiering.
+
+-- Whether the calling procedure is the client's whole statement, outside of a transaction block.
+CREATE OR REPLACE FUNCTION coldfront._may_commit() RETURNS boolean
+    LANGUAGE c AS 'MODULE_PATHNAME', '_may_commit_wrapper';
+
+CREATE OR REPLACE FUNCTION coldfront._archiver_key(p_table regclass) RETURNS bigint
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT hashtextextended('coldfront_archiver:' || p_table::oid, 0);
+$$;
+
+-- Returns the lifecycle of a table whose tiering the caller may end.
+CREATE OR REPLACE FUNCTION coldfront._lifecycle_to_end(p_table regclass) RETURNS coldfront.partition_config
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    IF v_config.time_column IS NULL AND (coldfront._row_lifecycle(p_table)).time_column IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: % is a partition of the tiered table %',
+            p_table, coldfront._configured_table(coldfront._row_lifecycle(p_table))
+            USING ERRCODE = '55000', HINT = 'Pass that table, or detach the partition first.';
+    END IF;
+    RETURN v_config;
+END
+$$;
+
+-- Ends tiering in the caller's transaction.
+CREATE OR REPLACE FUNCTION coldfront._untier_at_once(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
+    v_entry  coldfront.tiered_views;
+    v_tiers  regclass[];
+    v_table  regclass;
+BEGIN
+    -- A pass ends when it finds its lifecycle disabled, but could not see that before this transaction commits.
+    IF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
+        RAISE NOTICE 'coldfront: waiting for the archiver to finish its pass over %', p_table;
+        PERFORM pg_advisory_xact_lock(coldfront._archiver_key(p_table));
+    END IF;
+    v_entry := coldfront._entry_of(p_table);
+    v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(p_table));
+    IF coldfront._kind(v_entry) = 'by_partitions' THEN
+        UPDATE coldfront.partition_config SET enabled = false
+         WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+        PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
+        PERFORM coldfront.drain(p_table) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
+        PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
+        PERFORM coldfront._lock_briefly(p_table::text, 'ACCESS EXCLUSIVE'), coldfront._untier(v_entry, false);
+    ELSIF v_tiers = '{}' AND v_config.hot_period IS NULL THEN
+        RAISE EXCEPTION 'coldfront: % is not tiered', p_table
+            USING ERRCODE = '55000',
+                  HINT = 'ALTER TABLE … SET ACCESS METHOD heap converts a table whose rows are all in Iceberg.';
+    END IF;
+    FOREACH v_table IN ARRAY v_tiers LOOP
+        -- The rewrite would make the indexes of an interrupted pass valid.
+        PERFORM coldfront._request_locks(ARRAY[v_table::oid]), coldfront._drop_abandoned_indexes(v_table);
+        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
+    END LOOP;
+    DELETE FROM coldfront.partition_config
+     WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+END
+$$;
+
+-- Returns whether the rows can come back in batches, and if so, stops the archiver.
+CREATE OR REPLACE FUNCTION coldfront._begin_untiering(p_table regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
+BEGIN
+    PERFORM coldfront._require_file_owner(iceberg_table, coldfront._lake_token(iceberg_table))
+       FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t);
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE coldfront.partition_config SET enabled = false
+     WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+    RETURN true;
+END
+$$;
+
+-- Takes the next step, and returns for how many seconds the caller should pause, or NULL at the end. It raises 55P03
+-- if it has to wait for other sessions. Writers that have waited for a batch get as much time as it took.
+CREATE OR REPLACE FUNCTION coldfront._try_untier_step(p_table regclass) RETURNS float8
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
+    v_began  timestamptz := clock_timestamp();
+    v_tier   regclass;
+    v_batch  record;
+    v_holder integer;
+BEGIN
+    PERFORM set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), true);
+    IF v_config.enabled THEN
+        RAISE EXCEPTION 'coldfront: the lifecycle of % was enabled again, so the table stays tiered', p_table
+            USING ERRCODE = '55000';
+    ELSIF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
+        RAISE EXCEPTION 'coldfront: the archiver is working on %', p_table USING ERRCODE = '55P03';
+    END IF;
+    -- All partitions get their rows back first, so that one wait for old snapshots serves them all.
+    SELECT t, p.settled_by INTO v_batch
+      FROM coldfront._row_tiered_parts(p_table) AS t
+      LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table
+     ORDER BY p.settled_by NULLS FIRST, t LIMIT 1;
+    v_tier := v_batch.t;
+    IF v_batch.settled_by IS NOT NULL THEN
+        v_holder := coldfront._holder_of_old_rows(v_batch.settled_by + 1);
+        IF v_holder IS NOT NULL THEN
+            RAISE EXCEPTION 'coldfront: the transaction of process % may still need the cold tier of %',
+                v_holder, v_tier
+                USING ERRCODE = '55P03';
+        END IF;
+        PERFORM coldfront._for_owner(v_tier, '_remove_cold_tier');
+        -- If the tier is still there, the next step is another batch.
+        UPDATE coldfront.row_pass SET settled_by = NULL
+         WHERE iceberg_table = (coldfront._entry_of(v_tier)).iceberg_table;
+    ELSIF v_tier IS NOT NULL THEN
+        v_batch := coldfront._restore_rows(v_tier, coldfront._least_time(v_tier));
+        RETURN CASE WHEN v_batch.blocks_others THEN least(extract(epoch FROM clock_timestamp() - v_began), 2)
+                    ELSE 0 END;
+    END IF;
+    IF EXISTS (SELECT FROM coldfront._row_tiered_parts(p_table)) THEN
+        RETURN 0;
+    END IF;
+    DELETE FROM coldfront.partition_config
+     WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+    RETURN NULL;
+END
+$$;
+
+-- Like _try_untier_step, but asks for a pause while it is blocked, until the session's lock_timeout has passed.
+CREATE OR REPLACE FUNCTION coldfront._untier_step(p_table regclass, INOUT blocked_since timestamptz,
+                                                  INOUT has_told boolean, OUT pause_s float8)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    pause_s := coldfront._try_untier_step(p_table);
+    SELECT NULL, false INTO blocked_since, has_told;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    blocked_since := coalesce(blocked_since, now());
+    IF clock_timestamp() - blocked_since > nullif(current_setting('lock_timeout')::interval, '0') THEN
+        RAISE EXCEPTION '%', SQLERRM
+            USING ERRCODE = '55P03', HINT = 'Call coldfront.untier_table() again to continue.';
+    ELSIF NOT has_told AND clock_timestamp() - blocked_since > '1 second' THEN
+        RAISE NOTICE '%', SQLERRM USING HINT = 'coldfront.untier_table() waits, and blocks no other session meanwhile.';
+        has_told := true;
+    END IF;
+    pause_s := 0.05 + 0.1 * random();
+END
+$$;
+
+-- A procedure with a SET clause cannot commit, so this one qualifies every name and uses no operator.
+CREATE OR REPLACE PROCEDURE coldfront.untier_table(relation regclass)
+    LANGUAGE plpgsql AS $$
+DECLARE
+    v_may_commit    pg_catalog.bool := coldfront._may_commit();
+    v_blocked_since pg_catalog.timestamptz;
+    v_has_told      pg_catalog.bool := false;
+    v_pause_s       pg_catalog.float8;
+BEGIN
+    IF NOT (v_may_commit AND coldfront._begin_untiering(relation)) THEN
+        PERFORM coldfront._untier_at_once(relation);
+        RETURN;
+    END IF;
+    COMMIT;
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    LOOP
+        SELECT * INTO v_blocked_since, v_has_told, v_pause_s
+          FROM coldfront._untier_step(relation, v_blocked_since, v_has_told);
+        COMMIT AND CHAIN;
+        EXIT WHEN v_pause_s IS NULL;
+        PERFORM pg_catalog.pg_sleep(v_pause_s);
+    END LOOP;
+END
+$$;
+COMMENT ON PROCEDURE coldfront.untier_table IS
+    'Brings the cold rows of a tiered table back to PostgreSQL, and makes it an ordinary table';

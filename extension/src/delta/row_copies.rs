@@ -1,0 +1,78 @@
+//! Stores rows in a heap part that only change their place. No trigger fires, and logical decoding does not see them.
+
+use std::ptr::null_mut;
+
+use pgrx::pg_sys::{self, HeapTuple, Relation, TupleTableSlot};
+
+use super::shmem;
+use crate::pg::{internals, predicate::Locks};
+
+/// After an error, PostgreSQL releases what this holds.
+pub struct Copies {
+    table: Relation,
+    estate: *mut pg_sys::EState,
+    target: *mut pg_sys::ResultRelInfo,
+    stored: *mut TupleTableSlot,
+}
+
+impl Copies {
+    /// # Safety
+    /// The table stays open until [`Self::close`], and the transaction has locked out the writers of the rows.
+    pub unsafe fn open(table: Relation) -> Self {
+        shmem::note_packing();
+        // SAFETY: the table is open, and zeroes are the initial state of a result relation.
+        unsafe {
+            // A deferred check skips a row that has moved by then, and a running statement would skip it too.
+            pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
+            Locks::of(table).widen();
+            let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();
+            pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);
+            pg_sys::ExecOpenIndices(target, false);
+            let stored = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
+            Self { table, estate: pg_sys::CreateExecutorState(), target, stored }
+        }
+    }
+
+    /// Inserts the copy of a row, which is allocated in the current memory context and has no index entries yet.
+    ///
+    /// # Safety
+    /// The slot has a row of the table.
+    pub unsafe fn store(&self, row: *mut TupleTableSlot) -> HeapTuple {
+        // SAFETY: the table is open, and the copy has its row type.
+        unsafe {
+            let copy = pg_sys::ExecCopySlotHeapTuple(row);
+            internals::insert_moved(self.table, copy);
+            copy
+        }
+    }
+
+    /// Adds a copy to the indexes, and so runs the code of the table's owner. Returns false if a deferrable key may have a
+    /// duplicate.
+    ///
+    /// # Safety
+    /// [`Self::store`] has returned the copy.
+    pub unsafe fn index(&self, copy: HeapTuple) -> bool {
+        // SAFETY: the indexes are open, and the copy outlives its use in the slot.
+        unsafe {
+            let (stored, estate, none) = (self.stored, self.estate, null_mut());
+            pg_sys::ExecStoreHeapTuple(copy, stored, false);
+            (*stored).tts_tableOid = (*self.table).rd_id;
+            let doubtful =
+                pg_sys::ExecInsertIndexTuples(self.target, stored, estate, false, false, null_mut(), none, false);
+            pg_sys::ExecClearTuple(stored);
+            if let Some(context) = (*estate).es_per_tuple_exprcontext.as_mut() {
+                pg_sys::MemoryContextReset(context.ecxt_per_tuple_memory);
+            }
+            doubtful.is_null()
+        }
+    }
+
+    pub fn close(self) {
+        // SAFETY: `open` has created these, and they are released once.
+        unsafe {
+            pg_sys::ExecDropSingleTupleTableSlot(self.stored);
+            pg_sys::ExecCloseIndices(self.target);
+            pg_sys::FreeExecutorState(self.estate);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Moves cold rows of a table that is tiered by rows back to its heap part. A batch is a drain in reverse: one joint commit
+//! stores the rows in PostgreSQL and deletes them from the lake, so every snapshot sees each row once.
+
+use std::{ptr::null_mut, time::Instant};
+
+use coldfront_core::write::{Action, RowIds};
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, Relation},
+};
+
+use super::{
+    cold_scan::{ColdScan, Request},
+    lake::Lake,
+};
+use crate::{
+    catalog::{table::Table, tier_tree::Cutoff},
+    delta::{self, hot_rows::BATCH_TIME, row_copies::Copies, shmem},
+    engine::{row_set::RowSet, transaction::Write, write},
+    error::Result,
+    fdw::Nested,
+    pg::{catalog, internals, interrupts, node, privilege, xact},
+    txn::joint,
+};
+
+/// Moves rows at or above `from` for as long as writers may wait. Returns their number, and whether none is left.
+pub fn batch(table: pg_sys::Oid, from: &Cutoff) -> Result<(u64, bool)> {
+    // SAFETY: the table is open.
+    let lake = catalog::with_relation(table, pg_sys::RowExclusiveLock, |opened| unsafe { Lake::of(opened) })?
+        .expect("a table that is tiered by rows has a lake");
+    // This takes the locks, and leaves no change that refers to the position of a row.
+    delta::drain_with_bulk_writes(lake.foreign_table, lake.delta)?;
+    lake.lock_rows()?;
+    xact::see_last_command();
+    // SAFETY: the table is open, and its cold rows are locked.
+    let (rows, is_done) = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { copy(opened, &lake, from) })?;
+    shmem::count_restore();
+    if let Some(input) = rows.send()? {
+        // Like a drain, this commit is of no use without its PostgreSQL part, so another copy of the database must not see it.
+        let delete = vec![Action::Delete(RowIds::Input(input))];
+        if write::apply(&lake.cold.table, delete, Write::Drained, xact::writing_command())?.deleted != rows.len() {
+            return Err(joint::serialization_failure("Another program has changed the cold rows."));
+        }
+    }
+    Ok((rows.len(), is_done))
+}
+
+/// Returns the rows that it has copied to the heap part, and whether those are all.
+unsafe fn copy(table: Relation, lake: &Lake, from: &Cutoff) -> Result<(RowSet, bool)> {
+    // SAFETY: the table is open, the snapshot is registered, and the slot owns its row whatever the current context is.
+    xact::with_newest_snapshot(|snapshot| unsafe {
+        let request = Request {
+            descriptor: (*table).rd_att,
+            needs: &|_| true,
+            conditions: &[from.condition(node::column(1, lake.table, from.key).cast(), false).cast()],
+            parameters: null_mut(),
+            snapshot,
+            ignores_isolation: true,
+            nested: Nested { is_for_write: true, ..Nested::default() },
+        };
+        let mut scan = ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext);
+        let (row, copies) = (pg_sys::table_slot_create(table, null_mut()), Copies::open(table));
+        let (mut rows, mut memory) = (RowSet::default(), PgMemoryContexts::new("coldfront row"));
+        let mut next = scan.next(row)?;
+        let began = Instant::now();
+        // The expressions of indexes are the owner's code.
+        privilege::as_restricted_owner(catalog::owner(lake.table), || {
+            while let Some(id) = next.filter(|_| rows.is_empty() || began.elapsed() < BATCH_TIME) {
+                interrupts::serve();
+                // The lake still has the row, so its keys are checked against the heap part alone.
+                let is_unique = memory.switch_to(|_| {
+                    let copy = copies.store(row);
+                    internals::as_heap(table, || copies.index(copy))
+                });
+                if !is_unique {
+                    return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
+                }
+                memory.reset();
+                rows.insert(id);
+                next = scan.next(row)?;
+            }
+            Ok(())
+        })?;
+        copies.close();
+        scan.close();
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        Ok((rows, next.is_none()))
+    })
+}
+
+/// Fails with 40001 if the transaction's snapshot has rows in the lake that the table's cutoff now hides. A cold scan
+/// detects this itself, but a plan for hot rows has no such scan.
+pub(super) fn refuse_earlier_snapshot(table: pg_sys::Oid) -> Result<()> {
+    let described = xact::uses_transaction_snapshot().then(|| Table::of(table)).flatten();
+    match described.filter(|described| described.keeps_hot_rows()).and_then(|described| described.foreign_table) {
+        Some(foreign_table) => joint::refuse_missed_lower_cutoff(&catalog::cold_table(foreign_table).table),
+        None => Ok(()),
+    }
+}
