@@ -46,7 +46,7 @@ endif
 .PHONY: test-long
 test-long: install ## run the integration tests that take too long for CI
 	@$(INTEGRATION_TESTS) -m long tests
-twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|heap CATALOG=rest|embedded
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|heap CATALOG=rest|embedded
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))

@@ -231,6 +231,45 @@ class Tiered(Decoupled):
         self.must(admin, f"DELETE FROM coldfront.partition_config WHERE schema_name = {literal(self.schema)}")
 
 
-MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "real": Real, "tiered": Tiered}
-# The modes that run only on request.
-OPTIONAL = ("heap", "real")
+class Rows(Tiered):
+    """A table without partitions, of which the archiver moves the rows of 2025 and earlier to Iceberg."""
+
+    name = "rows"
+
+    def runs(self, script: Script) -> bool:
+        return True
+
+    def create_table(self, admin: Session, table: Table) -> None:
+        if table.name == "t" and not self.is_tiered(table):
+            raise Refused("the table has no column ts")
+        Heap.create_table(self, admin, table)
+
+    def loaded(self, admin: Session, script: Script) -> None:
+        for table in filter(self.is_tiered, script.tables):
+            name = f"{self.schema}.{table.name}"
+            # The archiver would skip a table over which the server's own pass is running.
+            made = admin.run(
+                f"DO $$BEGIN CALL coldfront.tier_table({literal(name)}, 'ts', now() - '{self.CUTOFF}' - interval '1 hour');"
+                f" UPDATE coldfront.partition_config SET is_automatic = false WHERE schema_name = {literal(self.schema)}; END$$"
+            )
+            if made.error in REFUSALS:
+                raise Refused(made.message)
+            if made.error:
+                raise SetUpError(f"tier_table: {made.describe()}")
+            self.archiver("run", "--table", name)
+
+    def drop(self, admin: Session, script: Script) -> None:
+        self.must(admin, "SET coldfront.recovery_window = 0")
+        Heap.drop(self, admin, script)
+
+
+class MarkedRows(Rows):
+    """The part of Rows that a run of all modes includes."""
+
+    def runs(self, script: Script) -> bool:
+        return self.name in script.modes
+
+
+MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "real": Real, "tiered": Tiered, "rows": Rows}
+# The others run only on request.
+ALL = (Decoupled, Wal, Tiered, MarkedRows)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs twin scripts: every statement must do on a ColdFront relation what it does on a heap table.
 
-    run.py [--mode decoupled|wal|real|tiered|heap|all] [--dir DIR] [--show] [FILE …]
+    run.py [--mode decoupled|wal|real|tiered|rows|heap|all] [--dir DIR] [--show] [FILE …]
 
 The connection comes from PGHOST, PGPORT, PGUSER and PGDATABASE. The last line is `N passed, N failed, N skipped`.
 """
@@ -214,7 +214,7 @@ def main(argv: list[str]) -> int:
     if arguments.sabotage:
         chosen = [modes.Sabotaged(arguments.sabotage)]
     elif arguments.mode == "all":
-        chosen = [make() for name, make in modes.MODES.items() if name not in modes.OPTIONAL]
+        chosen = [make() for make in modes.ALL]
     else:
         chosen = [modes.MODES[arguments.mode]()]
     try:
