@@ -77,6 +77,13 @@ pub enum Upkeep {
         table: String,
         metadata: Option<String>,
     },
+    /// Returns the names of the columns whose default some current data file lacks. `metadata` is null with a REST catalog.
+    PendingDefaults {
+        table: String,
+        metadata: Option<String>,
+        /// A later metadata file. If its new snapshots only append rows, no column is returned.
+        next: Option<String>,
+    },
     /// Returns the files that are missing or have the wrong size. `metadata` is null with a REST catalog.
     Verify {
         table: String,

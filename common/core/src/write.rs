@@ -36,6 +36,8 @@ pub enum Action {
     /// Rewrites the data files from which the transaction has deleted rows, if the table is set to copy-on-write. It
     /// must be the only action, and nothing may refer to the positions of rows any more.
     CopyOnWrite,
+    /// Rewrites the data files that lack the default of an added column, under the same conditions.
+    WriteDefaults,
     /// Removes all files from the table.
     Truncate,
     /// Adds a snapshot with the contents of an earlier one. It must be the request's only action on rows.

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, ManifestFile, StructType};
+use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, ManifestFile, StructType, TableMetadata};
 
 use crate::error::{LakeError, Result};
 use crate::io::ObjectIo;
 use crate::manifest::referenced_data_file;
-use crate::metadata::Loaded;
 use crate::metadata::summary::Totals;
+use crate::metadata::{Loaded, defaults};
 pub use crate::parquet::data_file::Partition;
 use crate::parquet::source::Source;
 use crate::partition_schema::present_type;
@@ -32,6 +32,8 @@ pub struct File {
     pub referenced_data_file: Option<String>,
     /// The lower bounds of the columns that the [`Viewer`] was created with.
     pub lower_bounds: Vec<Option<iceberg::spec::Datum>>,
+    /// The columns with a [default](defaults) that a data file may lack. Only a [`Viewer`] looks for them.
+    pub missing_defaults: Vec<i32>,
 }
 
 impl File {
@@ -48,6 +50,7 @@ impl File {
             equality_ids: file.equality_ids().unwrap_or_default(),
             referenced_data_file: referenced_data_file(file),
             lower_bounds: Vec::new(),
+            missing_defaults: Vec::new(),
         }
     }
 
@@ -79,6 +82,13 @@ pub struct View {
     pub by_manifest: HashMap<String, Arc<Vec<Arc<File>>>>,
 }
 
+/// Returns the current data files that lack the default of a column.
+pub async fn lacking_defaults(reader: &Reader, metadata: &Arc<TableMetadata>) -> Result<Vec<Arc<File>>> {
+    let head = Loaded { metadata: Arc::clone(metadata), refs: HashMap::new(), metadata_location: None };
+    let files = Viewer::default().view(reader, &head).await?.data;
+    Ok(files.into_iter().filter(|file| !file.missing_defaults.is_empty()).collect())
+}
+
 /// Creates views of successive snapshots of one table, and reads the manifests that they share only once.
 #[derive(Default)]
 pub struct Viewer {
@@ -86,6 +96,8 @@ pub struct Viewer {
     partitions: HashMap<Arc<Partition>, ()>,
     /// Columns whose lower bounds are kept.
     bounds_of: Vec<i32>,
+    /// The columns that have a default.
+    defaults: Vec<i32>,
 }
 
 impl Viewer {
@@ -95,6 +107,10 @@ impl Viewer {
 
     pub async fn view(&mut self, reader: &Reader, head: &Loaded) -> Result<View> {
         let manifests = reader.current_manifests(&head.metadata).await?;
+        let defaults = defaults::field_ids(&head.metadata);
+        if self.defaults != defaults {
+            (self.defaults, self.manifests) = (defaults, HashMap::new());
+        }
         let known = std::mem::take(&mut self.manifests);
         let present = head.metadata.partition_specs_iter();
         let present: HashMap<i32, StructType> =
@@ -143,6 +159,7 @@ impl Viewer {
             }
         };
         let bounds = self.bounds_of.iter().map(|id| file.lower_bounds().get(id).cloned());
-        File { lower_bounds: bounds.collect(), ..File::new(entry, partition) }
+        let missing_defaults = self.defaults.iter().copied().filter(|id| defaults::may_lack(file, *id)).collect();
+        File { lower_bounds: bounds.collect(), missing_defaults, ..File::new(entry, partition) }
     }
 }

@@ -72,7 +72,11 @@ impl Rewriter<'_> {
     pub async fn rewrite(&self, bin: &Bin) -> Result<Rewritten> {
         let deletes = Deletes::read(self.reader, self.metadata, bin).await?;
         // Files that share a schema keep it, even if it is outdated. Otherwise they are converted to the current one.
-        match self.attempt(bin, &deletes, None).await {
+        let unconverted = match bin.inputs.iter().all(|input| input.file.missing_defaults.is_empty()) {
+            true => self.attempt(bin, &deletes, None).await,
+            false => Err(Failure::SchemaMismatch),
+        };
+        match unconverted {
             Err(Failure::SchemaMismatch) => {
                 let current = adapt::arrow_schema(self.metadata.current_schema())?;
                 match self.attempt(bin, &deletes, Some(current)).await {
@@ -145,7 +149,7 @@ impl Rewriter<'_> {
             while let Some(Kept { batch, runs }) = batches.try_next().await? {
                 let runs = runs.into_iter().map(|run| origin(at, run.start)..origin(at, run.end));
                 let batch = match &current {
-                    Some(schema) => adapt::batch(&batch, schema, &what)?,
+                    Some(schema) => adapt::stored_batch(&batch, schema, self.metadata, &what)?,
                     None => batch,
                 };
                 match self.policy.sorts() {

@@ -58,7 +58,7 @@ pub fn bins(view: &View, deletes: &Deletes, policy: &Policy) -> Vec<Bin> {
     let mut by_partition: HashMap<&Arc<Partition>, Vec<Input>> = HashMap::new();
     for file in &view.data {
         let input = Input { file: Arc::clone(file), deletes: deletes.applied_to(file) };
-        if is_small(&input, policy) || has_too_many_deletes(&input, policy) {
+        if is_small(&input, policy) || needs_rewrite(&input, policy) {
             by_partition.entry(&file.partition).or_default().push(input);
         }
     }
@@ -69,7 +69,12 @@ pub fn is_small(input: &Input, policy: &Policy) -> bool {
     input.file.bytes < policy.small_file_bytes
 }
 
-pub fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
+/// Other programs see the default of an added column only in the files that store it.
+fn needs_rewrite(input: &Input, policy: &Policy) -> bool {
+    !input.file.missing_defaults.is_empty() || has_too_many_deletes(input, policy)
+}
+
+fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
     let applied = &input.deletes;
     let is_justified = !policy.limits_rewrites || applied.files() as u64 >= input.file.bytes / BYTES_PER_DELETE_FILE;
     (applied.files() >= policy.delete_files && is_justified)
@@ -78,9 +83,9 @@ pub fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
 
 /// Leaves out the largest files while they outweigh the rest.
 fn drop_outsized(inputs: &mut Vec<Input>, policy: &Policy) {
-    inputs.sort_by_key(|input| (!has_too_many_deletes(input, policy), input.file.bytes));
+    inputs.sort_by_key(|input| (!needs_rewrite(input, policy), input.file.bytes));
     let mut rest: u64 = inputs.iter().map(|input| input.file.bytes).sum();
-    while let Some(largest) = inputs.last().filter(|input| !has_too_many_deletes(input, policy)) {
+    while let Some(largest) = inputs.last().filter(|input| !needs_rewrite(input, policy)) {
         rest -= largest.file.bytes;
         if largest.file.bytes <= rest * SIZE_RATIO_MAX {
             break;
@@ -121,12 +126,12 @@ fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> 
         .collect()
 }
 
-/// A bin is rewritten if it has enough files, nearly fills a target file, or has too many deletes.
+/// A bin is rewritten if it has enough files, nearly fills a target file, or has a file that needs it.
 fn should_rewrite(bin: &[Input], policy: &Policy) -> bool {
     let bytes: u64 = bin.iter().map(|input| input.file.bytes).sum();
     bin.len() >= policy.min_input_files
         || (bin.len() > 1 && bytes >= policy.small_file_bytes)
-        || bin.iter().any(|input| has_too_many_deletes(input, policy))
+        || bin.iter().any(|input| needs_rewrite(input, policy))
 }
 
 #[cfg(test)]
@@ -169,6 +174,7 @@ mod tests {
             equality_ids: Vec::new(),
             referenced_data_file: None,
             lower_bounds: Vec::new(),
+            missing_defaults: Vec::new(),
         };
         Input { file: Arc::new(file), deletes: Applied { rows: deleted, ..Applied::default() } }
     }

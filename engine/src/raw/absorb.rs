@@ -20,6 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, FormatVersion, PrimitiveType, Snapshot, TableMetadata, Transform};
 use iceberg::{TableRequirement, TableUpdate};
 
+use super::gateway::defaults;
 use super::gateway::lease::Captured;
 use crate::error::{self, failure};
 use crate::publish::change::parse;
@@ -50,7 +51,7 @@ pub fn requests(
             Captured::Staged { table, metadata } => drop(staged.insert(table, metadata)),
             Captured::Commit { table, requirements, mut updates } => {
                 updates.retain(|update| update["action"] != "set-snapshot-ref");
-                let (snapshots, updates): (Vec<_>, Vec<_>) =
+                let (snapshots, mut updates): (Vec<_>, Vec<_>) =
                     updates.into_iter().partition(|update| update["action"] == "add-snapshot");
                 match staged.remove(&table) {
                     Some(metadata) => lake.add_staged_table(&table, parse(&table, metadata)?, updates)?,
@@ -60,6 +61,7 @@ pub fn requests(
                         for requirement in parse::<Vec<TableRequirement>>(&table, requirements.into())? {
                             requirement.check(Some(&current)).map_err(|cause| error::conflict(cause.message()))?;
                         }
+                        updates.iter_mut().for_each(|update| defaults::hide_in_update(update, &current));
                         lake.update(&table, parse(&table, updates.into())?)?;
                     }
                 }

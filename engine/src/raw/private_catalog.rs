@@ -7,6 +7,7 @@ use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_core::quote;
 
 use super::RawSql;
+use super::gateway::defaults;
 use super::gateway::lease::Lease;
 use crate::catalog::change::View;
 use crate::duckdb::Connection;
@@ -33,7 +34,7 @@ impl MetadataFiles {
         for (table, metadata) in &view.tables {
             let Some(metadata) = metadata else { continue };
             let url = format!("{}/metadata/{}.metadata.json", metadata.location(), uuid::Uuid::new_v4());
-            self.objects.hold(&url, serde_json::to_vec(&**metadata).unwrap_or_default().into());
+            self.objects.hold(&url, defaults::metadata_file(metadata).unwrap_or_default().into());
             view.metadata_files.insert(table.clone(), url.clone());
             self.urls.push(url);
         }

@@ -15,6 +15,7 @@ use coldfront_core::{lake_names, quote, sqlstate};
 use coldfront_lake::history::{self, History};
 use iceberg::spec::{PartitionField, PrimitiveType, TableMetadata, Transform, Type};
 
+use super::gateway::defaults;
 use super::private_catalog::PrivateCatalog;
 use super::{RawSql, absorb};
 use crate::duckdb::Error;
@@ -69,7 +70,11 @@ impl RawTransaction<'_> {
                     let restored = with_history(&instance.objects, &metadata, sql, request)?;
                     fetch_manifests(&instance.objects, restored.as_ref().unwrap_or(&metadata), sql, request)?;
                     let marked = with_marked_buckets(restored.as_ref().unwrap_or(&metadata), sql);
-                    overrides.extend(marked.or(restored).map(|metadata| (table, Some(metadata))));
+                    let shown = marked.or(restored);
+                    // After USE, the statement may also read the table by a shorter name.
+                    let hidden = defaults::hidden_from_insert(&table, shown.as_ref().unwrap_or(&metadata), sql)
+                        .filter(|_| !self.connection.may_default_to_lake);
+                    overrides.extend(hidden.or(shown).map(|metadata| (table, Some(metadata))));
                 }
                 Err(failure) if failure.sqlstate == sqlstate::UNDEFINED_TABLE => overrides.push((table, None)),
                 // DuckDB may understand metadata that the engine cannot parse, so it asks the catalog itself.

@@ -223,6 +223,7 @@ impl Scan {
             equality_ids: Vec::new(),
             referenced_data_file: None,
             lower_bounds: Vec::new(),
+            missing_defaults: Vec::new(),
         };
         let deleted = keys.positions(reader, &self.metadata, &data).await.inspect_err(|_| self.evict(&data))?;
         let bytes = deleted.serialized_size();

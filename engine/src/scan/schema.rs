@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use coldfront_lake::metadata::defaults;
 use iceberg::spec::{
-    DEFAULT_SCHEMA_NAME_MAPPING, Literal, MappedField, NameMapping, NestedFieldRef, PrimitiveType, TableMetadata, Type,
+    DEFAULT_SCHEMA_NAME_MAPPING, MappedField, NameMapping, NestedFieldRef, PrimitiveType, TableMetadata, Type,
 };
 use libduckdb_sys as ffi;
 
@@ -13,11 +14,11 @@ use crate::duckdb::table_scan::Column;
 /// Lists all fields in preorder.
 pub fn columns(metadata: &TableMetadata) -> Vec<Column> {
     let mut columns = Vec::new();
-    metadata.current_schema().as_struct().fields().iter().for_each(|field| add_column(&mut columns, field));
+    metadata.current_schema().as_struct().fields().iter().for_each(|field| add_column(&mut columns, metadata, field));
     columns
 }
 
-fn add_column(columns: &mut Vec<Column>, field: &NestedFieldRef) {
+fn add_column(columns: &mut Vec<Column>, metadata: &TableMetadata, field: &NestedFieldRef) {
     let children = children(&field.field_type);
     columns.push(Column {
         name: field.name.clone(),
@@ -28,9 +29,9 @@ fn add_column(columns: &mut Vec<Column>, field: &NestedFieldRef) {
             _ => (0, 0),
         },
         children: children.len(),
-        default: field.initial_default.as_ref().and_then(Literal::as_primitive_literal).as_ref().and_then(scalar),
+        default: defaults::of(metadata, field).as_ref().and_then(scalar),
     });
-    children.into_iter().for_each(|child| add_column(columns, child));
+    children.into_iter().for_each(|child| add_column(columns, metadata, child));
 }
 
 fn children(kind: &Type) -> Vec<&NestedFieldRef> {

@@ -4,7 +4,8 @@
 
 use coldfront_core::history::{Point, State};
 use coldfront_lake::commit::restore::RESTORED_SNAPSHOT;
-use iceberg::spec::{Schema, Snapshot, SnapshotRef, TableMetadata};
+use coldfront_lake::metadata::defaults;
+use iceberg::spec::{NestedFieldRef, Schema, Snapshot, SnapshotRef, TableMetadata};
 
 /// Returns the states that can still be read, oldest first. If a point is given, returns only those that match it.
 pub fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
@@ -18,6 +19,7 @@ pub fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
         });
         let now = metadata.current_schema();
         let then = snapshot.schema_id().and_then(|id| metadata.schema_by_id(id)).unwrap_or(now);
+        let name = |field: &NestedFieldRef| field.name.clone();
         matches.then(|| State {
             snapshot_id: entry.snapshot_id,
             committed_ms: entry.time_ms,
@@ -25,8 +27,11 @@ pub fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
             is_current: next.is_none(),
             operation: if is_rollback(snapshot) { "rollback" } else { snapshot.summary().operation.as_str() }.into(),
             summary: snapshot.summary().additional_properties.clone(),
-            added_columns: columns_only_in(now, then),
-            dropped_columns: columns_only_in(then, now),
+            added_columns: only_in(now, then)
+                .filter(|field| defaults::of(metadata, field).is_none())
+                .map(name)
+                .collect(),
+            dropped_columns: only_in(then, now).map(name).collect(),
         })
     };
     log.iter().enumerate().filter_map(state).collect()
@@ -80,7 +85,6 @@ fn is_rollback(snapshot: &Snapshot) -> bool {
     snapshot.summary().additional_properties.contains_key(RESTORED_SNAPSHOT)
 }
 
-fn columns_only_in(schema: &Schema, other: &Schema) -> Vec<String> {
-    let fields = schema.as_struct().fields().iter();
-    fields.filter(|field| other.field_by_id(field.id).is_none()).map(|field| field.name.clone()).collect()
+fn only_in<'a>(schema: &'a Schema, other: &Schema) -> impl Iterator<Item = &'a NestedFieldRef> {
+    schema.as_struct().fields().iter().filter(|field| other.field_by_id(field.id).is_none())
 }

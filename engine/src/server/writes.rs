@@ -59,6 +59,7 @@ impl Transaction {
                     .check(Some(&context.metadata))
                     .map_err(|cause| error::conflict(cause.message()))?,
                 Action::CopyOnWrite => self.lake.copy_on_write(table, &is_canceled)?,
+                Action::WriteDefaults => self.lake.write_defaults(table, &is_canceled)?,
                 Action::Truncate => change.truncate = true,
                 Action::Restore(restore) => self.restore(request, &session.inputs, table, restore)?,
                 Action::TrainVectors(training) => change = self.train(request, &session.inputs, table, training)?,

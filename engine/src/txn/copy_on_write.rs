@@ -7,9 +7,9 @@ use std::collections::HashSet;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
-use coldfront_lake::LakeError;
 use coldfront_lake::commit::copy_on_write;
 use coldfront_lake::read::Reader;
+use coldfront_lake::{LakeError, view};
 
 use super::LakeTransaction;
 use crate::request::IsCanceled;
@@ -22,6 +22,19 @@ impl LakeTransaction {
     pub(super) fn files_to_copy(&self, table: &TableRef) -> HashSet<String> {
         let written = self.changes.change_of(table).into_iter().flat_map(|change| &change.files);
         written.filter_map(|file| self.interim_deletes.get(file).cloned()).collect()
+    }
+
+    /// Copies the data files that lack the default of an added column.
+    pub fn write_defaults(&mut self, table: &TableRef, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        let (metadata, objects) = (self.table(table, is_canceled)?, self.instance.objects.clone());
+        self.require_writable(table, &metadata)?;
+        let reader = Reader::uncached(self.staging.io(table, &metadata, None));
+        let change = objects.wait(is_canceled, async {
+            let paths =
+                view::lacking_defaults(&reader, &metadata).await?.iter().map(|file| file.path.clone()).collect();
+            copy_on_write::rewrite(&reader, &metadata, paths, self.write_options()).await
+        })?;
+        if change.removed.is_empty() { Ok(()) } else { self.change_files(table, change, is_canceled) }
     }
 
     pub fn copy_on_write(&mut self, table: &TableRef, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {

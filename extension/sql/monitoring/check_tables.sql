@@ -67,6 +67,7 @@ BEGIN
                      WHERE v_error.state = '55000';
                 RETURN QUERY SELECT * FROM coldfront._check_growth(v_entry)
                               WHERE v_error.state IS NULL AND NOT pg_is_in_recovery();
+                RETURN QUERY SELECT * FROM coldfront._check_defaults(v_entry) WHERE v_error.state IS NULL;
             END IF;
         END IF;
         IF clock_timestamp() > v_end THEN

@@ -153,7 +153,7 @@ BEGIN
     PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
                                         p_foreign, attname, option_name))
        FROM pg_attribute, pg_options_to_table(attfdwoptions)
-      WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced');
+      WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._create_lake_table(v_ref, coldfront._table_definition(
         v_names, v_types, '{}', ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))));

@@ -229,6 +229,7 @@ BEGIN
     ELSIF coldfront._write_path(v_entry.foreign_table) = 'wal' THEN
         PERFORM coldfront.set_write_path(p_schema, p_table, 'lake');
     END IF;
+    PERFORM coldfront._write_defaults(v_entry);
     PERFORM coldfront._disown(v_entry.iceberg_table);
     SELECT * INTO v_token FROM coldfront.lake_token WHERE iceberg_table = v_entry.iceberg_table;
     PERFORM coldfront._dismantle_table(v_entry, false), coldfront._drop_delta(v_entry.foreign_table, false);

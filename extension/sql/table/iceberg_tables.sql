@@ -285,6 +285,7 @@ BEGIN
                          'Use DROP TABLE for an ordinary table.';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
+    PERFORM coldfront._warn_of_pending_defaults(v_entry) WHERE NOT p_purge;
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
         PERFORM coldfront._untier(v_entry, p_purge, p_may_leave_rows => true);
         RETURN;

@@ -131,6 +131,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: % has changes of cold rows that are not in Iceberg yet', p_relation
             USING ERRCODE = '55000', HINT = 'Try again after the next drain.';
     END IF;
+    PERFORM coldfront._refuse_pending_defaults(v_entry, NULL);
     RETURN coldfront._lake_head(v_entry.iceberg_table);
 END
 $$;
@@ -253,6 +254,8 @@ BEGIN
       FROM coldfront._trino_columns(v_table);
     IF coldfront._has_inheritance_children(v_table) THEN
         RETURN '-- There is no view, because the table has inheritance children.';
+    ELSIF NOT v_is_tiered AND coldfront._pending_defaults(p_entry, NULL) IS NOT NULL THEN
+        RETURN '-- There is no view until the compactor has written the default of a new column to the data files.';
     ELSIF v_is_tiered AND v_columns.unsupported IS NOT NULL THEN
         RETURN '-- There is no view, because Trino cannot read these columns from PostgreSQL: '
                || translate(v_columns.unsupported, E'\n\r', '  ');

@@ -5,6 +5,7 @@
 mod analyze;
 pub mod base_names;
 mod call;
+mod column_defaults;
 mod copy;
 pub mod copy_cold;
 mod dependencies;

@@ -2,11 +2,12 @@
 //! statement has ended, [`settle`] applies that to the lake. This covers changes that reach a table indirectly, such as
 //! through its partitioned parent or by CASCADE.
 
-use coldfront_core::{quote, sqlstate};
-use pgrx::{JsonB, Spi, datum::DatumWithOid, pg_guard, pg_sys};
+use coldfront_core::sqlstate;
+use pgrx::{JsonB, pg_guard, pg_sys};
 
 use super::{
-    call::{call, failed},
+    call::call,
+    column_defaults::{self, ColumnDefault},
     guard,
     layout::Layout,
     new_tables::{self, is_new},
@@ -22,7 +23,7 @@ use crate::{
     delta::{count_heap_part, stale_snapshot},
     error::{Error, OrRaise},
     gucs, mesh,
-    pg::{catalog, compat, config, io, locks, privilege, xact},
+    pg::{catalog, compat, config, io, locks, xact},
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
@@ -178,7 +179,8 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
 
 fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     let foreign_table = Table::foreign_table_of(table)?;
-    let (mut renames, mut added, mut dropped, mut fills) = (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut renames, mut added, mut dropped, mut defaults) =
+        (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
     // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
     let is_obsolete = unsafe {
         catalog::with_relation(table, pg_sys::NoLock, |opened| {
@@ -193,8 +195,9 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
                         let mut is_null = true;
                         let value = pg_sys::getmissingattr((*opened).rd_att, at + 1, &raw mut is_null);
                         if !is_null {
+                            let (type_oid, typmod) = (attribute.atttypid, attribute.atttypmod);
                             let value = io::copy(value, attribute);
-                            fills.push((quote::ident(&name), DatumWithOid::new(value, attribute.atttypid)));
+                            defaults.push(ColumnDefault { name: name.clone(), value, type_oid, typmod });
                         }
                         added.push(name);
                     }
@@ -218,12 +221,8 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
     let has_no_delta =
         call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5)", &arguments)?;
     if has_no_delta {
-        if !is_obsolete && !fills.is_empty() {
-            // Each value has its column's type already, so no constraint of a domain runs.
-            let (names, values): (Vec<_>, Vec<_>) = fills.into_iter().unzip();
-            let items: Vec<_> = names.iter().zip(1..).map(|(name, number)| format!("{name} = ${number}")).collect();
-            let target = quote::ident(&catalog::schema_and_name(foreign_table).1);
-            fill(table, &format!("UPDATE coldfront_cold.{target} SET {}", items.join(", ")), &values);
+        if !is_obsolete {
+            column_defaults::apply(table, foreign_table, defaults);
         }
         call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
         count_heap_part(table);
@@ -235,15 +234,4 @@ fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
         }
     }
     Some(())
-}
-
-/// The owner may not look up the foreign table, but could have attached code to it, so the statement runs as the owner.
-fn fill(table: pg_sys::Oid, update: &str, values: &[DatumWithOid]) {
-    let types: Vec<_> = values.iter().map(|value| value.oid().into()).collect();
-    Spi::connect_mut(|client| {
-        let prepared = privilege::as_bootstrap_superuser(|| client.prepare_mut(update, &types))?;
-        privilege::as_restricted_owner(catalog::owner(table), || client.update(&prepared, None, values).map(drop))
-    })
-    .map_err(|error| failed(table, &error))
-    .or_raise();
 }

@@ -80,7 +80,9 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
                 )
             }
             // Tables and dumps of earlier releases may have `widened` and `misplaced`, which have no effect.
-            pg_sys::AttributeRelationId => matches!(name, "widened" | "nested" | "misplaced" | "id"),
+            pg_sys::AttributeRelationId => {
+                matches!(name, "widened" | "nested" | "misplaced" | "id" | "initial_default")
+            }
             pg_sys::UserMappingRelationId => matches!(name, "storage" | "catalog" | "properties"),
             _ => false,
         };

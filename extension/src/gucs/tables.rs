@@ -1,10 +1,15 @@
-//! The settings of new tables and of COPY.
+//! The settings of new tables, new columns and COPY.
 
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
 static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 static COPY_FILES: GucSetting<bool> = GucSetting::<bool>::new(true);
+static DEFER_DEFAULTS: GucSetting<bool> = GucSetting::<bool>::new(true);
+
+pub fn defers_defaults() -> bool {
+    DEFER_DEFAULTS.get()
+}
 
 pub fn copies_files() -> bool {
     COPY_FILES.get()
@@ -24,6 +29,14 @@ pub(super) fn init() {
         c"Lets COPY read and write Parquet, JSON Lines and URLs.",
         c"Turn it off to leave such statements to another extension.",
         &COPY_FILES,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_bool_guc(
+        c"coldfront.defer_defaults",
+        c"Lets ADD COLUMN leave its default to the compactor if the lake has no other clients.",
+        c"Turn it off if other Iceberg clients log in as superusers or administrators.",
+        &DEFER_DEFAULTS,
         GucContext::Userset,
         GucFlags::default(),
     );

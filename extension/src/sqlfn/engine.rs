@@ -142,6 +142,11 @@ fn _embedded_warehouse() -> Option<String> {
 }
 
 #[pg_extern]
+fn _is_publishing() -> bool {
+    embedded::is_publishing()
+}
+
+#[pg_extern]
 fn _create_namespace(namespace: &str) {
     txn::refuse_read_only(namespace);
     lake::require_configured().or_raise();

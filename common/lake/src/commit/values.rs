@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
-use arrow_array::{
-    Array, ArrayRef, BooleanArray, Decimal128Array, Float32Array, Float64Array, Int32Array, Int64Array,
-    LargeBinaryArray, RecordBatch, StringArray, downcast_primitive_array, new_null_array,
-};
+use arrow_array::{Array, RecordBatch, downcast_primitive_array, new_null_array};
 use arrow_buffer::ToByteSlice;
 use arrow_schema::{DataType, Field, Fields, Schema};
 use arrow_select::filter::filter_record_batch;
@@ -17,7 +14,7 @@ use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, NameMapping, PrimitiveLiteral, 
 
 use super::state::Rows;
 use crate::error::{InArrow, InParquet, LakeError, Result};
-use crate::metadata::NewFile;
+use crate::metadata::{NewFile, defaults};
 use crate::parquet::adapt;
 use crate::read::Reader;
 use crate::view::File;
@@ -51,7 +48,7 @@ pub async fn read<'a>(
         let batch = filter_record_batch(&batch, &mask.into()).in_arrow(&what)?;
         let columns = schema.fields().iter().zip(&origins).map(|(field, origin)| match origin {
             Origin::Column(index) => adapt::array(batch.column(*index), &stored[*index], field, path),
-            Origin::Constant(value) => repeat(value, field.data_type(), batch.num_rows()).in_arrow(&what),
+            Origin::Constant(value) => adapt::repeat(value, field.data_type(), batch.num_rows()).in_arrow(&what),
             Origin::Null => Ok(new_null_array(field.data_type(), batch.num_rows())),
         });
         RecordBatch::try_new(schema.clone(), columns.collect::<Result<_>>()?).in_arrow(&what)
@@ -105,27 +102,10 @@ fn origin(metadata: &TableMetadata, file: &File, stored: &Fields, field: &Field)
     let spec = metadata.partition_spec_by_id(file.partition.spec_id).map(|spec| spec.fields()).unwrap_or_default();
     let mut terms = spec.iter().zip(file.partition.values.iter());
     let value = match terms.find(|(term, _)| Some(term.source_id) == id && term.transform == Transform::Identity) {
-        Some((_, value)) => value,
-        None => id.and_then(|id| metadata.current_schema().field_by_id(id)?.initial_default.as_ref()),
+        Some((_, value)) => value.and_then(|value| value.as_primitive_literal()),
+        None => id.and_then(|id| defaults::of(metadata, metadata.current_schema().field_by_id(id)?)),
     };
-    value.and_then(|value| value.as_primitive_literal()).map_or(Origin::Null, Origin::Constant)
-}
-
-fn repeat(value: &PrimitiveLiteral, kind: &DataType, rows: usize) -> Result<ArrayRef, arrow_schema::ArrowError> {
-    use PrimitiveLiteral as L;
-    let array: ArrayRef = match value {
-        L::Boolean(value) => Arc::new(BooleanArray::from(vec![*value; rows])),
-        L::Int(value) => Arc::new(Int32Array::from_value(*value, rows)),
-        L::Long(value) => Arc::new(Int64Array::from_value(*value, rows)),
-        L::Float(value) => Arc::new(Float32Array::from_value(value.0, rows)),
-        L::Double(value) => Arc::new(Float64Array::from_value(value.0, rows)),
-        L::Int128(value) => Arc::new(Decimal128Array::from_value(*value, rows).with_data_type(kind.clone())),
-        L::String(value) => Arc::new(StringArray::from_iter_values(vec![value; rows])),
-        L::Binary(value) => Arc::new(LargeBinaryArray::from_iter_values(vec![value; rows])),
-        L::UInt128(value) => Arc::new(LargeBinaryArray::from_iter_values(vec![value.to_be_bytes(); rows])),
-        L::AboveMax | L::BelowMin => new_null_array(kind, rows),
-    };
-    arrow_cast::cast(&array, kind)
+    value.map_or(Origin::Null, Origin::Constant)
 }
 
 /// Appends bytes that identify a value among those of its type. Unlike Arrow's row format, this supports maps, and

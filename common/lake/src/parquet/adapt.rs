@@ -5,18 +5,20 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{
-    Array, ArrayRef, FixedSizeBinaryArray, ListArray, MapArray, RecordBatch, RecordBatchOptions, StructArray,
+    Array, ArrayRef, BooleanArray, Decimal128Array, FixedSizeBinaryArray, Float32Array, Float64Array, Int32Array,
+    Int64Array, LargeBinaryArray, ListArray, MapArray, RecordBatch, RecordBatchOptions, StringArray, StructArray,
     new_null_array,
 };
 use arrow_cast::CastOptions;
 use arrow_schema::extension::{EXTENSION_TYPE_NAME_KEY, ExtensionType, Uuid};
 use arrow_schema::{DataType, Field, FieldRef, Fields, SchemaRef, TimeUnit};
 use iceberg::arrow::schema_to_arrow_schema;
-use iceberg::spec::{PrimitiveType, Schema, Type};
+use iceberg::spec::{PrimitiveLiteral, PrimitiveType, Schema, TableMetadata, Type};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use parquet::schema::types::ColumnDescriptor;
 
 use crate::error::{InArrow, InIceberg, LakeError, Result};
+use crate::metadata::defaults;
 
 /// Returns the Arrow schema of a table's files, with field IDs. UUIDs are annotated, or they would be written as bytes.
 pub fn arrow_schema(schema: &Schema) -> Result<SchemaRef> {
@@ -81,6 +83,41 @@ pub fn batch(batch: &RecordBatch, target: &SchemaRef, what: &str) -> Result<Reco
         .collect::<Result<_>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(Arc::clone(target), columns, &options).in_arrow(what)
+}
+
+/// Like [`batch`], for the rows of a data file, which have the [default](defaults) of a column that they lack.
+pub fn stored_batch(
+    rows: &RecordBatch,
+    target: &SchemaRef,
+    metadata: &TableMetadata,
+    what: &str,
+) -> Result<RecordBatch> {
+    let convert = |field: &FieldRef| {
+        let missing = field_id(field).filter(|id| column(rows, *id).is_none());
+        match missing.and_then(|id| defaults::of(metadata, metadata.current_schema().field_by_id(id)?)) {
+            Some(value) => repeat(&value, field.data_type(), rows.num_rows()).in_arrow(what),
+            None => child(field, rows.schema_ref().fields(), rows.columns(), rows.num_rows(), what),
+        }
+    };
+    let columns = target.fields().iter().map(convert).collect::<Result<_>>()?;
+    RecordBatch::try_new(Arc::clone(target), columns).in_arrow(what)
+}
+
+pub fn repeat(value: &PrimitiveLiteral, kind: &DataType, rows: usize) -> Result<ArrayRef, arrow_schema::ArrowError> {
+    use PrimitiveLiteral as L;
+    let array: ArrayRef = match value {
+        L::Boolean(value) => Arc::new(BooleanArray::from(vec![*value; rows])),
+        L::Int(value) => Arc::new(Int32Array::from_value(*value, rows)),
+        L::Long(value) => Arc::new(Int64Array::from_value(*value, rows)),
+        L::Float(value) => Arc::new(Float32Array::from_value(value.0, rows)),
+        L::Double(value) => Arc::new(Float64Array::from_value(value.0, rows)),
+        L::Int128(value) => Arc::new(Decimal128Array::from_value(*value, rows).with_data_type(kind.clone())),
+        L::String(value) => Arc::new(StringArray::from_iter_values(vec![value; rows])),
+        L::Binary(value) => Arc::new(LargeBinaryArray::from_iter_values(vec![value; rows])),
+        L::UInt128(value) => Arc::new(LargeBinaryArray::from_iter_values(vec![value.to_be_bytes(); rows])),
+        L::AboveMax | L::BelowMin => new_null_array(kind, rows),
+    };
+    arrow_cast::cast(&array, kind)
 }
 
 /// Converts the member of a struct that corresponds to `to`. A column that the source lacks is NULL.
@@ -191,7 +228,6 @@ fn is_promotion(from: &DataType, to: &DataType) -> bool {
 mod tests {
     use std::collections::HashMap;
 
-    use arrow_array::{Int32Array, Int64Array};
     use arrow_schema::Schema;
 
     use super::*;

@@ -15,6 +15,7 @@ use parquet::schema::types::ColumnDescriptor;
 use crate::error::{LakeError, Result};
 use crate::manifest::bounds::{self, Side};
 use crate::manifest::field::{DELETE_FILE_PATH, DELETE_POSITION};
+use crate::metadata::defaults;
 use crate::parquet::adapt;
 use crate::parquet::writer::Written;
 
@@ -120,7 +121,12 @@ fn metrics_mode(metadata: &TableMetadata, id: i32) -> String {
     }
     let (properties, name) = (metadata.properties(), metadata.current_schema().name_by_field_id(id));
     let mode = name.and_then(|name| properties.get(&format!("write.metadata.metrics.column.{name}")));
-    mode.or(properties.get("write.metadata.metrics.default")).map(|mode| mode.to_ascii_lowercase()).unwrap_or_default()
+    let mode = mode.or(properties.get("write.metadata.metrics.default")).map(|mode| mode.to_ascii_lowercase());
+    match mode.unwrap_or_default() {
+        // The count shows that the file has the column.
+        mode if mode == "none" && defaults::property(metadata, id).is_some() => "counts".to_owned(),
+        mode => mode,
+    }
 }
 
 fn bound_length(mode: &str) -> Option<usize> {

@@ -6,6 +6,7 @@
 //! The gateway never sends a commit: a [`lease`] captures it for the transaction.
 
 mod api;
+pub mod defaults;
 mod handlers;
 pub mod lease;
 mod missing;

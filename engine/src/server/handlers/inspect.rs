@@ -8,16 +8,19 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::quote;
 use coldfront_lake::catalog::TableId;
+use coldfront_lake::metadata::defaults;
+use coldfront_lake::read::Reader;
 use coldfront_lake::store::{ObjectUrl, Stores};
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Inventory, Verdict};
-use coldfront_lake::{LakeError, history, vectors};
+use coldfront_lake::{LakeError, history, vectors, view};
 use futures::TryStreamExt;
-use iceberg::spec::{NullOrder, PrimitiveType, SortDirection, TableMetadata, Transform};
+use iceberg::spec::{NullOrder, Operation, PrimitiveType, SortDirection, TableMetadata, Transform};
 use serde_json::{Value, json};
 
 use crate::catalog::LakeCatalog;
 use crate::error;
 use crate::runtime;
+use crate::storage::TableIo;
 
 const UNDEFINED_FILE: &str = "58P01";
 
@@ -58,6 +61,24 @@ pub fn layout(metadata: &TableMetadata) -> Value {
         Some(format!("{} {direction} NULLS {nulls}", term(field.source_id, field.transform)?))
     });
     json!({"partition_by": partition_by.collect::<Vec<_>>(), "sort_by": sort_by.collect::<Vec<_>>()})
+}
+
+pub async fn pending_defaults(
+    io: TableIo,
+    metadata: Arc<TableMetadata>,
+    next: Option<Arc<TableMetadata>>,
+) -> Result<Vec<String>, LakeError> {
+    let only_appends = |next: Arc<TableMetadata>| {
+        let mut added = next.snapshots().filter(|snapshot| metadata.snapshot_by_id(snapshot.snapshot_id()).is_none());
+        added.all(|snapshot| snapshot.summary().operation == Operation::Append)
+    };
+    let mut ids = defaults::field_ids(&metadata);
+    if ids.is_empty() || next.is_some_and(only_appends) {
+        return Ok(Vec::new());
+    }
+    let files = view::lacking_defaults(&Reader::uncached(Arc::new(io)), &metadata).await?;
+    ids.retain(|id| files.iter().any(|file| file.missing_defaults.contains(id)));
+    Ok(ids.into_iter().filter_map(|id| metadata.current_schema().name_by_field_id(id)).map(Into::into).collect())
 }
 
 pub async fn probe_access(stores: &Stores, metadata: &TableMetadata) -> Result<(), LakeError> {

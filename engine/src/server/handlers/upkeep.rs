@@ -84,6 +84,12 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let own = writes.map(|own| own.lake.table_at(&name, own.lake.savepoint())).transpose()?.flatten();
             Ok(inspect::layout(&*own.map_or_else(|| inspect::load(lake, &table, metadata.as_deref()), Ok)?))
         }
+        Upkeep::PendingDefaults { table, metadata, next } => {
+            let metadata = inspect::load(lake, &table, metadata.as_deref())?;
+            let next = next.map(|next| inspect::load(lake, &table, Some(&next))).transpose()?;
+            let find = inspect::pending_defaults(instance.objects.table(&metadata), metadata, next);
+            Ok(instance.objects.wait(&|| request.is_cancelled(), find)?.into())
+        }
         Upkeep::Verify { table, metadata, limit_ms } => {
             Ok(inspect::faults(lake, &inspect::load(lake, &table, metadata.as_deref())?, limit_ms)?)
         }

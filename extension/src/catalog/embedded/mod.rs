@@ -15,7 +15,7 @@ use pgrx::pg_sys;
 use crate::gucs;
 
 pub use pointer::{newest, read};
-pub use publish::{create_namespace, publish};
+pub use publish::{create_namespace, is_publishing, publish};
 
 /// The default warehouse, relative to the data directory.
 pub const FALLBACK: &str = "coldfront/warehouse";

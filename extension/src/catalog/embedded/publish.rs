@@ -1,5 +1,7 @@
 //! Writes namespaces and, at PRE_COMMIT, new metadata locations to the embedded catalog.
 
+use std::cell::Cell;
+
 use coldfront_core::{
     frame::Moved,
     ident::{CATALOG_ALIAS, TableRef},
@@ -11,6 +13,15 @@ use crate::{
     error::{Error, Result},
     pg::{config, privilege, xact},
 };
+
+thread_local! {
+    static IS_PUBLISHING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the running change of the catalog is this server's own commit, rather than that of another Iceberg client.
+pub fn is_publishing() -> bool {
+    IS_PUBLISHING.get()
+}
 
 /// Updates the metadata location of each table, provided that it is still the one that the engine started from. The
 /// updates take effect when this transaction commits.
@@ -49,9 +60,11 @@ pub fn create_namespace(name: &str) -> Result<()> {
 
 /// Runs a statement on the catalog as the bootstrap superuser, and returns the number of affected rows.
 fn run(sql: &str, arguments: &[DatumWithOid<'_>]) -> Result<usize> {
-    let changed: spi::Result<usize> = privilege::as_bootstrap_superuser(|| {
-        Spi::connect_mut(|client| client.update(sql, None, arguments).map(|changed| changed.len()))
-    });
+    let update = || Spi::connect_mut(|client| client.update(sql, None, arguments).map(|changed| changed.len()));
+    // SAFETY: the variable lives as long as the process, which has a single thread.
+    let changed: spi::Result<usize> = unsafe {
+        config::with_value(IS_PUBLISHING.with(Cell::as_ptr), true, || privilege::as_bootstrap_superuser(update))
+    };
     changed.map_err(|error| Error::Refused {
         sqlstate: sqlstate::INTERNAL,
         message: "coldfront: could not update the embedded catalog".into(),

@@ -14,12 +14,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use coldfront_lake::metadata::defaults::PROPERTY_PREFIX;
 use serde::Serialize;
 use serde_json::{Value, value::RawValue};
 
 use super::rewrite::Rewrite;
 use super::schema_ids::{self, Schema};
 use super::specs;
+use crate::raw::gateway::defaults;
 
 /// The maximum number of snapshots shown to DuckDB, which parses all of them when a transaction first uses the table.
 const SNAPSHOTS_MAX: usize = 1000;
@@ -73,7 +75,10 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
     let mut response: Object = serde_json::from_slice(response).ok()?;
     // DuckDB does no object I/O of its own, so it must not see storage credentials.
     response.retain(|key, _| key != "config" && key != "storage-credentials" && key != "remote-signing-config");
-    let mut metadata: Object = serde_json::from_str(response.remove("metadata")?.get()).ok()?;
+    let metadata: Object = serde_json::from_str(response.remove("metadata")?.get()).ok()?;
+    let with_defaults = schemas_with_defaults(&metadata);
+    let mut metadata = metadata;
+    metadata.extend(with_defaults.as_deref().map(|schemas| ("schemas".to_owned(), schemas)));
     let snapshots = match parsed::<Option<i64>>(&metadata, "current-snapshot-id")? {
         // DuckDB would treat any listed snapshot as the head. Older writers use -1 for "none".
         None | Some(-1) => Vec::new(),
@@ -127,6 +132,13 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
         },
     };
     serde_json::to_vec(&TableResponse { metadata, rest: response }).ok()
+}
+
+fn schemas_with_defaults(metadata: &Object<'_>) -> Option<Box<RawValue>> {
+    metadata.get("properties").filter(|properties| properties.get().contains(PROPERTY_PREFIX))?;
+    let mut schemas = parsed(metadata, "schemas")?;
+    defaults::show(&parsed(metadata, "properties")?, &mut schemas);
+    serde_json::value::to_raw_value(&schemas).ok()
 }
 
 /// Returns the newest snapshots, oldest first and the head last, with their positions as timestamps.

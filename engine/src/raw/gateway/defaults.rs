@@ -1,0 +1,86 @@
+//! Shows DuckDB the [defaults](coldfront_lake::metadata::defaults) of added columns as their `initial-default`, which it
+//! applies to older files in any format version.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, TimeDelta};
+use coldfront_core::ident::TableRef;
+use coldfront_core::lake_names;
+use coldfront_lake::metadata::defaults::{self, PROPERTY_PREFIX};
+use iceberg::spec::{PrimitiveLiteral, PrimitiveType, TableMetadata, Type};
+use serde_json::Value;
+
+/// Adds the defaults that a table's properties hold to its schemas.
+pub fn show(properties: &Value, schemas: &mut Value) {
+    let schemas = schemas.as_array_mut().into_iter().flatten();
+    for field in schemas.filter_map(|schema| schema.get_mut("fields")?.as_array_mut()).flatten() {
+        if let Some(stored) = properties[format!("{PROPERTY_PREFIX}{}", field["id"])].as_str()
+            && let Ok(Type::Primitive(kind)) = serde_json::from_value(field["type"].clone())
+            && let Some(value) = defaults::decode(stored, &kind).and_then(|value| to_json(value, &kind))
+        {
+            field["initial-default"] = value;
+        }
+    }
+}
+
+/// Returns the content of a metadata file for DuckDB.
+pub fn metadata_file(metadata: &TableMetadata) -> serde_json::Result<Vec<u8>> {
+    if defaults::field_ids(metadata).is_empty() {
+        return serde_json::to_vec(metadata);
+    }
+    let mut json = serde_json::to_value(metadata)?;
+    show(&json["properties"].clone(), &mut json["schemas"]);
+    serde_json::to_vec(&json)
+}
+
+/// Removes the defaults from a schema that DuckDB commits, because format version 2 forbids them.
+pub fn hide_in_update(update: &mut Value, metadata: &TableMetadata) {
+    let ids = defaults::field_ids(metadata);
+    let fields = update.pointer_mut("/schema/fields").and_then(Value::as_array_mut).into_iter().flatten();
+    for field in fields.filter(|field| ids.iter().any(|id| field["id"] == *id)).filter_map(Value::as_object_mut) {
+        field.retain(|key, _| key != "initial-default" && key != "write-default");
+    }
+}
+
+/// DuckDB also gives the default to a new row that omits the column. Returns the metadata without defaults for the target
+/// of an INSERT that does not read it.
+pub fn hidden_from_insert(table: &TableRef, metadata: &TableMetadata, sql: &str) -> Option<Arc<TableMetadata>> {
+    if defaults::field_ids(metadata).is_empty() {
+        return None;
+    }
+    let (tables, names) = (lake_names::tables(sql), lake_names::with_catalog(sql, "\0").matches('\0').count());
+    let is_insert = sql.trim_start().get(.."insert".len()).is_some_and(|word| word.eq_ignore_ascii_case("insert"));
+    let may_read = names > tables.len() || lake_names::is_script(sql) || lake_names::has_keyword(sql, &["update"]);
+    if !is_insert || may_read || tables.first() != Some(table) {
+        return None;
+    }
+    let mut json = serde_json::to_value(metadata).ok()?;
+    json["properties"].as_object_mut()?.retain(|key, _| !key.starts_with(PROPERTY_PREFIX));
+    serde_json::from_value(json).ok().map(Arc::new)
+}
+
+/// Spec, "JSON single-value serialization".
+fn to_json(value: PrimitiveLiteral, kind: &PrimitiveType) -> Option<Value> {
+    use PrimitiveLiteral as L;
+    let time = |micros, format| Some(DateTime::from_timestamp_micros(micros)?.format(format).to_string().into());
+    Some(match (value, kind) {
+        (L::Int(days), PrimitiveType::Date) => time(TimeDelta::days(days.into()).num_microseconds()?, "%F")?,
+        (L::Long(micros), PrimitiveType::Time) => time(micros, "%T%.6f")?,
+        (L::Long(micros), PrimitiveType::Timestamp) => time(micros, "%FT%T%.6f")?,
+        (L::Long(micros), PrimitiveType::Timestamptz) => time(micros, "%FT%T%.6f+00:00")?,
+        (L::Int128(unscaled), PrimitiveType::Decimal { scale, .. }) => {
+            let digits = format!("{:01$}", unscaled.unsigned_abs(), *scale as usize + 1);
+            let (whole, fraction) = digits.split_at(digits.len() - *scale as usize);
+            format!("{}{whole}.{fraction}", if unscaled < 0 { "-" } else { "" }).into()
+        }
+        (L::Boolean(value), _) => value.into(),
+        (L::Int(value), _) => value.into(),
+        (L::Long(value), _) => value.into(),
+        (L::Float(value), _) => f64::from(value.0).into(),
+        (L::Double(value), _) => value.0.into(),
+        (L::String(value), _) => value.into(),
+        (L::Binary(value), _) => hex::encode(value).into(),
+        (L::UInt128(value), _) => uuid::Uuid::from_u128(value).to_string().into(),
+        (L::Int128(_) | L::AboveMax | L::BelowMin, _) => return None,
+    })
+}

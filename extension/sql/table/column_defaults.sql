@@ -1,0 +1,139 @@
+-- Defaults of added columns that only ColdFront applies, until the compactor has written them to the older data files.
+-- See common/lake/src/metadata/defaults.rs.
+
+-- Whether a role for another Iceberg client exists. Superusers and administrators cannot be told from such clients.
+CREATE OR REPLACE FUNCTION coldfront._has_other_clients() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT NOT coldfront._lake_is_embedded() OR EXISTS (
+        SELECT FROM pg_class AS c
+         WHERE c.oid = 'coldfront_catalog.iceberg_tables'::regclass
+           AND (EXISTS (SELECT FROM aclexplode(relacl) WHERE grantee NOT IN (relowner, 'coldfront_admin'::regrole))
+                OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attacl <> '{}')
+                OR EXISTS (SELECT FROM pg_auth_members WHERE roleid = 'pg_write_all_data'::regrole)));
+$$;
+
+-- Records the default of a new column in the table's metadata. Returns false if the rows have to be updated instead.
+CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value bytea) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_field jsonb;
+BEGIN
+    IF coldfront._has_other_clients() OR (coldfront._table(v_entry)).is_adopted IS NOT FALSE THEN
+        RETURN false;
+    END IF;
+    SELECT f INTO v_field
+      FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d, jsonb_array_elements(d -> 'columns') AS f
+     WHERE f ->> 'name' = p_column AND jsonb_typeof(f -> 'type') = 'string' AND d ->> 'format_version' = '2';
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.initial-default.' || (v_field ->> 'id'),
+                                         encode(p_value, 'hex'));
+    -- The option spares all other tables the question to the engine.
+    EXECUTE format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD initial_default ''true'')',
+                   coldfront._foreign_table(v_entry.foreign_table), p_column);
+    RETURN true;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._may_have_pending_defaults(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_attribute
+                    WHERE attrelid = to_regclass(coldfront._cold_name(p_entry.foreign_table)) AND NOT attisdropped
+                      AND 'initial_default=true' = ANY (attfdwoptions));
+$$;
+
+-- Lists the columns that other programs read as NULL in some rows that have the default, or returns NULL.
+-- If p_next is given, it does so only if the commit of that metadata file could store those NULLs.
+CREATE OR REPLACE FUNCTION coldfront._pending_defaults(p_entry coldfront.tiered_views, p_next text) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT coldfront._may_have_pending_defaults(p_entry) THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT string_agg(quote_ident(name), ', ')
+              FROM jsonb_array_elements_text(coldfront._upkeep(jsonb_build_object(
+                       'task', 'pending_defaults', 'table', p_entry.iceberg_table, 'next', p_next,
+                       'metadata', coldfront._metadata_location(p_entry.iceberg_table)))) AS name);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._compact_command(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'coldfront-compactor run --task compact --table '
+           || coldfront._shell_quote(format('%I.%I', p_entry.schema_name, p_entry.table_name));
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._refuse_pending_defaults(p_entry coldfront.tiered_views, p_next text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_columns text := coldfront._pending_defaults(p_entry, p_next);
+BEGIN
+    IF v_columns IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: other programs cannot % %.% until its data files have the default of %',
+            CASE WHEN p_next IS NULL THEN 'read' ELSE 'rewrite rows of' END,
+            quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_columns
+            USING ERRCODE = '55000',
+                  HINT = format('Wait for automatic maintenance, or run %s.', coldfront._compact_command(p_entry));
+    END IF;
+END
+$$;
+
+-- Prepares a table on the write path "lake" for being left to other programs. A copy of the database changes nothing.
+CREATE OR REPLACE FUNCTION coldfront._write_defaults(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._may_have_pending_defaults(p_entry) AND NOT coldfront._is_lost(p_entry.iceberg_table)
+       AND NOT coldfront._is_foreign(p_entry.iceberg_table, coldfront._lake_token(p_entry.iceberg_table))
+       AND coldfront._owns_files(p_entry.iceberg_table) THEN
+        PERFORM coldfront._lock_relation(coldfront._view_of(p_entry));
+        PERFORM coldfront._write_lake_table(p_entry.iceberg_table, '["write_defaults"]');
+    END IF;
+END
+$$;
+
+-- The files that a drop keeps are those of the last commit, so it is too late to rewrite them.
+CREATE OR REPLACE FUNCTION coldfront._warn_of_pending_defaults(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._refuse_pending_defaults(p_entry, NULL);
+EXCEPTION
+    WHEN object_not_in_prerequisite_state THEN
+        RAISE WARNING '%', SQLERRM
+            USING HINT = 'If they need the kept files, restore the table with coldfront.undrop_table() and compact it.';
+    WHEN OTHERS THEN
+        NULL; -- A damaged table can be dropped too.
+END
+$$;
+
+-- The part of coldfront.check() that reports such columns.
+CREATE OR REPLACE FUNCTION coldfront._check_defaults(p_entry coldfront.tiered_views)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'warning',
+           format('other programs read NULL instead of the default of %s in %I.%I until the table has been compacted',
+                  c, p_entry.schema_name, p_entry.table_name),
+           coldfront._compact_command(p_entry)
+      FROM coldfront._pending_defaults(p_entry, NULL) AS c
+     WHERE c IS NOT NULL;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._is_publishing() RETURNS boolean
+    LANGUAGE c AS 'MODULE_PATHNAME', '_is_publishing_wrapper';
+
+-- Keeps a client that has appeared later, or that logs in as a superuser, from losing a default.
+CREATE OR REPLACE FUNCTION coldfront._protect_defaults() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT coldfront._is_publishing()
+       AND current_setting('application_name') !~ '^coldfront-(archiver|compactor)' THEN
+        PERFORM coldfront._refuse_pending_defaults(v, NEW.metadata_location) FROM coldfront.tiered_views AS v
+          WHERE OLD.catalog_name = 'ice' AND iceberg_table = coldfront._table_ref(OLD.table_namespace, OLD.table_name);
+    END IF;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER protect_defaults BEFORE UPDATE ON coldfront_catalog.iceberg_tables FOR EACH ROW
+    WHEN (NEW.previous_metadata_location::text OPERATOR(pg_catalog.=) OLD.metadata_location::text)
+    EXECUTE FUNCTION coldfront._protect_defaults();

@@ -1,0 +1,241 @@
+"""ADD COLUMN … DEFAULT writes no data file in a lake without other clients, and no route loses the default.
+
+A heap table is the oracle, and PyIceberg judges what the files hold.
+"""
+
+import os
+from collections.abc import Iterator
+
+import psycopg
+import pyarrow as pa
+import pytest
+from archive import Archiver
+from bare import Bare
+from compact import Compactor
+from conftest import SCRATCH
+from probe import fails
+from pyiceberg.catalog.sql import SqlCatalog
+
+pytestmark = pytest.mark.coldfront
+
+DEFAULTS = {
+    "boolean": "true", "smallint": "-7", "bigint": "9223372036854775807", "real": "0.1", "float8": "0.30000000000000004",
+    "double precision": "-1e300", "numeric(12,2)": "-0.05", "numeric(38,0)": "-12345678901234567890123456789012345678",
+    "numeric": "1.50", "text": """'it''s "é" \\n'""", "varchar(3)": "''", "char(3)": "'a'", "bytea": r"'\x00ff0a5c'",
+    "uuid": "'f0000000-0000-0000-0000-000000000007'", "date": "'0001-01-02'", "time": "'01:02:03.000004'",
+    "timestamp": "'1969-12-31 23:59:59.5'", "timestamptz": "'9999-01-01 00:00:00.000001+02'", "interval": "'1 mon -2 days'",
+    "jsonb": """'{"a": [1]}'""", "mood": "'ok'", "amount": "3",
+}  # fmt: skip
+ROWS = "INSERT INTO {0} SELECT i, 'v' || i FROM generate_series(1, 9) AS i"
+PENDING = "SELECT remedy FROM coldfront.check() WHERE problem ~ ('default of .* in ' || current_schema || '\\.t ')"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"deferred-defaults-{os.getpid()}", fsync="off", **{"coldfront.drain_ms": "0"}) as made:
+        with made.connect() as db:
+            db.execute("CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN amount AS int; CREATE ROLE shop")
+        yield made
+
+
+class Twins:
+    """The table `t`, which an ordinary role owns, and the heap table `h`."""
+
+    def __init__(self, bare: Bare, db: psycopg.Connection, schema: str):
+        self.bare, self.db, self.schema = bare, db, schema
+        db.execute(f"CREATE SCHEMA {schema} AUTHORIZATION shop; SET search_path = {schema}, public")
+
+    def create(self) -> None:
+        self.db.execute("CREATE TABLE h (id int, v text); CREATE TABLE t (id int, v text) USING iceberg")
+        self.both("ALTER TABLE {0} OWNER TO shop", ROWS)
+        self.drain()
+
+    def both(self, *statements: str) -> None:
+        for sql in statements:
+            self.db.execute(f"{sql.replace('{0}', 'h')}; {sql.replace('{0}', 't')}")
+
+    def drain(self) -> None:
+        self.db.execute("SELECT coldfront.drain('t')")
+
+    def alter(self, change: str) -> int:
+        """Returns the number of data files that the statement has written."""
+        before = self.bare.files()
+        self.both(f"SET ROLE shop; ALTER TABLE {{0}} {change}; RESET ROLE")
+        return sum(name.endswith(".parquet") for name in self.bare.files() - before)
+
+    def agree(self, *queries: str) -> None:
+        for sql in queries or ["SELECT r::text FROM {0} AS r ORDER BY id"]:
+            assert self.db.execute(sql.replace("{0}", "t")).fetchall() == self.db.execute(sql.replace("{0}", "h")).fetchall(), sql
+
+    def raw(self, sql: str) -> list:
+        return [row for (row,) in self.db.execute("SELECT coldfront.query(%s)", [sql.replace("{0}", f"ice.{self.schema}.t")])]
+
+    def change_raw(self, sql: str) -> None:
+        self.db.execute("SELECT coldfront.raw_query(%s)", [sql.replace("{0}", f"ice.{self.schema}.t")])
+
+    def compact(self) -> str:
+        return Compactor(self.bare, self.bare.dir).compact(f"{self.schema}.t").stderr
+
+    def iceberg(self):
+        """Logs in as a superuser, whom ColdFront cannot foresee."""
+        pg = self.bare.pg
+        uri = f"postgresql+psycopg://{pg.user}@127.0.0.1:{pg.port}/{pg.dbname}?options=-csearch_path%3Dcoldfront_catalog"
+        return SqlCatalog("ice", uri=uri, warehouse=str(self.bare.warehouse)).load_table((self.schema, "t"))
+
+    def stored(self, column: str) -> list:
+        return self.iceberg().scan().to_arrow().sort_by("id")[column].to_pylist()
+
+
+@pytest.fixture
+def t(bare: Bare, request: pytest.FixtureRequest) -> Iterator[Twins]:
+    with bare.connect(prepare_threshold=None) as db:
+        yield Twins(bare, db, request.node.name.replace("[", "_").strip("]")[5:40])
+
+
+def test_each_type_has_its_default_before_and_after_compaction(t: Twins) -> None:
+    t.create()
+    columns = [(f"c{n}", kind, value) for n, (kind, value) in enumerate(DEFAULTS.items())]
+    assert t.alter(", ".join(f"ADD {name} {kind} DEFAULT {value}" for name, kind, value in columns)) == 0
+    t.both(f"UPDATE {{0}} SET {', '.join(f'{name} = NULL' for name, _, _ in columns)} WHERE id = 1", "UPDATE {0} SET v = 'new' WHERE id = 2")
+    t.drain()
+    t.agree()
+    for name, kind, value in columns:
+        t.agree(f"SELECT count(*), count({name}), (SELECT sum(id) FROM {{0}} WHERE {name} = ({value})::{kind}),"
+                f" (SELECT sum(id) FROM {{0}} WHERE {name} IS NULL) FROM {{0}}")  # fmt: skip
+    as_text = "SELECT CAST(COLUMNS(*) AS VARCHAR) FROM {0} ORDER BY id"
+    raw, seen = t.raw(as_text), t.stored("c0")
+    assert seen == [None, True, *[None] * 7] and t.db.execute(PENDING).fetchall()
+    t.compact()
+    t.agree()
+    assert t.raw(as_text) == raw
+    assert t.stored("c0") == [None, *[True] * 8] and not t.db.execute(PENDING).fetchall()
+    assert "nothing to do" in t.compact()
+
+
+def test_queries_keys_and_later_changes_of_the_column(t: Twins) -> None:
+    t.create()
+    assert t.alter("ADD n int NOT NULL DEFAULT 5, ADD f real DEFAULT 0.1, ADD m mood DEFAULT 'sad'") == 0
+    t.both("INSERT INTO {0} VALUES (10, 'a', 3), (11, 'b', 4)", "CREATE UNIQUE INDEX ON {0} (n, id)")
+    t.drain()
+    t.agree(*(f"SELECT {what} FROM {{0}} {rest}" for what, rest in (
+        ("min(n), max(n), count(n)", ""), ("id", "ORDER BY n DESC, id LIMIT 2"), ("count(*)", "WHERE n > 4"), ("count(*)", "WHERE n <> 5"),
+        ("v", "WHERE (n, id) = (5, 3)"), ("count(*)", "WHERE n IN (SELECT id FROM {0} WHERE v = 'v5')"), ("n, count(*)", "GROUP BY 1 ORDER BY 1"),
+    )))  # fmt: skip
+    fails(t.db, "INSERT INTO t VALUES (3, 'again')", "23505")
+    fails(t.db, "ALTER TABLE t ADD CHECK (n < 5)", "23514")
+    t.both("DELETE FROM {0} WHERE n < 4")
+    t.drain()
+    for change in "ALTER n SET DEFAULT 6", "RENAME n TO k", "ALTER k TYPE bigint, ALTER f TYPE float8", "DROP k, ADD k int":
+        assert t.alter(change) == 0
+        t.agree()
+    assert t.raw("SELECT DISTINCT f = 0.1::FLOAT::DOUBLE AS is_exact FROM {0}") == [{"is_exact": True}]
+    t.alter("ALTER f TYPE text")
+    t.db.execute("ALTER TYPE mood RENAME VALUE 'sad' TO 'low'")
+    t.agree()
+    t.db.execute("BEGIN; ALTER TABLE t ADD z int DEFAULT 1; ROLLBACK")
+    t.alter("ADD z int")
+    t.agree()
+
+
+def test_raw_sql_and_copy_on_write_keep_the_default(t: Twins) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    assert t.db.execute(f"SELECT count(*) FROM iceberg_scan('ice.{t.schema}.t') AS r WHERE r['n'] = 5").fetchone() == (9,)
+    assert t.raw("SELECT count(n) AS n, max(n) AS top, (SELECT count(*) FROM {0} WHERE n IS NULL) AS nulls FROM {0}") == [{"n": 9, "top": 5, "nulls": 0}]
+    assert t.raw("SELECT sum(n)::INT AS n FROM iceberg_scan('{0}')") == [{"n": 45}]
+    t.change_raw("UPDATE {0} SET v = 'raw' WHERE id = 1")
+    t.change_raw("INSERT INTO {0} (id, v) VALUES (10, 'raw')")
+    t.change_raw("INSERT INTO {0} SELECT 11, v, n FROM {0} WHERE id = 3")
+    t.db.execute("UPDATE h SET v = 'raw' WHERE id = 1; INSERT INTO h VALUES (10, 'raw', NULL), (11, 'v3', 5)")
+    t.agree()
+    t.change_raw("ALTER TABLE {0} ADD COLUMN extra int")
+    assert t.iceberg().schema().find_field("n").initial_default is None
+    t.change_raw("ALTER TABLE {0} SET ('write.delete.mode' = 'copy-on-write', 'write.metadata.metrics.default' = 'none')")
+    t.both("DELETE FROM {0} WHERE id = 2")
+    t.drain()
+    t.agree()
+    assert t.stored("n") == [*[5] * 8, None, 5] and not t.db.execute(PENDING).fetchall()
+
+
+def test_past_states_dropped_tables_and_dumps_have_the_default(t: Twins) -> None:
+    t.create()
+    (old,) = t.db.execute("SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current").fetchone()
+    t.alter("ADD n int NOT NULL DEFAULT 5")
+    t.compact()
+    assert t.db.execute(f"SELECT sum(n) FROM coldfront.at_snapshot(NULL::t, {old})").fetchone() == (45,)
+    for copies in True, False:
+        t.db.execute(f"SELECT coldfront.rollback_table('t', {old}, p_copy_files => {copies})")
+        t.agree()
+        assert bool(t.db.execute(PENDING).fetchall()) != copies
+    t.db.execute("DROP TABLE t")
+    t.db.execute("SELECT coldfront.undrop_table(%s, 't')", [t.schema])
+    t.agree()
+    assert t.db.execute(PENDING).fetchall()
+    pg = t.bare.pg
+    dump = pg.tool("pg_dump", "-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user, "--data-only", "--include-foreign-data=coldfront",
+                   f"--table=coldfront_cold.{t.schema}?t*", pg.dbname)  # fmt: skip
+    assert "9\tv9\t5\n" in dump.stdout
+
+
+def test_an_unforeseen_client_can_append_but_not_lose_the_default(t: Twins) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    assert "no view" in t.db.execute("SELECT content FROM coldfront.trino_setup() WHERE name = %s", [f"{t.schema}.t"]).fetchone()[0]
+    table = t.iceberg()
+    table.append(pa.Table.from_pylist([{"id": 10, "v": "x", "n": None}], table.schema().as_arrow()))
+    t.db.execute("INSERT INTO h VALUES (10, 'x', NULL)")
+    with pytest.raises(Exception, match="until its data files have the default of n"):
+        t.iceberg().delete("id = 1")
+    t.agree()
+    t.compact()
+    t.iceberg().delete("id = 1")
+    t.db.execute("DELETE FROM h WHERE id = 1")
+    t.agree()
+
+
+def test_a_table_that_is_left_to_other_programs(t: Twins) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    t.db.execute("DELETE FROM t WHERE id = 1; UPDATE t SET n = NULL WHERE id = 2")
+    t.drain()
+    notices = []
+    t.db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    with t.db.transaction(force_rollback=True):
+        t.db.execute("SELECT coldfront.drop_iceberg_table(%s, 't', false)", [t.schema])
+    assert "default of n" in notices[0]
+    t.db.execute("DELETE FROM t WHERE id = 3")
+    t.db.execute("SELECT coldfront.release_iceberg_table(%s, 't')", [t.schema])
+    assert t.stored("n") == [None, *[5] * 6]
+
+
+def test_the_rows_are_updated_where_the_default_cannot_wait(t: Twins) -> None:
+    t.create()
+    for number, (before, after) in enumerate((
+        ("GRANT SELECT ON coldfront_catalog.iceberg_tables TO shop", "REVOKE ALL ON coldfront_catalog.iceberg_tables FROM shop"),
+        ("SET coldfront.defer_defaults = off", "RESET coldfront.defer_defaults"),
+    )):  # fmt: skip
+        t.db.execute(before)
+        t.alter(f"ADD c{number} int DEFAULT 5")
+        t.db.execute(after)
+        assert t.stored(f"c{number}") == [5] * 9
+    t.alter("ADD a int[] DEFAULT '{1}', ADD n int DEFAULT 6, ADD f real DEFAULT 'NaN', "
+            "ADD large text DEFAULT repeat('x', 5000), ADD d date DEFAULT '0044-03-15 BC'")  # fmt: skip
+    t.agree()
+    assert not t.db.execute(PENDING).fetchall()
+    fails(t.db, "ALTER TABLE t ADD never date DEFAULT 'infinity'", "22008")
+
+
+@pytest.mark.parametrize("method", ["rows", "partitions"])
+def test_tiered_tables(t: Twins, method: str) -> None:
+    is_partitioned = method == "partitions"
+    t.db.execute(f"CREATE TABLE h (id int, ts date NOT NULL); CREATE TABLE t (LIKE h) {'PARTITION BY RANGE (ts)' * is_partitioned}")
+    for name, first, end in [("old", "2020-01-01", "2021-01-01"), ("new", "2021-01-01", "2100-01-01")] * is_partitioned:
+        t.db.execute(f"CREATE TABLE {name} PARTITION OF t FOR VALUES FROM ('{first}') TO ('{end}'); ALTER TABLE {name} OWNER TO shop")
+    t.both("ALTER TABLE {0} OWNER TO shop", "INSERT INTO {0} VALUES (1, '2020-02-01'), (2, '2020-03-01'), (3, '2090-01-01')")
+    t.db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '90 days')")
+    Archiver(t.bare, t.bare.dir).run(f"{t.schema}.t")
+    assert t.alter("ADD paid boolean NOT NULL DEFAULT true") == 0
+    t.agree()
+    assert "default of paid" in str(fails(t.db, "SELECT coldfront.cold_snapshot('t', '2021-01-01')", "55000"))
+    t.db.execute("CALL coldfront.untier_table('t')")
+    t.agree()
